@@ -1,13 +1,14 @@
-//! Chaos tests: they inject faults into clusters of real processes under a recorded workload, and pass the history to
-//! the checker.
+//! Chaos tests: they inject faults into clusters of real processes under a recorded workload, and
+//! pass the history to the checker.
 //!
-//! A [`Cluster`] owns the processes and their networks, disks and clocks. A [`Nemesis`] injects one fault into it,
-//! verifies that the fault took effect, and heals it. A [`Scenario`] is a sequence of steps, each with one nemesis or
-//! two overlapping ones. [`run_scenario`] runs it and returns a [`RunResult`], and [`report`] generates the fault
-//! report from stored results. A [`DiskScenario`] is a script that uses the same cluster type and result.
+//! A [`Cluster`] owns the processes and their networks, disks and clocks. A [`Nemesis`] injects one
+//! fault into it, verifies that the fault took effect, and heals it. A [`Scenario`] is a sequence
+//! of steps, each with one nemesis or two overlapping ones. [`run_scenario`] runs it and returns a
+//! [`RunResult`], and [`report`] generates the fault report from stored results. A [`DiskScenario`]
+//! is a script that uses the same cluster type and result.
 //!
-//! Architecture invariant: a run never passes if a nemesis had no effect or too few operations were acknowledged.
-//! Unless it found a violation, such a run is inconclusive.
+//! Architecture invariant: a run never passes if a nemesis had no effect or too few operations were
+//! acknowledged. Unless it found a violation, such a run is inconclusive.
 
 mod cluster;
 mod disks;

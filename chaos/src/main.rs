@@ -17,7 +17,8 @@ use trellis_chaos::{
 use trellis_chaos_disk::MountArgs;
 use trellis_testkit::network::Network;
 
-/// By default, the fixed scenarios run first, and then random ones until this many minutes have passed in total.
+/// By default, the fixed scenarios run first, and then random ones until this many minutes have
+/// passed in total.
 const DEFAULT_MINUTES: u64 = 20;
 
 /// The number of steps in a random scenario. Each step is a pair of nemeses.
@@ -64,8 +65,8 @@ struct RunArgs {
     /// Seed that determines the faults.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run only this scenario: a name from `list`, a pair of nemeses (A+B), or several steps (A+B,C+D). A trailing *
-    /// adds HAProxy.
+    /// Run only this scenario: a name from `list`, a pair of nemeses (A+B), or several steps
+    /// (A+B,C+D). A trailing * adds HAProxy.
     #[arg(long, alias = "story")]
     scenario: Option<String>,
     /// Path of the server binary.
@@ -291,7 +292,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs random scenarios, generated from `seed`, until `minutes` have passed since the runner started.
+    /// Runs random scenarios, generated from `seed`, until `minutes` have passed since the runner
+    /// started.
     fn run_random(&mut self, seed: u64, minutes: u64, settings: &Settings) -> Result<()> {
         let time_limit = Duration::from_secs(60 * minutes);
         let mut random = StdRng::seed_from_u64(seed);

@@ -1,6 +1,7 @@
 //! The result of a run, which is the input of the fault report.
 //!
-//! Stored results must remain readable, so `serde(rename)` keeps the names under which they were first written.
+//! Stored results must remain readable, so `serde(rename)` keeps the names under which they were
+//! first written.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,8 +44,9 @@ pub struct RunResult {
     pub started_at: u64,
     /// How long the workload ran, or the whole of a disk scenario, in seconds.
     pub seconds: f64,
-    /// The part of `seconds` for which no minimum rate is required. It covers the steps whose faults are meant to stop
-    /// or slow the service, and those whose two faults together affected a majority.
+    /// The part of `seconds` for which no minimum rate is required. It covers the steps whose
+    /// faults are meant to stop or slow the service, and those whose two faults together affected a
+    /// majority.
     pub outage_seconds: f64,
     /// The number of replies during `outage_seconds`.
     #[serde(default, rename = "outage_answers")]
@@ -61,8 +63,9 @@ pub struct RunResult {
     /// The reasons why the run did not pass.
     #[serde(rename = "why")]
     pub reasons: Vec<String>,
-    /// The directory in which the history and the logs were saved, if the run did not pass or `--keep-all` was given.
-    /// A disk scenario saves only its history, and this is the path of that file.
+    /// The directory in which the history and the logs were saved, if the run did not pass or
+    /// `--keep-all` was given. A disk scenario saves only its history, and this is the path of that
+    /// file.
     pub kept: Option<PathBuf>,
     /// The measurements of a disk scenario, by name.
     #[serde(default, rename = "figures", skip_serializing_if = "Map::is_empty")]
@@ -98,8 +101,8 @@ pub struct FaultRecord {
     pub from: Nanos,
     /// When all nodes were ready again, or `Nanos::MAX` if the step ended with an error.
     pub to: Nanos,
-    /// The longest time between `from` and `to` without an acknowledgement on the unaffected nodes. If all nodes were
-    /// affected, all count. It is zero if there is no history.
+    /// The longest time between `from` and `to` without an acknowledgement on the unaffected nodes.
+    /// If all nodes were affected, all count. It is zero if there is no history.
     pub gap_ms: u64,
 }
 
@@ -109,11 +112,12 @@ pub enum RunVerdict {
     /// The faults took effect, enough operations were acknowledged, and no invariant was violated.
     #[serde(rename = "sound")]
     Passed,
-    /// An invariant was violated, the cluster did not recover, or a disk scenario found that the server misbehaved.
+    /// An invariant was violated, the cluster did not recover, or a disk scenario found that the
+    /// server misbehaved.
     #[serde(rename = "broken")]
     Failed,
-    /// The run neither passed nor failed. For example, a nemesis returned an error, the workload did too little, or a
-    /// disk scenario's fault had no effect.
+    /// The run neither passed nor failed. For example, a nemesis returned an error, the workload
+    /// did too little, or a disk scenario's fault had no effect.
     #[serde(rename = "rejected")]
     Inconclusive,
 }
@@ -173,7 +177,8 @@ impl RunResult {
         acknowledged as f64 / (self.seconds - self.outage_seconds).max(1.0)
     }
 
-    /// Appends the result to a file as one line of JSON. Creates the file and its directory if necessary.
+    /// Appends the result to a file as one line of JSON. Creates the file and its directory if
+    /// necessary.
     pub fn append_to(&self, path: &Path) -> Result<()> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir)?;
@@ -190,7 +195,8 @@ impl RunResult {
 pub(crate) struct AckTimes(BTreeMap<String, Vec<Nanos>>);
 
 impl AckTimes {
-    /// Reads the times from a history file. Refusals and `INTERNAL_ERROR` do not count as acknowledgements.
+    /// Reads the times from a history file. Refusals and `INTERNAL_ERROR` do not count as
+    /// acknowledgements.
     pub(crate) fn from_history(history: &Path) -> Result<Self> {
         let input = io::BufReader::new(fs::File::open(history)?);
         let mut connection_nodes: BTreeMap<u64, String> = BTreeMap::new();
@@ -231,8 +237,9 @@ impl AckTimes {
         }
     }
 
-    /// Returns the longest time between `from` and `to` without an acknowledgement on any node outside `excluded`. If
-    /// no such node served clients during the whole run, it considers all nodes instead.
+    /// Returns the longest time between `from` and `to` without an acknowledgement on any node
+    /// outside `excluded`. If no such node served clients during the whole run, it considers all
+    /// nodes instead.
     fn longest_gap(&self, excluded: &BTreeSet<String>, from: Nanos, to: Nanos) -> Nanos {
         let all_excluded = self.0.keys().all(|node| excluded.contains(node));
         let nodes = self

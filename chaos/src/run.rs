@@ -1,12 +1,12 @@
 //! Runs one scenario and determines its verdict.
 //!
-//! A run launches a cluster, starts the workload, and executes the steps in order. Each step injects its faults, heals
-//! them, and waits until all nodes are ready. The run then drains the remaining jobs, compares the nodes' digests, and
-//! passes the history to the checker.
+//! A run launches a cluster, starts the workload, and executes the steps in order. Each step
+//! injects its faults, heals them, and waits until all nodes are ready. The run then drains the
+//! remaining jobs, compares the nodes' digests, and passes the history to the checker.
 //!
-//! The first step that returns an error ends the sequence. An error from a nemesis makes the run inconclusive, whereas
-//! a cluster that does not become ready after a step fails it. A violation takes precedence over an inconclusive
-//! result.
+//! The first step that returns an error ends the sequence. An error from a nemesis makes the run
+//! inconclusive, whereas a cluster that does not become ready after a step fails it. A violation
+//! takes precedence over an inconclusive result.
 
 use std::{
     fs,
@@ -46,7 +46,8 @@ pub struct Settings {
     pub programs: Programs,
     /// The name of the workload profile.
     pub profile: String,
-    /// The minimum number of acknowledged operations per second, averaged over the time without outages.
+    /// The minimum number of acknowledged operations per second, averaged over the time without
+    /// outages.
     pub rate_min: f64,
     /// The Git commit of the source, which is stored in the results.
     pub commit: String,
@@ -60,8 +61,8 @@ pub struct Settings {
 ///
 /// # Errors
 ///
-/// Fails if the cluster or the workload cannot be started, or the history cannot be read or saved. Errors during the
-/// steps are reported in the result instead.
+/// Fails if the cluster or the workload cannot be started, or the history cannot be read or saved.
+/// Errors during the steps are reported in the result instead.
 pub fn run_scenario(
     scenario: &Scenario,
     seed: u64,
@@ -157,7 +158,8 @@ impl Failures {
     }
 }
 
-/// The error that ended a step, classified by whether it is attributed to the nemesis or to the cluster.
+/// The error that ended a step, classified by whether it is attributed to the nemesis or to the
+/// cluster.
 enum StepError {
     Nemesis(Error),
     Cluster(Error),
@@ -188,7 +190,8 @@ impl ScenarioRun<'_> {
             let mut nemesis = (kind.create)();
             self.cluster.select_random_group(&mut self.random);
             let fault_index = self.inject_fault(kind, nemesis.as_mut(), Some(step.outer))?;
-            // Two faults that each leave a majority may not leave one together. Their nodes are known only now.
+            // Two faults that each leave a majority may not leave one together. Their nodes are
+            // known only now.
             is_outage |= !self.cluster.has_unaffected_majority();
             thread::sleep(nemesis.duration());
             let healed = nemesis.heal(&mut self.cluster, &mut self.random);
@@ -239,7 +242,8 @@ impl ScenarioRun<'_> {
         nemesis: &mut dyn Nemesis,
         paired_with: Option<NemesisKind>,
     ) -> Result<usize, StepError> {
-        // Take the start time before injecting, so that the recorded fault covers all of its effects.
+        // Take the start time before injecting, so that the recorded fault covers all of its
+        // effects.
         let from = self.now();
         let injected = nemesis
             .inject(&mut self.cluster, &mut self.random)
@@ -263,8 +267,8 @@ impl ScenarioRun<'_> {
     }
 
     fn record_fault(&self, fault: &FaultRecord, time: Nanos, stage: FaultStage) {
-        // A harmless nemesis is left out of the history, because the checker relaxes some checks during recorded
-        // faults.
+        // A harmless nemesis is left out of the history, because the checker relaxes some checks
+        // during recorded faults.
         let harmless = NemesisKind::named(&fault.kind).is_some_and(|kind| kind.harmless);
         if let Some(workload) = self.cluster.workload().filter(|_| !harmless) {
             let nodes: Vec<_> = fault.nodes.iter().map(String::as_str).collect();
@@ -280,8 +284,8 @@ impl ScenarioRun<'_> {
         self.cluster.workload().map_or(0, Recording::reply_count)
     }
 
-    /// Stops the workload and completes the history. If nothing has failed so far, it also drains the cluster and
-    /// compares the nodes.
+    /// Stops the workload and completes the history. If nothing has failed so far, it also drains
+    /// the cluster and compares the nodes.
     fn finish(&mut self, failures: &mut Failures) {
         let has_no_failures = failures.violations.is_empty() && failures.inconclusive.is_empty();
         if let Some(workload) = self.cluster.workload_mut() {
@@ -299,7 +303,8 @@ impl ScenarioRun<'_> {
         }
     }
 
-    /// Drains the remaining jobs, waits until the members' digests are equal, and records their final states.
+    /// Drains the remaining jobs, waits until the members' digests are equal, and records their
+    /// final states.
     fn drain_and_compare(&mut self) -> Result<()> {
         self.cluster.wait_until_ready(READY_TIMEOUT)?;
         let workload = self.cluster.workload().context("no workload is attached")?;
@@ -364,7 +369,8 @@ fn start_workload(
     )?)
 }
 
-/// Sets the result's verdict and reasons from the checker's verdict, the runner's own failures and the rate.
+/// Sets the result's verdict and reasons from the checker's verdict, the runner's own failures and
+/// the rate.
 fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, rate_min: f64) {
     let findings = verdict.findings.iter().map(|finding| {
         let slice = finding.excerpt.join("\n    ");
@@ -375,8 +381,8 @@ fn set_verdict(result: &mut RunResult, verdict: &Verdict, failures: Failures, ra
     });
     let violations: Vec<_> = findings.chain(failures.violations).collect();
     let mut inconclusive = failures.inconclusive;
-    // A run that a nemesis ended early also misses the checker's requirements. Report those only if there is no earlier
-    // reason.
+    // A run that a nemesis ended early also misses the checker's requirements. Report those only if
+    // there is no earlier reason.
     if inconclusive.is_empty() {
         inconclusive.extend(verdict.unmet_requirements.iter().cloned());
         let actual_rate = result.rate();

@@ -1,4 +1,5 @@
-//! Scenarios, which list the faults of a run: the predefined ones, those parsed from `--scenario`, and random ones.
+//! Scenarios, which list the faults of a run: the predefined ones, those parsed from `--scenario`,
+//! and random ones.
 
 use std::fmt;
 
@@ -20,7 +21,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Returns whether either fault is meant to stop or slow the service, so that no minimum rate applies.
+    /// Returns whether either fault is meant to stop or slow the service, so that no minimum rate
+    /// applies.
     pub fn is_outage(&self) -> bool {
         let disrupts = |kind: NemesisKind| kind.outage || kind.slow;
         disrupts(self.outer) || self.inner.is_some_and(disrupts)
@@ -56,7 +58,8 @@ pub struct Scenario {
 /// The prefix of a scenario name that selects two groups.
 const GROUPS_PREFIX: &str = "groups:";
 
-/// The names and steps of the scenarios that together use every nemesis. A trailing `*` in a name adds HAProxy.
+/// The names and steps of the scenarios that together use every nemesis. A trailing `*` in a name
+/// adds HAProxy.
 const FIXED_SCENARIOS: &[(&str, &str)] = &[
     (
         "kills",
@@ -120,14 +123,14 @@ impl Scenario {
 
     /// Returns the predefined scenario called `name`, or else parses `name` as a list of steps.
     ///
-    /// Steps are separated by commas, and each is a nemesis or two joined by `+`. A `*` after the list adds HAProxy.
-    /// The prefix `groups:` selects two groups, and also works for predefined scenarios. [`Self::random`] names its
-    /// scenarios in this format.
+    /// Steps are separated by commas, and each is a nemesis or two joined by `+`. A `*` after the
+    /// list adds HAProxy. The prefix `groups:` selects two groups, and also works for predefined
+    /// scenarios. [`Self::random`] names its scenarios in this format.
     ///
     /// # Errors
     ///
-    /// Fails if the name is unknown, with a message that lists the valid names, or if the steps need both small volumes
-    /// and faulty disks.
+    /// Fails if the name is unknown, with a message that lists the valid names, or if the steps
+    /// need both small volumes and faulty disks.
     pub fn named(name: &str) -> Result<Self> {
         let predefined = Self::fixed().into_iter().chain(Self::short());
         if let Some(scenario) = predefined
@@ -175,8 +178,8 @@ impl Scenario {
         format!("{prefix}{}{suffix}", steps.join(","))
     }
 
-    /// Generates a scenario of `step_count` random pairs of faults. Its name lists the steps, so that it can be
-    /// repeated by name.
+    /// Generates a scenario of `step_count` random pairs of faults. Its name lists the steps, so
+    /// that it can be repeated by name.
     pub fn random(step_count: usize, random: &mut StdRng) -> Self {
         let nestable: Vec<NemesisKind> = NEMESIS_KINDS
             .iter()
@@ -198,8 +201,8 @@ impl Scenario {
             let setup = scenario.setup().union(outer.setup);
             let storage_is_compatible = !(setup.small_volumes && setup.faulty_disks);
             let kill_is_allowed = !(outer.unkillable && inner.kills);
-            // After all nodes were down, cluster time is set from the wall clocks (design 4). Nothing is guaranteed if
-            // those are wrong, so clock faults are not paired with kills.
+            // After all nodes were down, cluster time is set from the wall clocks (design 4).
+            // Nothing is guaranteed if those are wrong, so clock faults are not paired with kills.
             let clocks_are_safe = !(outer.setup.fake_clocks && inner.kills);
             if has_duration
                 && storage_is_compatible

@@ -1,11 +1,13 @@
-//! Short chaos scenarios. They need root, because the nodes run in network namespaces. `make chaos` runs the long ones.
+//! Short chaos scenarios. They need root, because the nodes run in network namespaces. `make chaos`
+//! runs the long ones.
 
 use std::env;
 
 use trellis_chaos::{Programs, Scenario, Settings, result::RunVerdict, run_scenario};
 use trellis_testkit::process::trellis_binary;
 
-/// The minimum number of acknowledged operations per second. It is low enough for a test build on a busy machine.
+/// The minimum number of acknowledged operations per second. It is low enough for a test build on a
+/// busy machine.
 const RATE_MIN: f64 = 50.0;
 
 fn assert_passes(name: &str) {

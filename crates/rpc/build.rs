@@ -1,9 +1,11 @@
-//! Generates the Rust messages and gRPC services from `proto/`. It uses `protox`, so `protoc` need not be installed.
+//! Generates the Rust messages and gRPC services from `proto/`. It uses `protox`, so `protoc` need
+//! not be installed.
 
 use std::{error::Error, path::Path};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // The path is relative because checkouts that share a target directory also share the list of watched files.
+    // The path is relative because checkouts that share a target directory also share the list of
+    // watched files.
     let protos = Path::new("../../proto");
     let files = [
         "trellis/managed.proto",
@@ -20,7 +22,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let descriptors = protox::compile(files, [protos])?;
     tonic_prost_build::configure()
-        // With `Bytes` fields, decoding slices payloads out of the received frame instead of copying them.
+        // With `Bytes` fields, decoding slices payloads out of the received frame instead of
+        // copying them.
         .bytes(".")
         .emit_rerun_if_changed(false)
         .compile_fds(descriptors)?;

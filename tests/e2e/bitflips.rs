@@ -1,8 +1,8 @@
-//! Corrupts the data of one node in a cluster of real processes, by flipping a bit in a file (faults 33 to 35 in
-//! `docs/internals/fault-report.md`) or by editing its stored state.
+//! Corrupts the data of one node in a cluster of real processes, by flipping a bit in a file
+//! (faults 33 to 35 in `docs/internals/fault-report.md`) or by editing its stored state.
 //!
-//! The cluster must lose no job. The node must either keep serving correct data, or report the damage and stop serving
-//! until `trellis rebuild` repairs it.
+//! The cluster must lose no job. The node must either keep serving correct data, or report the
+//! damage and stop serving until `trellis rebuild` repairs it.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +25,8 @@ use trellis_testkit::{
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// The name of a kind of file, and a predicate that matches its paths relative to the data directory.
+/// The name of a kind of file, and a predicate that matches its paths relative to the data
+/// directory.
 type FileKind = (&'static str, fn(&str) -> bool);
 
 const FILE_KINDS: [FileKind; 9] = [
@@ -55,8 +56,8 @@ const FILE_KINDS: [FileKind; 9] = [
 /// Long enough for a bootstrap, a node lease and catching up on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
-/// A three-node cluster with long-lived jobs and a snapshot, so that each node has log, state and snapshot files to
-/// corrupt.
+/// A three-node cluster with long-lived jobs and a snapshot, so that each node has log, state and
+/// snapshot files to corrupt.
 struct FilledCluster {
     cluster: Cluster,
     binary: PathBuf,
@@ -93,7 +94,8 @@ impl FilledCluster {
         self.cluster.data_dir().join(format!("node-{node}"))
     }
 
-    /// Kills the node and waits until its admin port stops responding. `trellis local` restarts it after three seconds.
+    /// Kills the node and waits until its admin port stops responding. `trellis local` restarts it
+    /// after three seconds.
     fn kill(&self, node: u16) {
         self.cluster.kill(node).expect("the node was running");
         wait_until_within(TIMEOUT, "the process to exit", || {
@@ -132,8 +134,8 @@ impl FilledCluster {
         }
     }
 
-    /// Peeks at every long-lived job through `node`. Returns an error if the node is unavailable, and panics if a job
-    /// is missing or has a wrong body.
+    /// Peeks at every long-lived job through `node`. Returns an error if the node is unavailable,
+    /// and panics if a job is missing or has a wrong body.
     fn check_jobs(&self, node: u16) -> io::Result<()> {
         let mut client = Client::connect(self.cluster.address(node))?;
         for (job, body) in &self.jobs {
@@ -161,8 +163,8 @@ impl FilledCluster {
         });
     }
 
-    /// Returns why the node is quarantined or refuses to start, if either is the case. The first `log_offset` bytes of
-    /// the cluster's log are ignored.
+    /// Returns why the node is quarantined or refuses to start, if either is the case. The first
+    /// `log_offset` bytes of the cluster's log are ignored.
     fn failure_reason(&self, node: u16, log_offset: usize) -> Option<String> {
         let address = self.cluster.admin_address(node);
         if let Ok(state) = status(address) {
@@ -217,8 +219,8 @@ impl FilledCluster {
         });
     }
 
-    /// Runs `trellis rebuild` until it succeeds: through the node's admin port if `online`, and otherwise on its data
-    /// directory.
+    /// Runs `trellis rebuild` until it succeeds: through the node's admin port if `online`, and
+    /// otherwise on its data directory.
     fn rebuild(&self, node: u16, online: bool) {
         let (dir, url) = (self.data_dir(node), self.url(node));
         wait_until_within(TIMEOUT, "the rebuild to start", || {
@@ -258,7 +260,8 @@ fn list_files(dir: &Path) -> Vec<String> {
     paths
 }
 
-/// A bit that was flipped in place, as a faulty disk would do it. Hard links to the file see it too.
+/// A bit that was flipped in place, as a faulty disk would do it. Hard links to the file see it
+/// too.
 struct BitFlip {
     file: fs::File,
     bit: usize,
@@ -280,8 +283,8 @@ impl BitFlip {
 
     /// Restores the bit, unless the file has changed since the flip.
     ///
-    /// An undetected flip could otherwise surface in a later round, while another node is damaged too. A three-node
-    /// cluster does not tolerate two damaged nodes.
+    /// An undetected flip could otherwise surface in a later round, while another node is damaged
+    /// too. A three-node cluster does not tolerate two damaged nodes.
     fn undo(&self) {
         if Self::content(&self.file) == self.damaged {
             self.write(self.damaged[self.bit / 8] ^ (1 << (self.bit % 8)));
@@ -368,8 +371,8 @@ fn one_flipped_bit_loses_no_job_and_never_gives_wrong_results() {
                         status(filled.cluster.admin_address(victim))
                     ));
                 }
-                // The node is serving, so it must either return every job intact or detect the damage when it reads
-                // one.
+                // The node is serving, so it must either return every job intact or detect the
+                // damage when it reads one.
                 match filled.check_jobs(victim) {
                     Ok(()) => Ok(None),
                     Err(error) => Err(error.to_string()),
@@ -433,7 +436,8 @@ fn fault_number(kind: &str) -> u32 {
     }
 }
 
-/// Appends a result for `make fault-report` to a file in the directory `TRELLIS_RESULTS`, if that is set.
+/// Appends a result for `make fault-report` to a file in the directory `TRELLIS_RESULTS`, if that
+/// is set.
 fn record_result(line: &Value) {
     use io::Write as _;
     let Some(dir) = std::env::var_os("TRELLIS_RESULTS").map(PathBuf::from) else {
@@ -455,7 +459,8 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     let victim = Roles::discover(&filled.cluster).followers[0];
     let old_id = node_id(&filled, victim);
     filled.cluster.kill(victim).expect("the node was running");
-    // Retry, because the kernel releases the directory's lock only when the last thread of the process has exited.
+    // Retry, because the kernel releases the directory's lock only when the last thread of the
+    // process has exited.
     let job = wait_until_within(TIMEOUT, "the data directory to be unlocked", || {
         corrupt_job_priority(&filled.data_dir(victim)).map_err(|error| error.to_string())
     });
@@ -520,8 +525,8 @@ fn a_diverged_replica_quarantines_itself_until_it_is_rebuilt() {
     assert!(filled.data_dir(victim).join("evidence").exists());
 }
 
-/// A quarantined node must not exit when it finds its data directory locked by a rebuild. Its exit would lose the
-/// response to `trellis rebuild`.
+/// A quarantined node must not exit when it finds its data directory locked by a rebuild. Its exit
+/// would lose the response to `trellis rebuild`.
 #[test]
 fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
     let filled = FilledCluster::new();

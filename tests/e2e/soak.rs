@@ -1,4 +1,5 @@
-//! Tests that take minutes, or need a lot of memory or an optimized server. Only `make soak` runs them; see `Cargo.toml`.
+//! Tests that take minutes, or need a lot of memory or an optimized server. Only `make soak` runs
+//! them; see `Cargo.toml`.
 
 use std::{
     env, fs, io,
@@ -23,7 +24,8 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Checks the table in design 9 on a node that has lost its majority, and that the cluster recovers afterwards.
+/// Checks the table in design 9 on a node that has lost its majority, and that the cluster recovers
+/// afterwards.
 #[test]
 fn two_of_three_freeze_for_twenty_seconds() {
     let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
@@ -57,10 +59,11 @@ fn two_of_three_freeze_for_twenty_seconds() {
         ttr: Seconds(60),
         body: Bytes::from_static(b"x"),
     };
-    // The node has not noticed the failure yet. It forwards this put to the leader, so the outcome is unknown.
+    // The node has not noticed the failure yet. It forwards this put to the leader, so the outcome
+    // is unknown.
     in_doubt_producer.send(&put).expect("sent");
-    // After two seconds without a ping, the node closes its forward stream and considers the leader lost. Later
-    // commands reach no leader.
+    // After two seconds without a ping, the node closes its forward stream and considers the leader
+    // lost. Later commands reach no leader.
     thread::sleep(Duration::from_millis(2300).saturating_sub(started_at.elapsed()));
     let admin = cluster.admin_address(roles.followers[0]);
     wait_until("the node to lose its leader", || {
@@ -178,7 +181,8 @@ fn an_idle_cluster_uses_little_cpu() {
         "three idle nodes use {:.1} % of a core together",
         100.0 * share
     );
-    // The target is 2%. The bound is looser because other load on the machine makes context switches more expensive.
+    // The target is 2%. The bound is looser because other load on the machine makes context
+    // switches more expensive.
     assert!(share < 0.05, "{share}");
 }
 
@@ -300,8 +304,8 @@ fn resident_bytes(cluster: &Cluster, node: u16) -> io::Result<u64> {
         .ok_or_else(|| io::Error::other("no VmRSS"))
 }
 
-/// Checks P8: the leader's wall clock is set an hour ahead, an hour behind, and back to the true time. Its monotonic
-/// clock is unaffected.
+/// Checks P8: the leader's wall clock is set an hour ahead, an hour behind, and back to the true
+/// time. Its monotonic clock is unaffected.
 #[test]
 fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
     // Debian installs libraries in a directory per architecture.
@@ -362,15 +366,17 @@ fn a_wall_clock_step_neither_shortens_nor_extends_timers() {
     }
 }
 
-/// A running four-second timer (a delay, TTR or pause), and a worker that reserves the job when the timer expires.
+/// A running four-second timer (a delay, TTR or pause), and a worker that reserves the job when the
+/// timer expires.
 struct PendingTimer {
     kind: &'static str,
     job: JobId,
-    /// Taken just before the command that starts the timer is sent, so that a correct timer cannot appear to fire
-    /// early.
+    /// Taken just before the command that starts the timer is sent, so that a correct timer cannot
+    /// appear to fire early.
     started_at: Instant,
     worker: Client,
-    /// Keeps the connection with the reservation open, because closing it would release the job before its TTR expires.
+    /// Keeps the connection with the reservation open, because closing it would release the job
+    /// before its TTR expires.
     _holder: Option<Client>,
 }
 

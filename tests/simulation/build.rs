@@ -1,5 +1,5 @@
-//! Compiles `determinism.c`, which makes the system's randomness and clocks deterministic, and links it only into the
-//! `trellis-sim` binary.
+//! Compiles `determinism.c`, which makes the system's randomness and clocks deterministic, and
+//! links it only into the `trellis-sim` binary.
 
 fn main() {
     println!("cargo:rerun-if-changed=determinism.c");

@@ -1,4 +1,5 @@
-//! The control socket of a [`FaultyFs`]. Each command is one line of text, and each response is one line of JSON.
+//! The control socket of a [`FaultyFs`]. Each command is one line of text, and each response is one
+//! line of JSON.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -35,7 +36,8 @@ pub const HELP: [&str; 14] = [
     "end: unmount and exit; help: return this text",
 ];
 
-/// Starts a thread that accepts control connections until the process exits. The command `end` calls `on_end`.
+/// Starts a thread that accepts control connections until the process exits. The command `end`
+/// calls `on_end`.
 pub fn serve(
     listener: UnixListener,
     fs: Arc<FaultyFs>,

@@ -29,8 +29,8 @@ pub enum Operation {
 pub enum Effect {
     /// The operation returns this error and changes nothing.
     Fail(Errno),
-    /// A read, write, sync or creation waits this long and then proceeds normally. Opening a file and setting its size
-    /// are not delayed.
+    /// A read, write, sync or creation waits this long and then proceeds normally. Opening a file
+    /// and setting its size are not delayed.
     Delay(Duration),
     /// A write or sync takes this many times as long as usual.
     Slow(u32),
@@ -46,7 +46,8 @@ pub enum Effect {
 
 /// Selects operations and applies an [`Effect`] to them.
 ///
-/// The text form is `OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE] [seed=N]`.
+/// The text form is `OPERATION EFFECT [path=PATTERN] [after=N] [times=N] [chance=PERMILLE]
+/// [seed=N]`.
 #[derive(Debug)]
 pub struct Rule {
     /// `None` matches all operations.
@@ -111,7 +112,8 @@ impl Rules {
         self.last_number
     }
 
-    /// Removes the rule with this number, or all rules if it is `None`. Returns how many were removed.
+    /// Removes the rule with this number, or all rules if it is `None`. Returns how many were
+    /// removed.
     pub fn remove(&mut self, number: Option<u64>) -> usize {
         let count_before = self.rules.len();
         self.rules

@@ -1,7 +1,8 @@
 //! Applies the fault rules to operations on the simulated [`Disk`].
 //!
-//! The FUSE adapter first evaluates the rules for an operation, and then runs it with the resulting [`Effects`]. A
-//! delayed or slowed operation runs on its own thread, so that it does not block other requests.
+//! The FUSE adapter first evaluates the rules for an operation, and then runs it with the resulting
+//! [`Effects`]. A delayed or slowed operation runs on its own thread, so that it does not block
+//! other requests.
 //!
 //! Lock order: `disk`, then `rules`. An injected delay holds neither lock while it sleeps.
 
@@ -27,8 +28,8 @@ use crate::{
 /// How often a delayed operation checks whether its delay was canceled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The minimum duration of a sync before a `slow` rule multiplies it, so that the rule has an effect on a fast machine
-/// too.
+/// The minimum duration of a sync before a `slow` rule multiplies it, so that the rule has an
+/// effect on a fast machine too.
 const SYNC_TIME_MIN: Duration = Duration::from_micros(200);
 
 /// The state of the file system, shared by the FUSE threads and the control socket.
@@ -110,21 +111,23 @@ impl FaultyFs {
         self.rules.lock().evaluate(Operation::Create, &path)
     }
 
-    /// Dispatches an operation that creates the entry `name` in `dir`. `work` receives the disk, or the error to reply
-    /// with, and the name.
+    /// Dispatches an operation that creates the entry `name` in `dir`. `work` receives the disk, or
+    /// the error to reply with, and the name.
     pub(crate) fn dispatch_create(
         self: &Arc<Self>,
         dir: u64,
         name: &OsStr,
         work: impl FnOnce(Result<&mut Disk, Errno>, &OsStr) + Send + 'static,
     ) {
-        // Read the count first, because a test may cut the power as soon as it sees that the rule has triggered.
+        // Read the count first, because a test may cut the power as soon as it sees that the rule
+        // has triggered.
         let power_cuts = self.power_cuts.load(Ordering::SeqCst);
         let effects = self.effects_for_create(dir, name);
         let name = name.to_owned();
         self.dispatch(effects, move |fs| {
             let mut disk = fs.disk.lock();
-            // The operation has no handle for a power cut to invalidate, but it must not take effect after one.
+            // The operation has no handle for a power cut to invalidate, but it must not take
+            // effect after one.
             let was_cut = fs.power_cuts.load(Ordering::SeqCst) != power_cuts;
             match effects.error {
                 Some(errno) => work(Err(errno), &name),
@@ -134,8 +137,8 @@ impl FaultyFs {
         });
     }
 
-    /// Runs `work` after the delay in `effects`, if any. A delayed or slowed operation gets its own thread, so that
-    /// other requests continue.
+    /// Runs `work` after the delay in `effects`, if any. A delayed or slowed operation gets its own
+    /// thread, so that other requests continue.
     pub(crate) fn dispatch(
         self: &Arc<Self>,
         effects: Effects,
@@ -171,8 +174,8 @@ impl FaultyFs {
         }
     }
 
-    /// If a `slow` rule applies, sleeps until the operation has taken its factor times as long. The time that is
-    /// multiplied is the time since `start`, and at least `time_min`.
+    /// If a `slow` rule applies, sleeps until the operation has taken its factor times as long. The
+    /// time that is multiplied is the time since `start`, and at least `time_min`.
     fn slow_down(effects: Effects, start: Instant, time_min: Duration) {
         if let Some(factor) = effects.slow_factor {
             let base_time = start.elapsed().max(time_min);
@@ -203,7 +206,8 @@ impl FaultyFs {
         Ok(())
     }
 
-    /// Writes to a file, subject to `effects`. Returns the length to report to the caller, even if the write was lost.
+    /// Writes to a file, subject to `effects`. Returns the length to report to the caller, even if
+    /// the write was lost.
     pub(crate) fn write(
         &self,
         ino: u64,

@@ -43,8 +43,8 @@ impl FuseAdapter {
 
 impl Filesystem for FuseAdapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        // Files are opened with direct I/O to bypass the page cache. They can be memory-mapped only if the kernel has
-        // this capability.
+        // Files are opened with direct I/O to bypass the page cache. They can be memory-mapped only
+        // if the kernel has this capability.
         let _ = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
         Ok(())
     }
@@ -376,8 +376,8 @@ impl Filesystem for FuseAdapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        // Mode 1 is `FALLOC_FL_KEEP_SIZE`, which reserves space without changing the size. Reservations are not
-        // modeled, so it does nothing.
+        // Mode 1 is `FALLOC_FL_KEEP_SIZE`, which reserves space without changing the size.
+        // Reservations are not modeled, so it does nothing.
         let mut disk = self.0.disk.lock();
         let end = offset.saturating_add(length);
         let result = match mode {

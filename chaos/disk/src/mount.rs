@@ -26,8 +26,8 @@ pub struct Mount {
 impl Mount {
     /// Runs `program mount` and waits until it has mounted an empty file system at `mount_point`.
     ///
-    /// The backing files and the control socket are created in `work_dir`. If `sync_backing_files` is set, syncs also
-    /// wait for the real disk.
+    /// The backing files and the control socket are created in `work_dir`. If `sync_backing_files`
+    /// is set, syncs also wait for the real disk.
     pub fn spawn(
         program: &Path,
         mount_point: &Path,
@@ -80,8 +80,8 @@ impl Mount {
         self.child.id()
     }
 
-    /// Sends a control command and returns the response. A rejected command becomes an error with the file system's
-    /// message.
+    /// Sends a control command and returns the response. A rejected command becomes an error with
+    /// the file system's message.
     pub fn send(&self, command: &str) -> io::Result<Value> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(TIMEOUT))?;

@@ -1,4 +1,5 @@
-//! The subcommand `mount`, which mounts a faulty file system and serves it until the parent process exits.
+//! The subcommand `mount`, which mounts a faulty file system and serves it until the parent process
+//! exits.
 
 use std::{
     io::{Read, Write},
@@ -36,8 +37,8 @@ pub struct MountArgs {
     sync_backing_files: bool,
 }
 
-/// Mounts an empty file system and serves it. Exits the process when standard input is closed or the command `end`
-/// arrives.
+/// Mounts an empty file system and serves it. Exits the process when standard input is closed or
+/// the command `end` arrives.
 pub fn serve(args: MountArgs) -> anyhow::Result<()> {
     let MountArgs {
         mount_point,

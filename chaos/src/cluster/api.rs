@@ -14,8 +14,8 @@ impl Cluster {
         (self.ip(host(node)), API_PORT).into()
     }
 
-    /// Returns the API addresses of all nodes, the address for webhook receivers, and the feature level that node 0
-    /// reports.
+    /// Returns the API addresses of all nodes, the address for webhook receivers, and the feature
+    /// level that node 0 reports.
     pub fn api_config(&self) -> Result<ApiConfig> {
         let level = self.status(0)?["feature_level"].as_u64();
         Ok(ApiConfig {

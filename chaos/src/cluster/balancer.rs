@@ -14,8 +14,8 @@ use trellis_testkit::network::Network;
 
 use super::wait::wait_until;
 
-/// An HAProxy process on its own host. It distributes new connections round-robin among the nodes that report that they
-/// are ready.
+/// An HAProxy process on its own host. It distributes new connections round-robin among the nodes
+/// that report that they are ready.
 #[derive(Debug)]
 pub(super) struct Balancer {
     child: Child,

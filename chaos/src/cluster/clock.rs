@@ -12,12 +12,12 @@ use trellis_testkit::admin::http_request;
 use super::{Cluster, fake_clock::FakeClock, node_name, wait_until};
 
 impl Cluster {
-    /// Sets the node's wall clock `offset_s` seconds ahead of the real time, or behind it if negative, and verifies the
-    /// change.
+    /// Sets the node's wall clock `offset_s` seconds ahead of the real time, or behind it if
+    /// negative, and verifies the change.
     ///
-    /// The node must have libfaketime loaded, and a test process with the same clock must see the offset. After a
-    /// forward step, the node itself must also report a time that is at least that far ahead. Both checks allow an
-    /// error of 2 s.
+    /// The node must have libfaketime loaded, and a test process with the same clock must see the
+    /// offset. After a forward step, the node itself must also report a time that is at least that
+    /// far ahead. Both checks allow an error of 2 s.
     pub fn set_clock(&mut self, node: usize, offset_s: i64) -> Result<()> {
         let clock = self
             .clocks
@@ -48,7 +48,8 @@ impl Cluster {
         })
     }
 
-    /// Sets the node's wall clock without verifying the change, so that this also works on a frozen node.
+    /// Sets the node's wall clock without verifying the change, so that this also works on a frozen
+    /// node.
     pub fn set_clock_unverified(&self, node: usize, offset_s: i64) -> Result<()> {
         let clock = self
             .clocks
@@ -67,8 +68,8 @@ pub(super) fn probe_offset_s(clock: &FakeClock) -> Result<i64> {
     parse_offset_s(&output.stdout)
 }
 
-/// Returns how many seconds the `Date` header of a node's admin port is ahead of the real time. The header never moves
-/// backward, so it does not show a backward step.
+/// Returns how many seconds the `Date` header of a node's admin port is ahead of the real time. The
+/// header never moves backward, so it does not show a backward step.
 pub(super) fn reported_offset_s(admin: SocketAddr) -> Result<i64> {
     let response = http_request(admin, "GET", "/livez", "", Duration::from_secs(2))?;
     let date = response

@@ -10,7 +10,8 @@ const FAKETIME_PATHS: [&str; 2] = [
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
 ];
 
-/// A wall clock for one process, at an offset that libfaketime reads from a file. The monotonic clock is not affected.
+/// A wall clock for one process, at an offset that libfaketime reads from a file. The monotonic
+/// clock is not affected.
 #[derive(Debug)]
 pub(super) struct FakeClock {
     offset_file: PathBuf,

@@ -1,4 +1,5 @@
-//! Support for sharded clusters: selecting the current group, joining groups, and assigning tubes to them.
+//! Support for sharded clusters: selecting the current group, joining groups, and assigning tubes
+//! to them.
 
 use std::time::Duration;
 
@@ -48,15 +49,16 @@ impl Cluster {
     /// Makes a random group the current one, and returns it.
     pub fn select_random_group(&mut self, random: &mut StdRng) -> usize {
         self.current_group = match self.members.len() {
-            // Consume no random number for a single group, so that existing seeds still produce the same faults.
+            // Consume no random number for a single group, so that existing seeds still produce the
+            // same faults.
             1 => 0,
             groups => random.random_range(0..groups),
         };
         self.current_group
     }
 
-    /// Calls `action` with each group as the current one, and then restores the current group. It returns the first
-    /// error only after all calls.
+    /// Calls `action` with each group as the current one, and then restores the current group. It
+    /// returns the first error only after all calls.
     pub(super) fn for_each_group<T>(
         &mut self,
         mut action: impl FnMut(&mut Self) -> Result<T>,
@@ -89,19 +91,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks `via_node` to route a tube or tube pattern to `group`. Returns the response body if the request was
-    /// refused, and `None` on success.
+    /// Asks `via_node` to route a tube or tube pattern to `group`. Returns the response body if the
+    /// request was refused, and `None` on success.
     pub fn assign_tube(&self, via_node: usize, tube: &str, group: usize) -> Result<Option<String>> {
         let body = format!(r#"{{"pattern":"{tube}","groups":[{group}]}}"#);
         let response = self.admin_request(via_node, "POST", "/v1/routing", &body, ADMIN_TIMEOUT)?;
         Ok((response.status != 200).then_some(response.body))
     }
 
-    /// Distributes the workload's tubes and managed queues over the groups, and adds probe tubes that test the
-    /// invariants of sharding.
+    /// Distributes the workload's tubes and managed queues over the groups, and adds probe tubes
+    /// that test the invariants of sharding.
     ///
-    /// Returns the layout and the probe tubes for the history's header. With a single group, it does nothing and both
-    /// are empty.
+    /// Returns the layout and the probe tubes for the history's header. With a single group, it
+    /// does nothing and both are empty.
     pub fn distribute_tubes(
         &self,
         tubes: &[TubeName],
@@ -145,8 +147,8 @@ impl Cluster {
                 bail!("cannot place {pattern} in group {group}: {reason}");
             }
         }
-        // A probe client keeps a job in the first tube of its list. Reversing one list tests this in the last group as
-        // well as in the first.
+        // A probe client keeps a job in the first tube of its list. Reversing one list tests this
+        // in the last group as well as in the first.
         never_empty[1].reverse();
         let [waited, kept] = probes;
         let probes = ProbeTubes {

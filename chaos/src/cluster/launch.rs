@@ -25,8 +25,8 @@ use super::{
 };
 
 impl Cluster {
-    /// Creates network namespaces and the rest of the environment, starts three nodes per group, waits until they
-    /// are ready, and joins the groups into one cluster.
+    /// Creates network namespaces and the rest of the environment, starts three nodes per group,
+    /// waits until they are ready, and joins the groups into one cluster.
     pub fn launch(programs: &Programs, setup: Setup) -> Result<Self> {
         let dir = TempDir::with_prefix("trellis-chaos-")?;
         let network = Network::create()?;
@@ -113,8 +113,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts three nodes on loopback, each with the root of its own faulty file system as its data directory, and
-    /// waits until they serve clients. This needs no network namespaces, and so allows no network faults.
+    /// Starts three nodes on loopback, each with the root of its own faulty file system as its data
+    /// directory, and waits until they serve clients. This needs no network namespaces, and so
+    /// allows no network faults.
     pub(crate) fn launch_on_loopback(programs: &Programs, setup: &LoopbackSetup) -> Result<Self> {
         let mut cluster = Self::new(TempDir::with_prefix("trellis-disks-")?, 1);
         let base_port = free_base_port()?;

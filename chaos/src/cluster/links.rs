@@ -1,8 +1,8 @@
 //! TCP proxies between the nodes, which can delay, throttle and reset peer connections.
 //!
-//! Each node's host name resolves to a proxy, which identifies the calling node by its source address. The proxy
-//! connects to the called node from an address reserved for the caller, so that packet filters can still tell the nodes
-//! apart.
+//! Each node's host name resolves to a proxy, which identifies the calling node by its source
+//! address. The proxy connects to the called node from an address reserved for the caller, so that
+//! packet filters can still tell the nodes apart.
 
 use std::{
     net::SocketAddr,
@@ -25,14 +25,15 @@ use trellis_testkit::network::{Network, PEER_PORT};
 
 use super::topology::{PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, host};
 
-/// The number of chunks buffered per direction of a connection. Beyond that, a slow link applies backpressure.
+/// The number of chunks buffered per direction of a connection. Beyond that, a slow link applies
+/// backpressure.
 const CHUNKS_MAX: usize = 64;
 
 /// The maximum size of a chunk, which is the result of one read.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// The delay and bandwidth of the link between two nodes, in both directions. The default adds no delay and has no
-/// limit.
+/// The delay and bandwidth of the link between two nodes, in both directions. The default adds no
+/// delay and has no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkSettings {
     /// The minimum delay of each chunk.
@@ -113,7 +114,8 @@ impl Links {
         }
     }
 
-    /// Resets all open connections between two nodes and returns their number. The nodes can reconnect at once.
+    /// Resets all open connections between two nodes and returns their number. The nodes can
+    /// reconnect at once.
     pub fn reset_streams(&self, one: usize, other: usize) -> u64 {
         let mut streams = 0;
         for (caller, callee) in [(one, other), (other, one)] {
@@ -180,7 +182,8 @@ async fn proxy_stream(stream: TcpStream, caller: usize, callee: usize, state: Ar
         let target = state.socket_address(target, PEER_PORT);
         socket.connect(target).await
     };
-    // If the target is unreachable, reset the caller's connection, much as a refused connection would be.
+    // If the target is unreachable, reset the caller's connection, much as a refused connection
+    // would be.
     let Ok(Ok(upstream)) = tokio::time::timeout(Duration::from_secs(5), upstream).await else {
         let _ = stream.set_zero_linger();
         return;
@@ -236,6 +239,7 @@ async fn forward(mut from: tcp::OwnedReadHalf, mut to: tcp::OwnedWriteHalf, link
             link.bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }
     };
-    // The writer continues after the reader has reached the end, so that buffered chunks are still delivered.
+    // The writer continues after the reader has reached the end, so that buffered chunks are still
+    // delivered.
     tokio::join!(read, write);
 }

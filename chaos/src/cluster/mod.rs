@@ -1,13 +1,16 @@
-//! The cluster under test: server processes, and the networks, disks and clocks in which nemeses inject faults.
+//! The cluster under test: server processes, and the networks, disks and clocks in which nemeses
+//! inject faults.
 //!
-//! Each node runs on its own *host*, which is a network namespace. A group has four hosts: three for its initial
-//! members and a spare one for a node that joins. Nodes are identified by their index across all groups. [`Setup`] adds
-//! optional parts, such as proxies between the nodes.
+//! Each node runs on its own *host*, which is a network namespace. A group has four hosts: three
+//! for its initial members and a spare one for a node that joins. Nodes are identified by their
+//! index across all groups. [`Setup`] adds optional parts, such as proxies between the nodes.
 //!
-//! The disk scenarios need no network faults. Their cluster has three nodes on loopback, and no hosts.
+//! The disk scenarios need no network faults. Their cluster has three nodes on loopback, and no
+//! hosts.
 //!
-//! In a sharded cluster, methods such as [`Cluster::members`] and [`Cluster::current_leader`] refer to the *current
-//! group*. The runner selects it before it calls a nemesis, so that most nemeses need not know about groups.
+//! In a sharded cluster, methods such as [`Cluster::members`] and [`Cluster::current_leader`] refer
+//! to the *current group*. The runner selects it before it calls a nemesis, so that most nemeses
+//! need not know about groups.
 
 mod api;
 mod balancer;
@@ -62,7 +65,8 @@ pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The server processes of one run, and their environment.
 pub struct Cluster {
-    // Fields are dropped in order: the clients and processes first, then the network, then the disks.
+    // Fields are dropped in order: the clients and processes first, then the network, then the
+    // disks.
     workload: Option<Recording>,
     nodes: Vec<NodeProcess>,
     balancer: Option<Balancer>,
@@ -73,13 +77,14 @@ pub struct Cluster {
     volumes: Vec<Volume>,
     disks: Vec<Mount>,
     work_dir: TempDir,
-    /// For each group, the nodes that are members and are expected to be ready when no fault is active.
+    /// For each group, the nodes that are members and are expected to be ready when no fault is
+    /// active.
     members: Vec<Vec<usize>>,
     /// The group that nemeses currently act on.
     current_group: usize,
     frozen: Vec<usize>,
-    /// The nodes whose files were corrupted. Waiting for readiness restarts them if they exit, and rebuilds them if
-    /// they are quarantined.
+    /// The nodes whose files were corrupted. Waiting for readiness restarts them if they exit, and
+    /// rebuilds them if they are quarantined.
     damaged: Vec<usize>,
     /// The nodes that the faults of the current step affect.
     affected: Vec<usize>,
@@ -141,8 +146,8 @@ impl Cluster {
         self.nodes[node].launch.admin
     }
 
-    /// Makes each node's host name resolve on every host, to the node's proxy if there is one, and otherwise to its
-    /// peer address.
+    /// Makes each node's host name resolve on every host, to the node's proxy if there is one, and
+    /// otherwise to its peer address.
     fn publish_host_names(&self) -> Result<()> {
         let host_count = self.peer_hosts.len();
         let names: Vec<(String, Ipv4Addr)> = (0..host_count)
@@ -162,8 +167,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the addresses for the workload's clients: those of all nodes, including spare ones, and that of the load
-    /// balancer if there is one.
+    /// Returns the addresses for the workload's clients: those of all nodes, including spare ones,
+    /// and that of the load balancer if there is one.
     pub fn addresses(&self) -> Vec<NodeAddress> {
         let mut addresses: Vec<_> = (0..self.nodes.len())
             .map(|node| NodeAddress {
@@ -182,8 +187,8 @@ impl Cluster {
         addresses
     }
 
-    /// Attaches the workload. From now on, [`Self::start`], [`Self::kill`] and [`Self::record_event`] write to its
-    /// history.
+    /// Attaches the workload. From now on, [`Self::start`], [`Self::kill`] and
+    /// [`Self::record_event`] write to its history.
     pub fn set_workload(&mut self, workload: Recording) {
         self.workload = Some(workload);
     }
@@ -210,8 +215,8 @@ impl Cluster {
             .context("this scenario has no volumes")
     }
 
-    /// Returns the node's faulty file system. Fails unless the setup has `faulty_disks` or the cluster runs on
-    /// loopback.
+    /// Returns the node's faulty file system. Fails unless the setup has `faulty_disks` or the
+    /// cluster runs on loopback.
     pub fn disk(&self, node: usize) -> Result<&Mount> {
         self.disks
             .get(node)
@@ -228,7 +233,8 @@ impl Cluster {
         &self.members[self.current_group]
     }
 
-    /// Adds the node to the expected members of its group, or removes it. This does not change the Raft membership.
+    /// Adds the node to the expected members of its group, or removes it. This does not change the
+    /// Raft membership.
     pub fn set_member(&mut self, node: usize, is_member: bool) {
         let members = &mut self.members[node / HOSTS_PER_GROUP];
         members.retain(|member| *member != node);
@@ -270,7 +276,8 @@ impl Cluster {
         self.affected.clear();
     }
 
-    /// Returns whether each group would still have a majority of unaffected members if `node` failed too.
+    /// Returns whether each group would still have a majority of unaffected members if `node`
+    /// failed too.
     pub fn has_majority_without(&self, node: usize) -> bool {
         self.each_group_has_majority(|other| other != node && !self.affected.contains(&other))
     }
@@ -285,8 +292,8 @@ impl Cluster {
         groups.all(|group| group.iter().filter(|node| predicate(**node)).count() > group.len() / 2)
     }
 
-    /// Gives the node a new peer IP address and makes its host name lead there. The node listens on it from its next
-    /// start.
+    /// Gives the node a new peer IP address and makes its host name lead there. The node listens on
+    /// it from its next start.
     pub fn move_peer_address(&mut self, node: usize) -> Result<()> {
         let new_host = self.peer_hosts[node] + 20;
         self.network()?.add_address(host(node), new_host)?;
@@ -299,8 +306,8 @@ impl Cluster {
         self.publish_host_names()
     }
 
-    /// Returns all IP addresses that the node's peer traffic can use, including those of its proxy. A partition must
-    /// filter all of them.
+    /// Returns all IP addresses that the node's peer traffic can use, including those of its proxy.
+    /// A partition must filter all of them.
     pub fn peer_ips(&self, node: usize) -> Vec<Ipv4Addr> {
         let mut hosts = vec![host(node)];
         if self.peer_hosts[node] != host(node) {

@@ -14,7 +14,8 @@ use super::{Cluster, wait_until};
 pub(crate) const EXIT_DISK_FAILED: i32 = 74;
 
 impl Cluster {
-    /// Kills the node with SIGKILL, waits until its process has exited, and records that in the history.
+    /// Kills the node with SIGKILL, waits until its process has exited, and records that in the
+    /// history.
     pub fn kill(&mut self, node: usize) -> Result<()> {
         self.nodes[node].kill()?;
         self.frozen.retain(|frozen| *frozen != node);
@@ -22,7 +23,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a stopped node and records that in the history. It does not wait for the node to become ready.
+    /// Starts a stopped node and records that in the history. It does not wait for the node to
+    /// become ready.
     pub fn start(&mut self, node: usize) -> Result<()> {
         self.nodes[node].start()?;
         self.record_event(node, NodeEvent::Started);
@@ -90,14 +92,15 @@ impl Cluster {
         let _ = self.nodes[node].signal(signal);
     }
 
-    /// Waits for the node's process to exit. The error for a timeout includes the end of each node's log.
+    /// Waits for the node's process to exit. The error for a timeout includes the end of each
+    /// node's log.
     pub(crate) fn wait_for_exit(&mut self, node: usize, timeout: Duration) -> Result<ExitStatus> {
         let status = self.nodes[node].wait_for_exit(timeout);
         status.with_context(|| self.log_tails())
     }
 
-    /// Kills the nodes and then cuts the power of their disks. `options` are passed to the command `cut`, with a
-    /// different seed for each disk.
+    /// Kills the nodes and then cuts the power of their disks. `options` are passed to the command
+    /// `cut`, with a different seed for each disk.
     ///
     /// Returns what each disk lost. The nodes stay stopped, and their fault rules are removed.
     pub(crate) fn cut_power(

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 pub struct Programs {
     /// The `trellis` binary under test.
     pub server: PathBuf,
-    /// A program whose subcommand `mount` serves a faulty file system: `trellis-chaos` or `trellis-chaos-disk`.
+    /// A program whose subcommand `mount` serves a faulty file system: `trellis-chaos` or
+    /// `trellis-chaos-disk`.
     pub disk: PathBuf,
 }
 
@@ -22,8 +23,8 @@ pub struct Setup {
     pub fake_clocks: bool,
     /// Each node's data directory is on its own small file system, which can be filled up.
     pub small_volumes: bool,
-    /// Each node's data directory is on a FUSE file system that injects faults. This cannot be combined with
-    /// `small_volumes`.
+    /// Each node's data directory is on a FUSE file system that injects faults. This cannot be
+    /// combined with `small_volumes`.
     pub faulty_disks: bool,
     /// The cluster has two groups, between which the tubes are divided.
     pub sharded: bool,

@@ -16,7 +16,8 @@ use trellis_testkit::admin::{self, HttpResponse, http_request};
 
 use super::{Cluster, READY_TIMEOUT, node_name, wait::POLL_INTERVAL, wait_until};
 
-/// The timeout of a status request. It allows for a busy machine; a dead node refuses the connection at once.
+/// The timeout of a status request. It allows for a busy machine; a dead node refuses the
+/// connection at once.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a connected majority may take to elect a leader.
@@ -35,8 +36,8 @@ impl Cluster {
         Ok(serde_json::from_str(&response.body)?)
     }
 
-    /// Sends a request to the node's admin port, as the CLI does. An HTTP error status is returned as a response, not
-    /// as an error.
+    /// Sends a request to the node's admin port, as the CLI does. An HTTP error status is returned
+    /// as a response, not as an error.
     pub fn admin_request(
         &self,
         node: usize,
@@ -68,8 +69,8 @@ impl Cluster {
         members.into_iter().filter(is_running).collect()
     }
 
-    /// Returns the running member that claims to lead the current group, and its term. If several do, the highest term
-    /// wins.
+    /// Returns the running member that claims to lead the current group, and its term. If several
+    /// do, the highest term wins.
     pub fn current_leader(&mut self) -> Option<(usize, u64)> {
         let running = self.running_members();
         let claims = running.into_iter().filter_map(|node| {
@@ -87,7 +88,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the current group's leader, or a random running member if there is no leader at the moment.
+    /// Returns the current group's leader, or a random running member if there is no leader at the
+    /// moment.
     pub fn leader_or_any(&mut self, random: &mut StdRng) -> Result<usize> {
         if let Some((leader, _)) = self.current_leader() {
             return Ok(leader);
@@ -110,7 +112,8 @@ impl Cluster {
         Ok(followers[random.random_range(0..followers.len())])
     }
 
-    /// Waits up to [`LEADER_TIMEOUT`] until a node other than `old_leader` leads the current group, and returns it.
+    /// Waits up to [`LEADER_TIMEOUT`] until a node other than `old_leader` leads the current group,
+    /// and returns it.
     pub fn wait_for_new_leader(&mut self, old_leader: usize) -> Result<usize> {
         wait_until(LEADER_TIMEOUT, "another node leads", || {
             match self.current_leader() {
@@ -120,13 +123,13 @@ impl Cluster {
         })
     }
 
-    /// Waits until all members of all groups are ready, and each leader reports exactly the expected number of members,
-    /// all of them live voters. Returns the time that took.
+    /// Waits until all members of all groups are ready, and each leader reports exactly the
+    /// expected number of members, all of them live voters. Returns the time that took.
     ///
     /// # Errors
     ///
-    /// Fails if a group takes longer than `timeout`. The error includes the log tails of its members that are not
-    /// ready.
+    /// Fails if a group takes longer than `timeout`. The error includes the log tails of its
+    /// members that are not ready.
     pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<Duration> {
         let start = Instant::now();
         self.for_each_group(|cluster| cluster.wait_until_group_ready(timeout))?;
@@ -182,8 +185,8 @@ impl Cluster {
         }
     }
 
-    /// Acts as the supervisor and operator of a damaged node: restarts it if it has exited, and rebuilds it if it is
-    /// quarantined.
+    /// Acts as the supervisor and operator of a damaged node: restarts it if it has exited, and
+    /// rebuilds it if it is quarantined.
     fn restart_or_rebuild(&mut self, node: usize) -> Result<()> {
         if !self.nodes[node].is_alive() {
             let code = self.nodes[node].exit_code();
@@ -202,7 +205,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the members of each group report the same digest at the same log index. Returns the digests as text.
+    /// Waits until the members of each group report the same digest at the same log index. Returns
+    /// the digests as text.
     pub fn wait_for_equal_digests(&mut self, timeout: Duration) -> Result<String> {
         let digests = self.for_each_group(|cluster| cluster.wait_for_group_digest(timeout))?;
         Ok(digests.join(", "))
@@ -226,8 +230,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until these nodes serve clients, and returns the time that took. Fails early if the node that it is waiting
-    /// for exits.
+    /// Waits until these nodes serve clients, and returns the time that took. Fails early if the
+    /// node that it is waiting for exits.
     pub(crate) fn wait_until_serving(&mut self, nodes: &[usize]) -> Result<Duration> {
         let start = Instant::now();
         for node in nodes {
@@ -247,15 +251,16 @@ impl Cluster {
         Ok(start.elapsed())
     }
 
-    /// Returns whether the node passes its readiness probe and accepts client connections. It waits longer for a
-    /// response than [`Self::is_ready`].
+    /// Returns whether the node passes its readiness probe and accepts client connections. It waits
+    /// longer for a response than [`Self::is_ready`].
     pub(crate) fn is_serving(&self, node: usize) -> bool {
         admin::get(self.admin_address(node), "/readyz").is_ok()
             && TcpStream::connect_timeout(&self.client_address(node), Duration::from_secs(1))
                 .is_ok()
     }
 
-    /// Waits until all members respond to `stats` and exactly one claims to be the leader, and returns that node.
+    /// Waits until all members respond to `stats` and exactly one claims to be the leader, and
+    /// returns that node.
     pub(crate) fn wait_for_sole_leader(&self) -> Result<usize> {
         let nodes = self.members();
         let deadline = Instant::now() + READY_TIMEOUT;

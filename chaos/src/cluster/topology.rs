@@ -10,10 +10,11 @@ pub(super) const HOSTS_PER_GROUP: usize = INITIAL_MEMBERS + 1;
 
 /// The last byte of the load balancer's IP address.
 pub(super) const BALANCER_HOST: u8 = 200;
-/// Added to the last byte of a node's address to get the address on which the proxy for its peer port listens.
+/// Added to the last byte of a node's address to get the address on which the proxy for its peer
+/// port listens.
 pub(super) const PROXY_LISTEN_OFFSET: u8 = 100;
-/// Added to the last byte of a node's address to get the source address from which the proxy connects on that node's
-/// behalf.
+/// Added to the last byte of a node's address to get the source address from which the proxy
+/// connects on that node's behalf.
 pub(super) const PROXY_SOURCE_OFFSET: u8 = 150;
 
 /// The load balancer's name in the history.

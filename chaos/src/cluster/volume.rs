@@ -9,7 +9,8 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-/// The size of a volume. At this size, a node's default threshold for low disk space is a tenth of the file system.
+/// The size of a volume. At this size, a node's default threshold for low disk space is a tenth of
+/// the file system.
 const VOLUME_BYTES: u64 = 640 << 20;
 
 /// An ext4 file system for one node, mounted from an image file. Dropping this unmounts it.
@@ -45,8 +46,8 @@ impl Volume {
         Ok(stats.f_bavail * stats.f_frsize)
     }
 
-    /// Grows a ballast file until about `target_free` bytes are free. With 0, it writes until the file system is
-    /// completely full.
+    /// Grows a ballast file until about `target_free` bytes are free. With 0, it writes until the
+    /// file system is completely full.
     pub fn fill(&self, target_free: u64) -> Result<()> {
         let mut ballast = fs::File::options()
             .create(true)

@@ -12,8 +12,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Shorter than [`RETRY_INTERVAL`], because the time that a poll returns is a measurement.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Calls `attempt` until it succeeds, and returns its value. After `timeout`, it returns the latest error with
-/// `description` as context.
+/// Calls `attempt` until it succeeds, and returns its value. After `timeout`, it returns the latest
+/// error with `description` as context.
 pub(crate) fn wait_until<T>(
     timeout: Duration,
     description: &str,
@@ -33,8 +33,8 @@ pub(crate) fn wait_until<T>(
     }
 }
 
-/// Polls `condition` until it is true and returns the time that took. Fails after `timeout`, or as soon as `condition`
-/// returns an error.
+/// Polls `condition` until it is true and returns the time that took. Fails after `timeout`, or as
+/// soon as `condition` returns an error.
 pub(crate) fn poll_until(
     description: &str,
     timeout: Duration,

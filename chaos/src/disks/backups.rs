@@ -1,5 +1,5 @@
-//! Scenario: the power is cut during `backup save` and `restore`, after increasing numbers of writes, syncs and file
-//! creations.
+//! Scenario: the power is cut during `backup save` and `restore`, after increasing numbers of
+//! writes, syncs and file creations.
 
 use std::{
     net::Ipv4Addr,
@@ -54,8 +54,8 @@ impl BackupFixture<'_> {
         Ok(command.spawn()?)
     }
 
-    /// Runs a `trellis` command and returns its exit code and JSON output. If the output is not JSON, it returns stderr
-    /// as a string instead.
+    /// Runs a `trellis` command and returns its exit code and JSON output. If the output is not
+    /// JSON, it returns stderr as a string instead.
     fn run_command(&self, args: &[&str]) -> Result<(i32, Value)> {
         let output = self.spawn(args)?.wait_with_output()?;
         let response = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
@@ -64,8 +64,8 @@ impl BackupFixture<'_> {
         Ok((output.status.code().unwrap_or(-1), response))
     }
 
-    /// Runs a `trellis` command and cuts the power once it has issued more than `after` operations of the given type.
-    /// Returns false if the command finished before that.
+    /// Runs a `trellis` command and cuts the power once it has issued more than `after` operations
+    /// of the given type. Returns false if the command finished before that.
     fn run_with_power_cut(&mut self, args: &[&str], operation: &str, after: u64) -> Result<bool> {
         let hang_rule = format!("on {operation} hang 3600 after={after} times=1");
         self.disk.send(&hang_rule)?;
@@ -86,7 +86,8 @@ impl BackupFixture<'_> {
             let keep = ["nothing", "prefix", "pages"][self.random.random_range(0..3)];
             let names = ["nothing", "prefix"][self.random.random_range(0..2)];
             let seed: u32 = self.random.random();
-            // Kill the process first, because the power cut ends the hang and would let it continue.
+            // Kill the process first, because the power cut ends the hang and would let it
+            // continue.
             child.kill()?;
             self.disk
                 .send(&format!("cut keep={keep} names={names} seed={seed}"))?;
@@ -98,8 +99,8 @@ impl BackupFixture<'_> {
     }
 }
 
-/// Verifies that an interrupted save leaves a complete backup or none, and that an interrupted restore leaves a
-/// complete data directory or can be repeated.
+/// Verifies that an interrupted save leaves a complete backup or none, and that an interrupted
+/// restore leaves a complete data directory or can be repeated.
 pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
     let dir = tempfile::TempDir::with_prefix("trellis-backups-")?;
     let path_of = |name: &str| dir.path().join(name);
@@ -155,8 +156,8 @@ pub(super) fn power_cuts(context: &ScenarioContext) -> Result<Outcome> {
     Ok(outcome)
 }
 
-/// Calls `attempt` with increasingly late power cuts for each type of operation, until the command finishes without
-/// one.
+/// Calls `attempt` with increasingly late power cuts for each type of operation, until the command
+/// finishes without one.
 ///
 /// Returns the number of power cuts, and how many of them left a complete result.
 fn cut_at_each_operation(
@@ -184,15 +185,16 @@ fn cut_at_each_operation(
                     complete += u64::from(was_complete);
                 }
             }
-            // Increase the step gradually, because a restore issues thousands of writes, mostly to one large file.
+            // Increase the step gradually, because a restore issues thousands of writes, mostly to
+            // one large file.
             after += step.max(after / 10);
         }
     }
     Ok((cuts, complete))
 }
 
-/// Saves a backup with a power cut, and verifies the file if there is one. Returns whether it exists, or `None` if the
-/// save finished without a power cut.
+/// Saves a backup with a power cut, and verifies the file if there is one. Returns whether it
+/// exists, or `None` if the save finished without a power cut.
 fn save_with_power_cut(
     fixture: &mut BackupFixture<'_>,
     dir: &Path,
@@ -222,8 +224,9 @@ fn save_with_power_cut(
     Ok(Some(true))
 }
 
-/// Restores a backup with a power cut, repeats the restore, and verifies the number of jobs. Returns whether the first
-/// restore was already complete, or `None` if it finished without a power cut.
+/// Restores a backup with a power cut, repeats the restore, and verifies the number of jobs.
+/// Returns whether the first restore was already complete, or `None` if it finished without a power
+/// cut.
 fn restore_with_power_cut(
     fixture: &mut BackupFixture<'_>,
     dir: &Path,

@@ -1,5 +1,5 @@
-//! Scenario: one file of one node is damaged while another node lags, so that these two could form a majority without
-//! the newest jobs. No acknowledged job may be lost.
+//! Scenario: one file of one node is damaged while another node lags, so that these two could form
+//! a majority without the newest jobs. No acknowledged job may be lost.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SECTOR_BYTES: usize = 512;
 
-/// The name of a kind of file, and a predicate that recognizes it by its path within the data directory.
+/// The name of a kind of file, and a predicate that recognizes it by its path within the data
+/// directory.
 type FileKind = (&'static str, fn(&str) -> bool);
 
 const SEGMENT: &str = "log segment";
@@ -73,12 +74,12 @@ const DAMAGES: [Damage; 4] = [
     Damage::RolledBack,
 ];
 
-/// The contents of a data directory's files, by relative path. The unused sectors at the end of log segments are
-/// omitted.
+/// The contents of a data directory's files, by relative path. The unused sectors at the end of log
+/// segments are omitted.
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// Each round takes one kind of file, starting with log segments, and tests every type of damage on it, each in a new
-/// cluster.
+/// Each round takes one kind of file, starting with log segments, and tests every type of damage on
+/// it, each in a new cluster.
 pub(super) fn damaged_files(context: &ScenarioContext) -> Result<Outcome> {
     let mut kinds = FILE_KINDS;
     kinds[1..].shuffle(&mut StdRng::seed_from_u64(context.seed));
@@ -129,8 +130,8 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
     take_snapshot(&cluster, damaged)?;
     let older_files = read_files(&directory)?;
     put_jobs(&cluster, damaged, &mut jobs)?;
-    // A second snapshot would make the stored state newer than a rolled-back log, which would reveal the damage. Skip
-    // it for log segments.
+    // A second snapshot would make the stored state newer than a rolled-back log, which would
+    // reveal the damage. Skip it for log segments.
     if kind.0 != SEGMENT {
         take_snapshot(&cluster, damaged)?;
     }
@@ -178,8 +179,8 @@ fn run_case(context: &ScenarioContext, kind: &FileKind, damage: Damage) -> Resul
     Ok("detected by the intact node")
 }
 
-/// Damages the last file of this kind, in path order. Returns false if a rollback finds no file with a different older
-/// version.
+/// Damages the last file of this kind, in path order. Returns false if a rollback finds no file
+/// with a different older version.
 fn apply_damage(
     damage: Damage,
     kind: &FileKind,
@@ -224,7 +225,8 @@ fn apply_damage(
     Ok(true)
 }
 
-/// Recovers the cluster from `survivor` and rebuilds the other nodes, as docs/errors/quarantined.md describes.
+/// Recovers the cluster from `survivor` and rebuilds the other nodes, as docs/errors/quarantined.md
+/// describes.
 fn recover(cluster: &mut Cluster, survivor: usize, others: [usize; 2]) -> Result<()> {
     let log = cluster.log(survivor);
     ensure!(log.contains("has lost committed entries"), Violation(log));
@@ -256,7 +258,8 @@ fn kill(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
     Ok(())
 }
 
-/// Puts 20 jobs and adds them to `jobs`. Every second body is large enough to be stored in a blob file.
+/// Puts 20 jobs and adds them to `jobs`. Every second body is large enough to be stored in a blob
+/// file.
 fn put_jobs(cluster: &Cluster, node: usize, jobs: &mut BTreeMap<JobId, String>) -> Result<()> {
     let mut client = Client::connect(cluster.client_address(node))?;
     for repeats in [3, 3_000].repeat(10) {

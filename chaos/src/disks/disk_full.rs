@@ -29,8 +29,8 @@ const LOW_THRESHOLD_BYTES: u64 = 32 * 1024 * 1024;
 /// The free space that the scenario leaves on a disk, which is below the threshold.
 const FREE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The size of a filler file. The smaller of `disk_low_bytes` and `disk_low_percent` applies, so on a tiny disk the
-/// threshold would be too low.
+/// The size of a filler file. The smaller of `disk_low_bytes` and `disk_low_percent` applies, so on
+/// a tiny disk the threshold would be too low.
 const BALLAST_BYTES: u64 = 256 * 1024 * 1024;
 
 /// How long the cluster may take to start refusing puts, or to accept them again.
@@ -63,10 +63,11 @@ fn delete(address: SocketAddr, job: JobId) -> Result<Reply> {
     Ok(client.request(&Request::Delete(job))?)
 }
 
-/// Both followers run low on disk space and then recover. Meanwhile every node must refuse puts but accept deletes.
+/// Both followers run low on disk space and then recover. Meanwhile every node must refuse puts but
+/// accept deletes.
 ///
-/// This scenario puts its own jobs, so it records no history. `make chaos SCENARIO=disk-low` tests the same fault under
-/// a recorded workload.
+/// This scenario puts its own jobs, so it records no history. `make chaos SCENARIO=disk-low` tests
+/// the same fault under a recorded workload.
 pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
     let cluster = context.launch_with(&LoopbackSetup {
         settings: vec![
@@ -155,8 +156,8 @@ pub(super) fn low_space(context: &ScenarioContext) -> Result<Outcome> {
         ))
 }
 
-/// Writes to the log, state or snapshot directory of one node fail with `ENOSPC`. The node must exit with code 74, and
-/// work again after a restart.
+/// Writes to the log, state or snapshot directory of one node fail with `ENOSPC`. The node must
+/// exit with code 74, and work again after a restart.
 pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = context.launch()?;
     let workload = Workload::start(
@@ -187,7 +188,8 @@ pub(super) fn no_space(context: &ScenarioContext) -> Result<Outcome> {
         let start = Instant::now();
         poll_until("a write to fail", EXIT_TIMEOUT, || {
             if subdir != "log" {
-                // The state is written only occasionally, so request a snapshot to force a write now.
+                // The state is written only occasionally, so request a snapshot to force a write
+                // now.
                 let _ = post(cluster.admin_address(node), "/v1/snapshot");
             }
             Ok(cluster.disk(node)?.rule_hits()? > 0)

@@ -13,8 +13,8 @@ use crate::cluster::{INITIAL_MEMBERS, poll_until};
 /// How long it may take for the rule to trigger, or for a node to exit.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One write to a follower's log is lost or lands a page too far, and the follower is then killed and restarted. It
-/// must either refuse to start or run without violating an invariant.
+/// One write to a follower's log is lost or lands a page too far, and the follower is then killed
+/// and restarted. It must either refuse to start or run without violating an invariant.
 pub(super) fn lost_write(context: &ScenarioContext) -> Result<Outcome> {
     let mut random = StdRng::seed_from_u64(context.seed);
     let mut cluster = context.launch()?;

@@ -1,10 +1,12 @@
 //! The disk scenarios, which are scripts instead of sequences of nemeses.
 //!
-//! Most of them start three nodes on loopback, each on its own faulty file system, inject faults under a recorded
-//! workload, and pass the history to the checker. The others verify their expectations directly.
+//! Most of them start three nodes on loopback, each on its own faulty file system, inject faults
+//! under a recorded workload, and pass the history to the checker. The others verify their
+//! expectations directly.
 //!
-//! Unlike the nemeses for the same faults, they pace themselves by replies and require no minimum rate, so they also
-//! run on a slow machine. A disk scenario and a nemesis can have the same name, such as `power-cut`.
+//! Unlike the nemeses for the same faults, they pace themselves by replies and require no minimum
+//! rate, so they also run on a slow machine. A disk scenario and a nemesis can have the same name,
+//! such as `power-cut`.
 
 mod backups;
 mod context;
@@ -147,7 +149,8 @@ impl DiskScenario {
         })
     }
 
-    /// Runs the scenario and prints its progress. An error inside the scenario becomes part of its result.
+    /// Runs the scenario and prints its progress. An error inside the scenario becomes part of its
+    /// result.
     pub fn run(&self, seed: u64, settings: &DiskSettings) -> Result<RunResult> {
         let start = Instant::now();
         let started_at = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
@@ -189,8 +192,8 @@ impl DiskScenario {
     }
 }
 
-/// Adds the checker's verdict and counts to the result. With `expects_violation`, only a history with a violation is
-/// accepted.
+/// Adds the checker's verdict and counts to the result. With `expects_violation`, only a history
+/// with a violation is accepted.
 fn apply_checker_verdict(result: &mut RunResult, checked: CheckedHistory, expects_violation: bool) {
     let verdict = checked.verdict;
     result.acknowledged = verdict.coverage.acknowledged;

@@ -7,7 +7,8 @@ use serde_json::{Map, Value};
 use super::workload::CheckedHistory;
 use crate::result::FaultRecord;
 
-/// Marks an error as misbehavior of the server, which fails the run. Any other error makes the run inconclusive.
+/// Marks an error as misbehavior of the server, which fails the run. Any other error makes the run
+/// inconclusive.
 #[derive(Debug)]
 pub(super) struct Violation(pub(super) String);
 
@@ -57,8 +58,8 @@ impl Outcome {
         self.require(condition, failure)
     }
 
-    /// Makes the run inconclusive unless `condition` is true. This is for the effect of a fault, and for time limits
-    /// that a busy machine can miss.
+    /// Makes the run inconclusive unless `condition` is true. This is for the effect of a fault,
+    /// and for time limits that a busy machine can miss.
     pub(super) fn require(mut self, condition: bool, failure: impl Into<String>) -> Self {
         if !condition {
             self.failures.push(failure.into());

@@ -10,7 +10,8 @@ use trellis_checker::history::NodeEvent;
 use super::{context::ScenarioContext, outcome::Outcome, sync_error::post, workload::Workload};
 use crate::cluster::INITIAL_MEMBERS;
 
-/// Cuts the power of `count` random nodes at once in each round. The rounds differ in which unsynced data survives.
+/// Cuts the power of `count` random nodes at once in each round. The rounds differ in which
+/// unsynced data survives.
 pub(super) fn power_cuts(
     context: &ScenarioContext,
     count: usize,
@@ -30,13 +31,15 @@ pub(super) fn power_cuts(
         for node in &victims {
             cluster.disk(*node)?.send("on sync delay 15")?;
         }
-        // In every second round, also start a snapshot, so that new files and directory entries are unsynced too.
+        // In every second round, also start a snapshot, so that new files and directory entries are
+        // unsynced too.
         if round % 2 == 0 {
             let sync_mode = ["names strict", "names journal"][round as usize / 2 % 2];
             for node in &victims {
                 cluster.disk(*node)?.send(sync_mode)?;
                 let admin = cluster.admin_address(*node);
-                // The request ends at the latest when the node is killed, so the thread is not joined.
+                // The request ends at the latest when the node is killed, so the thread is not
+                // joined.
                 thread::spawn(move || post(admin, "/v1/snapshot"));
             }
         }
@@ -85,7 +88,8 @@ pub(super) fn power_cuts(
         ))
 }
 
-/// Tests the test setup: if all disks ignore syncs, a power cut loses acknowledged jobs, and the checker must notice.
+/// Tests the test setup: if all disks ignore syncs, a power cut loses acknowledged jobs, and the
+/// checker must notice.
 pub(super) fn ignored_syncs(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = context.launch()?;
     let workload = Workload::start(

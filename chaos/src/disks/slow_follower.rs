@@ -139,8 +139,8 @@ fn summarize(samples: &[LatencySample], phases: &[u32]) -> LatencySummary {
     }
 }
 
-/// Makes a follower's disk 100 times slower and then freezes the follower, twice each, with a healthy phase before each
-/// fault.
+/// Makes a follower's disk 100 times slower and then freezes the follower, twice each, with a
+/// healthy phase before each fault.
 pub(super) fn slow_follower(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = context.launch_with(&LoopbackSetup {
         sync_backing_files: true,

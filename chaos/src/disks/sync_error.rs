@@ -1,5 +1,5 @@
-//! Scenarios: one sync fails. The node must stop acknowledging changes (I19), and exit with one error message and a
-//! dedicated exit code.
+//! Scenarios: one sync fails. The node must stop acknowledging changes (I19), and exit with one
+//! error message and a dedicated exit code.
 
 use std::time::Duration;
 
@@ -58,7 +58,8 @@ pub(super) fn inject_and_wait_for_exit(
     Ok(exit)
 }
 
-/// Removes the node's fault rules, restarts it, waits until it is ready, and records the end of the fault.
+/// Removes the node's fault rules, restarts it, waits until it is ready, and records the end of the
+/// fault.
 pub(super) fn heal_and_restart(
     cluster: &mut Cluster,
     workload: &Workload,
@@ -74,7 +75,8 @@ pub(super) fn heal_and_restart(
 }
 
 impl NodeExit {
-    /// Adds a failure to `outcome` unless the exit code is 74 and the log ends with its only fatal error.
+    /// Adds a failure to `outcome` unless the exit code is 74 and the log ends with its only fatal
+    /// error.
     pub(super) fn check(&self, outcome: Outcome, role: &str) -> Outcome {
         let (code, last_line, error_lines) = (self.code, &self.last_line, self.error_lines);
         outcome

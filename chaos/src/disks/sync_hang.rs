@@ -13,11 +13,12 @@ use crate::cluster::{INITIAL_MEMBERS, poll_until};
 /// How long each sync hangs.
 const HANG_SECONDS: u64 = 30;
 
-/// The longest acceptable time until another node leads: 2 s to detect the stall (design 10.7), plus an election.
+/// The longest acceptable time until another node leads: 2 s to detect the stall (design 10.7),
+/// plus an election.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// Makes the syncs of the leader's log hang. Another node must take over, and the old leader must become unready and
-/// exit.
+/// Makes the syncs of the leader's log hang. Another node must take over, and the old leader must
+/// become unready and exit.
 pub(super) fn leader_sync_hangs(context: &ScenarioContext) -> Result<Outcome> {
     let mut cluster = context.launch()?;
     let workload = Workload::start(

@@ -23,7 +23,8 @@ use crate::{
 /// How long [`Workload::wait_for_replies`] waits.
 const REPLIES_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Clients that run against the cluster and record a history, to which the scenario adds its faults.
+/// Clients that run against the cluster and record a history, to which the scenario adds its
+/// faults.
 pub(super) struct Workload {
     history_path: PathBuf,
     recording: Recording,
@@ -43,7 +44,8 @@ pub(super) struct CheckedHistory {
 }
 
 impl Workload {
-    /// Starts the clients. The history is inconclusive unless it contains at least `faults_min` faults.
+    /// Starts the clients. The history is inconclusive unless it contains at least `faults_min`
+    /// faults.
     pub(super) fn start(
         cluster: &Cluster,
         scenario: &str,
@@ -178,7 +180,8 @@ fn collect_faults(scenario: &str, records: &[Record]) -> Vec<FaultRecord> {
     faults
 }
 
-/// Returns the key that pairs a fault's start with its end, whose records may list the nodes in different orders.
+/// Returns the key that pairs a fault's start with its end, whose records may list the nodes in
+/// different orders.
 fn sorted(nodes: &[String]) -> Vec<String> {
     let mut nodes = nodes.to_vec();
     nodes.sort();

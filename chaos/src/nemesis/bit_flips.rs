@@ -24,8 +24,9 @@ enum FlipTarget {
     Snapshot,
 }
 
-/// Kills a follower and flips one bit in one of its files. The node must either detect the damage or be unaffected by
-/// it. The checker and the final comparison of digests would reveal silent corruption.
+/// Kills a follower and flips one bit in one of its files. The node must either detect the damage
+/// or be unaffected by it. The checker and the final comparison of digests would reveal silent
+/// corruption.
 #[derive(Debug)]
 pub(super) struct BitFlip {
     target: FlipTarget,
@@ -64,7 +65,8 @@ impl BitFlip {
         let mut candidates = list_files(&data_dir.join(dir))?;
         candidates.retain(|file| {
             let file_name = file.file_name().unwrap_or_default().to_string_lossy();
-            // Skip RocksDB's diagnostic logs, lock file and options files, whose contents the node does not depend on.
+            // Skip RocksDB's diagnostic logs, lock file and options files, whose contents the node
+            // does not depend on.
             let is_read = !file_name.starts_with("LOG")
                 && file_name != "LOCK"
                 && !file_name.starts_with("OPTIONS");

@@ -101,7 +101,8 @@ impl Nemesis for ClockStrobe {
     }
 }
 
-/// Imitates a paused virtual machine: it freezes the leader and advances its wall clock by five minutes meanwhile.
+/// Imitates a paused virtual machine: it freezes the leader and advances its wall clock by five
+/// minutes meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct PausedMachine {
     node: Option<usize>,

@@ -9,7 +9,8 @@ use trellis_checker::history::NodeEvent;
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, EXIT_DISK_FAILED, node_name, wait_until};
 
-/// An amount of free space that is below the threshold for low disk space, but enough for the node to keep running.
+/// An amount of free space that is below the threshold for low disk space, but enough for the node
+/// to keep running.
 const LOW_FREE_BYTES: u64 = 48 << 20;
 
 /// How long the cluster may take to notice that disks have become low or have recovered.
@@ -31,7 +32,8 @@ fn wait_for_puts_refused(cluster: &mut Cluster, expected: bool) -> Result<()> {
     )
 }
 
-/// The disks of a majority are low on space, so puts are refused. A single node would be excluded instead.
+/// The disks of a majority are low on space, so puts are refused. A single node would be excluded
+/// instead.
 #[derive(Debug, Default)]
 pub(super) struct LowDiskSpace {
     nodes: Vec<usize>,

@@ -13,7 +13,8 @@ use crate::cluster::{Cluster, EXIT_DISK_FAILED, node_name, wait_until};
 /// How long it may take for a fault rule to trigger, or for the node to exit because of it.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Makes one sync of a node's log fail. A retry would succeed, but the node must exit instead of trying.
+/// Makes one sync of a node's log fail. A retry would succeed, but the node must exit instead of
+/// trying.
 #[derive(Debug, Default)]
 pub(super) struct SyncFailure {
     node: Option<usize>,
@@ -52,7 +53,8 @@ impl Nemesis for SyncFailure {
     }
 }
 
-/// Makes every sync of the leader's log hang. Another node must take over, and the old leader must exit.
+/// Makes every sync of the leader's log hang. Another node must take over, and the old leader must
+/// exit.
 #[derive(Debug, Default)]
 pub(super) struct SyncHang {
     node: Option<usize>,
@@ -77,11 +79,12 @@ impl Nemesis for SyncHang {
         let Some(node) = self.node.take() else {
             return Ok(());
         };
-        // The node stops 10 s after a sync began to hang. Its process cannot exit until the sync returns, but it no
-        // longer responds.
+        // The node stops 10 s after a sync began to hang. Its process cannot exit until the sync
+        // returns, but it no longer responds.
         wait_until(Duration::from_secs(30), "the node stops responding", || {
             let admin = cluster.node(node).launch.admin;
-            // The kernel still accepts connections on the node's port, so test with a whole request.
+            // The kernel still accepts connections on the node's port, so test with a whole
+            // request.
             match http_request(admin, "GET", "/livez", "", Duration::from_secs(2)) {
                 Ok(_) => bail!("{} still responds", node_name(node)),
                 Err(_) => Ok(()),
@@ -157,7 +160,8 @@ impl Nemesis for PowerCut {
         while victims.len() > self.count {
             victims.swap_remove(random.random_range(0..victims.len()));
         }
-        // Freeze all victims first, so that none of them writes and syncs in reaction to another's death.
+        // Freeze all victims first, so that none of them writes and syncs in reaction to another's
+        // death.
         for node in &victims {
             cluster.freeze(*node)?;
         }

@@ -1,4 +1,5 @@
-//! Nemeses that tamper with a stopped node's data directory: a stale copy, deletion, and a torn write.
+//! Nemeses that tamper with a stopped node's data directory: a stale copy, deletion, and a torn
+//! write.
 
 use std::{
     fs,
@@ -15,8 +16,8 @@ use trellis_store::tamper::inject_torn_write;
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, node_name};
 
-/// The exit code of a node that must not use its data directory, for example because it is stale or belongs to a
-/// removed member.
+/// The exit code of a node that must not use its data directory, for example because it is stale or
+/// belongs to a removed member.
 pub(super) const EXIT_INCOMPATIBLE: i32 = 76;
 
 /// How long a node may take to learn from its peers that it must not participate, and to exit.
@@ -66,8 +67,8 @@ pub(super) fn wait_for_rejection(cluster: &mut Cluster, node: usize) -> Result<(
     Ok(())
 }
 
-/// Replaces a follower's data directory with an older copy. The node must refuse to run with it, and then rejoins with
-/// an empty directory.
+/// Replaces a follower's data directory with an older copy. The node must refuse to run with it,
+/// and then rejoins with an empty directory.
 #[derive(Debug, Default)]
 pub(super) struct StaleDataDir {
     node: Option<usize>,
@@ -142,7 +143,8 @@ impl Nemesis for DeletedDataDir {
     }
 }
 
-/// Kills a follower and appends some of the sectors of an incomplete write to its log, as a power cut would.
+/// Kills a follower and appends some of the sectors of an incomplete write to its log, as a power
+/// cut would.
 #[derive(Debug, Default)]
 pub(super) struct TornWrite {
     node: Option<usize>,

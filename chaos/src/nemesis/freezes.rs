@@ -14,7 +14,8 @@ pub(super) struct Freeze {
     targets_leader: bool,
     seconds: u64,
     victim: Option<usize>,
-    /// Whether the frozen node was the leader and a majority is unaffected, so that another node must take over.
+    /// Whether the frozen node was the leader and a majority is unaffected, so that another node
+    /// must take over.
     expects_new_leader: bool,
 }
 

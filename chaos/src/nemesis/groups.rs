@@ -24,7 +24,8 @@ const MOVE_COUNT: usize = 6;
 /// How long one move is retried. A move succeeds only at a moment when the tube is empty.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Installs a filter on each of `nodes` that applies the iptables `target` to all packets from `sources`.
+/// Installs a filter on each of `nodes` that applies the iptables `target` to all packets from
+/// `sources`.
 fn install_filters(
     cluster: &Cluster,
     nodes: &[usize],
@@ -85,8 +86,8 @@ impl Nemesis for GroupPartition {
     }
 }
 
-/// Kills the leader and a follower of one group. The checker verifies that this delays only operations that involve
-/// that group (G9).
+/// Kills the leader and a follower of one group. The checker verifies that this delays only
+/// operations that involve that group (G9).
 #[derive(Debug, Default)]
 pub(super) struct KillMajority {
     victims: Vec<usize>,
@@ -115,8 +116,8 @@ impl Nemesis for KillMajority {
     }
 }
 
-/// Kills the member of the current group that receives the most packets from other groups, because it holds sessions of
-/// their clients.
+/// Kills the member of the current group that receives the most packets from other groups, because
+/// it holds sessions of their clients.
 #[derive(Debug, Default)]
 pub(super) struct KillBusiestNode {
     victim: Option<usize>,
@@ -155,7 +156,8 @@ impl Nemesis for KillBusiestNode {
     }
 }
 
-/// Moves a tube back and forth between the groups. A move is refused while the tube has jobs, so each one is retried.
+/// Moves a tube back and forth between the groups. A move is refused while the tube has jobs, so
+/// each one is retried.
 #[derive(Debug)]
 pub(super) struct MoveTube;
 

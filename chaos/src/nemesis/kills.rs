@@ -53,8 +53,8 @@ impl Nemesis for Kill {
     }
 }
 
-/// Kills and immediately restarts the leader five times, without waiting for the cluster to recover. If there is no
-/// leader, it kills a random node.
+/// Kills and immediately restarts the leader five times, without waiting for the cluster to
+/// recover. If there is no leader, it kills a random node.
 #[derive(Debug, Default)]
 pub(super) struct RepeatedLeaderKill {
     victims: Vec<usize>,

@@ -17,18 +17,23 @@ pub struct NemesisKind {
     pub description: &'static str,
     /// The environment that the nemesis needs.
     pub setup: Setup,
-    /// Whether the fault is meant to make the service unavailable. No minimum rate applies during its step.
+    /// Whether the fault is meant to make the service unavailable. No minimum rate applies during
+    /// its step.
     pub outage: bool,
-    /// Whether the fault is meant to slow the service down. No minimum rate applies during its step.
+    /// Whether the fault is meant to slow the service down. No minimum rate applies during its
+    /// step.
     pub slow: bool,
-    /// Whether it may be the inner fault of a random pair. Such a nemesis can heal its fault while another is active.
+    /// Whether it may be the inner fault of a random pair. Such a nemesis can heal its fault while
+    /// another is active.
     pub nestable: bool,
-    /// Whether it kills processes. This matters only for the inner fault of a random pair, and some kinds that are not
-    /// nestable leave it unset.
+    /// Whether it kills processes. This matters only for the inner fault of a random pair, and some
+    /// kinds that are not nestable leave it unset.
     pub kills: bool,
-    /// Whether no process may be killed during the fault, because one that is blocked in a disk operation cannot exit.
+    /// Whether no process may be killed during the fault, because one that is blocked in a disk
+    /// operation cannot exit.
     pub unkillable: bool,
-    /// Whether it is a normal operation rather than a failure, so that the checker must not relax any invariant for it.
+    /// Whether it is a normal operation rather than a failure, so that the checker must not relax
+    /// any invariant for it.
     pub harmless: bool,
     /// Creates an instance for one use.
     pub create: fn() -> Box<dyn Nemesis>,

@@ -40,7 +40,8 @@ impl Nemesis for LinkDelay {
         for (one, other) in &pairs {
             links.set(*one, *other, settings);
         }
-        // Wait for traffic on the links, which shows that the nodes really use the delaying proxies.
+        // Wait for traffic on the links, which shows that the nodes really use the delaying
+        // proxies.
         let deadline = Instant::now() + Duration::from_secs(5);
         while bytes() == bytes_before {
             if Instant::now() > deadline {

@@ -15,7 +15,8 @@ use crate::cluster::{Cluster, READY_TIMEOUT, host, node_name, peer_address, wait
 /// How long a membership change may take while a node is down.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Changes the node's command line so that its next start joins the current group instead of bootstrapping.
+/// Changes the node's command line so that its next start joins the current group instead of
+/// bootstrapping.
 fn configure_to_join(cluster: &mut Cluster, node: usize) {
     let seeds: Vec<_> = cluster
         .members()
@@ -64,7 +65,8 @@ fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> 
     Ok(())
 }
 
-/// Starts a fourth node and kills the leader while that node joins. Healing removes the new node again.
+/// Starts a fourth node and kills the leader while that node joins. Healing removes the new node
+/// again.
 #[derive(Debug, Default)]
 pub(super) struct AddMember {
     killed: Option<usize>,
@@ -112,8 +114,8 @@ impl Nemesis for AddMember {
     }
 }
 
-/// Removes a follower while the leader receives nothing from the other follower. The removed node then rejoins with an
-/// empty data directory.
+/// Removes a follower while the leader receives nothing from the other follower. The removed node
+/// then rejoins with an empty data directory.
 #[derive(Debug)]
 pub(super) struct RemoveMember;
 
@@ -144,8 +146,8 @@ impl Nemesis for RemoveMember {
                 &rules,
             )?
         };
-        // The new configuration consists of the leader and the third node, so this leader cannot complete the change
-        // without the third node's acknowledgements.
+        // The new configuration consists of the leader and the third node, so this leader cannot
+        // complete the change without the third node's acknowledgements.
         let path = format!("/v1/members/{}?force=true", node_name(victim));
         let first_attempt =
             cluster.admin_request(leader, "DELETE", &path, "", Duration::from_secs(4));
@@ -196,8 +198,8 @@ impl Nemesis for RemoveMember {
     }
 }
 
-/// Kills and removes a follower, and restarts it with its old data directory. It must exit, and then rejoins with an
-/// empty directory.
+/// Kills and removes a follower, and restarts it with its old data directory. It must exit, and
+/// then rejoins with an empty directory.
 #[derive(Debug, Default)]
 pub(super) struct RemovedMemberReturns {
     node: Option<usize>,

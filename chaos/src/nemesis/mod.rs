@@ -1,7 +1,7 @@
 //! The nemeses, which inject faults. [`NEMESIS_KINDS`] lists all of them.
 //!
-//! A nemesis must verify that its fault took effect, for example by counting dropped packets, and return an error
-//! otherwise. Without that check, a run could pass although nothing had failed.
+//! A nemesis must verify that its fault took effect, for example by counting dropped packets, and
+//! return an error otherwise. Without that check, a run could pass although nothing had failed.
 
 mod bit_flips;
 mod clocks;
@@ -38,22 +38,23 @@ pub trait Nemesis {
     /// Fails if the fault had no effect, or not the intended one.
     fn inject(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<InjectedFault>;
 
-    /// Heals the fault. The runner waits for all nodes to be ready afterward, so this needs to wait only for the sake
-    /// of its own checks.
+    /// Heals the fault. The runner waits for all nodes to be ready afterward, so this needs to wait
+    /// only for the sake of its own checks.
     ///
     /// # Errors
     ///
     /// Fails if the fault cannot be healed, or if the cluster did not react to it as expected.
     fn heal(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<()>;
 
-    /// How long the runner waits between injecting and healing. If another fault is nested in this one, the inner
-    /// fault's duration applies instead.
+    /// How long the runner waits between injecting and healing. If another fault is nested in this
+    /// one, the inner fault's duration applies instead.
     fn duration(&self) -> Duration {
         Duration::from_secs(4)
     }
 }
 
-/// A nemesis that injects and heals its fault in a single call. It implements [`Nemesis`] with a duration of zero.
+/// A nemesis that injects and heals its fault in a single call. It implements [`Nemesis`] with a
+/// duration of zero.
 pub trait OneShotNemesis {
     /// Injects the fault, heals it, and returns what was observed.
     ///

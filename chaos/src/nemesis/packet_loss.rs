@@ -9,7 +9,8 @@ use trellis_testkit::network::{Filter, Hook};
 use super::{InjectedFault, Nemesis};
 use crate::cluster::{Cluster, host, wait_until};
 
-/// Drops 5 to 30% of the TCP packets that arrive at each member of the current group, except those for the admin port.
+/// Drops 5 to 30% of the TCP packets that arrive at each member of the current group, except those
+/// for the admin port.
 #[derive(Debug, Default)]
 pub(super) struct PacketLoss {
     filters: Vec<Filter>,

@@ -15,8 +15,8 @@ const DROP_TIMEOUT: Duration = Duration::from_secs(8);
 /// The beanstalkd port.
 const CLIENT_PORT: &str = "11300";
 
-/// Drops packets between a node and its peers or clients, without resetting their connections. If there is no leader at
-/// the moment, a random node takes the leader's part.
+/// Drops packets between a node and its peers or clients, without resetting their connections. If
+/// there is no leader at the moment, a random node takes the leader's part.
 #[derive(Debug)]
 pub(super) struct Partition {
     kind: PartitionKind,

@@ -10,12 +10,13 @@ use trellis_testkit::admin::http_request;
 use super::{InjectedFault, OneShotNemesis};
 use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
 
-/// After a recovery, job IDs must jump by more than this, because the lost nodes may have assigned IDs that the
-/// survivor has not seen.
+/// After a recovery, job IDs must jump by more than this, because the lost nodes may have assigned
+/// IDs that the survivor has not seen.
 const ID_GAP_MIN: u64 = 1_000_000;
 
-/// Kills all members of a group, recovers the one with the newest log, and deletes the data directories of the others.
-/// The survivor has every acknowledged job, so the checker still requires all of them.
+/// Kills all members of a group, recovers the one with the newest log, and deletes the data
+/// directories of the others. The survivor has every acknowledged job, so the checker still
+/// requires all of them.
 #[derive(Debug)]
 pub(super) struct Recover;
 
@@ -89,8 +90,8 @@ impl OneShotNemesis for Recover {
     }
 }
 
-/// Runs `trellis recover` and returns its JSON output. It runs in the node's network namespace, because it contacts the
-/// other members.
+/// Runs `trellis recover` and returns its JSON output. It runs in the node's network namespace,
+/// because it contacts the other members.
 fn run_recover(cluster: &mut Cluster, node: usize, args: &[&str]) -> Result<Value> {
     let launch = &cluster.node(node).launch;
     let mut command = launch.command();

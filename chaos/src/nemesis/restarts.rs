@@ -43,7 +43,8 @@ impl OneShotNemesis for TerminateLeader {
     }
 }
 
-/// Drains the leader through its admin port, verifies that it is no longer ready or leading, and restarts it.
+/// Drains the leader through its admin port, verifies that it is no longer ready or leading, and
+/// restarts it.
 #[derive(Debug)]
 pub(super) struct DrainLeader;
 
@@ -116,8 +117,8 @@ impl Nemesis for AddressChange {
                 Ok(())
             },
         )?;
-        // Peers must also be able to connect to the new address. Killing the leader makes the moved node necessary for
-        // a majority.
+        // Peers must also be able to connect to the new address. Killing the leader makes the moved
+        // node necessary for a majority.
         let leader = cluster.wait_for_leader()?;
         if leader != node {
             cluster.kill(leader)?;

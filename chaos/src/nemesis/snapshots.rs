@@ -23,8 +23,8 @@ struct LaggingFollower {
     flushed_index: u64,
 }
 
-/// Kills a follower and makes the other members take snapshots and purge the entries that it lacks, so that it can
-/// catch up only from a snapshot. Returns that follower.
+/// Kills a follower and makes the other members take snapshots and purge the entries that it lacks,
+/// so that it can catch up only from a snapshot. Returns that follower.
 fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<LaggingFollower> {
     let node = cluster.random_follower(random)?;
     let flushed_index = cluster.status(node)?["flushed"]
@@ -64,7 +64,8 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<Laggi
     })
 }
 
-/// Waits until the follower is ready, and verifies that it has a snapshot that is newer than its old log.
+/// Waits until the follower is ready, and verifies that it has a snapshot that is newer than its
+/// old log.
 fn wait_for_snapshot_install(cluster: &mut Cluster, follower: LaggingFollower) -> Result<()> {
     let LaggingFollower {
         node,
@@ -97,7 +98,8 @@ fn wait_for_snapshot_install(cluster: &mut Cluster, follower: LaggingFollower) -
     )
 }
 
-/// Restarts a follower that can catch up only from a snapshot, and optionally freezes it soon after its start.
+/// Restarts a follower that can catch up only from a snapshot, and optionally freezes it soon after
+/// its start.
 #[derive(Debug)]
 pub(super) struct SnapshotInstall {
     freeze: bool,
@@ -153,7 +155,8 @@ impl Nemesis for SnapshotInstall {
     }
 }
 
-/// Makes a follower receive a snapshot over throttled links, and resets its connections after 200 kB.
+/// Makes a follower receive a snapshot over throttled links, and resets its connections after 200
+/// kB.
 #[derive(Debug, Default)]
 pub(super) struct ThrottledInstall {
     follower: Option<LaggingFollower>,

@@ -1,5 +1,5 @@
-//! The numbered list of faults, with the tests that cover each of them in addition to the chaos, simulation and disk
-//! scenarios.
+//! The numbered list of faults, with the tests that cover each of them in addition to the chaos,
+//! simulation and disk scenarios.
 
 /// One row of the fault table in the report.
 #[derive(Debug)]
@@ -109,8 +109,8 @@ mod tests {
 
     use super::*;
 
-    /// Adds the names of the functions in all Rust files under `dir` to `function_names`. It only searches each line
-    /// for `fn `.
+    /// Adds the names of the functions in all Rust files under `dir` to `function_names`. It only
+    /// searches each line for `fn `.
     fn collect_function_names(dir: &Path, function_names: &mut BTreeSet<String>) {
         for entry in fs::read_dir(dir)
             .expect("the directory is readable")
@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn the_list_is_complete_and_each_fault_is_tested_or_has_a_caveat() {
-        // Code and stored results refer to faults by number, so the numbers of retired faults stay unused.
+        // Code and stored results refer to faults by number, so the numbers of retired faults stay
+        // unused.
         let retired = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
         let expected = (1..=59).filter(|number| !retired.contains(number));

@@ -13,8 +13,8 @@ use crate::result::{RunResult, RunVerdict};
 use faults::FAULTS;
 use results::{Results, SeededBugResult, SimResult};
 
-/// Reads all result files in the directory `results`, writes the full report to `report_path`, and updates the totals
-/// in the manual's `page`.
+/// Reads all result files in the directory `results`, writes the full report to `report_path`, and
+/// updates the totals in the manual's `page`.
 pub fn write(results: &Path, report_path: &Path, page: Option<&Path>) -> Result<()> {
     let results = Results::read(results)?;
     fs::write(report_path, render(&results)?)?;
@@ -194,7 +194,8 @@ fn write_fault_table(out: &mut String, results: &Results) -> Result<()> {
     Ok(())
 }
 
-/// The fault number of running behind a load balancer. It has no nemesis, because it is a property of a whole scenario.
+/// The fault number of running behind a load balancer. It has no nemesis, because it is a property
+/// of a whole scenario.
 const LOAD_BALANCER_FAULT: u32 = 20;
 
 fn has_fault(run: &RunResult, fault: u32) -> bool {
@@ -202,7 +203,8 @@ fn has_fault(run: &RunResult, fault: u32) -> bool {
         || (fault == LOAD_BALANCER_FAULT && run.balanced)
 }
 
-/// Lists the chaos and simulation runs that failed or were inconclusive, each with the command that repeats it.
+/// Lists the chaos and simulation runs that failed or were inconclusive, each with the command that
+/// repeats it.
 fn write_runs_not_passed(out: &mut String, results: &Results) -> Result<()> {
     let chaos = results
         .chaos
@@ -419,8 +421,8 @@ mod tests {
         );
         assert_eq!(
             text.lines().filter(|line| line.starts_with("| ")).count(),
-            // The two tables have a row for each of the three suites and for each fault, plus a header and a separator
-            // each.
+            // The two tables have a row for each of the three suites and for each fault, plus a
+            // header and a separator each.
             3 + FAULTS.len() + 4
         );
     }

@@ -67,7 +67,8 @@ pub(super) struct Detection {
 }
 
 impl Results {
-    /// Reads every `*.jsonl` file in `dir`. The fields of each line identify the suite that wrote it.
+    /// Reads every `*.jsonl` file in `dir`. The fields of each line identify the suite that wrote
+    /// it.
     ///
     /// # Errors
     ///

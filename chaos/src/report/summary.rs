@@ -1,4 +1,5 @@
-//! The section "Results" of `docs/internals/fault-report.md`. The rest of that page is written by hand.
+//! The section "Results" of `docs/internals/fault-report.md`. The rest of that page is written by
+//! hand.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -81,7 +82,8 @@ pub(super) fn write_totals(out: &mut String, results: &Results) -> Result<()> {
     Ok(())
 }
 
-/// Lists each tested build once. A simulation run records only the commit, which a server's version also contains.
+/// Lists each tested build once. A simulation run records only the commit, which a server's version
+/// also contains.
 fn builds(results: &Results) -> Vec<&str> {
     let servers = results.chaos.iter().map(|run| run.version.as_str());
     let servers: BTreeSet<&str> = servers.collect();

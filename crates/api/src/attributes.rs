@@ -1,5 +1,5 @@
-//! The metadata of messages that were sent over the SQS protocol. It is stored as JSON in a *trailer* after the body
-//! (design 16.8), so the field names are a stored format.
+//! The metadata of messages that were sent over the SQS protocol. It is stored as JSON in a
+//! *trailer* after the body (design 16.8), so the field names are a stored format.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ pub struct MessageAttribute {
 }
 
 impl MessageAttribute {
-    /// Whether SQS clients can decode this attribute. A single invalid attribute makes a client's whole receive fail.
+    /// Whether SQS clients can decode this attribute. A single invalid attribute makes a client's
+    /// whole receive fail.
     pub fn is_decodable(&self) -> bool {
         match self.data_type.split('.').next() {
             Some("String" | "Number") => true,
@@ -66,7 +67,8 @@ impl SqsMetadata {
         }
     }
 
-    /// Appends the metadata to `body` as a trailer, unless it is empty. Returns the length of the trailer.
+    /// Appends the metadata to `body` as a trailer, unless it is empty. Returns the length of the
+    /// trailer.
     pub fn append_to(&self, body: &mut Vec<u8>) -> u32 {
         let before = body.len();
         if *self != Self::default() {

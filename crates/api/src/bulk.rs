@@ -33,7 +33,8 @@ pub struct NewSelection {
 /// Selected messages.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Selection {
-    /// An opaque token for `actions` and for deleting the queue. It excludes messages that arrive later.
+    /// An opaque token for `actions` and for deleting the queue. It excludes messages that arrive
+    /// later.
     pub selection: String,
     /// The number of selected messages.
     pub count: u64,
@@ -98,7 +99,8 @@ pub struct Action {
 pub enum Verb {
     /// Delete the messages.
     Delete,
-    /// Make them ready and reset their failures. Messages in the dead-letter queue return to this queue.
+    /// Make them ready and reset their failures. Messages in the dead-letter queue return to this
+    /// queue.
     Retry,
     /// Return dead letters to their source queues. Also works on a dead-letter queue.
     Redrive,

@@ -37,7 +37,8 @@ pub struct Causes {
 /// Messages whose last errors differ only in numbers and IDs.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
-    /// The error, with `#` for each number and ID other than a status code. The filter `cause` selects these messages.
+    /// The error, with `#` for each number and ID other than a status code. The filter `cause`
+    /// selects these messages.
     pub cause: String,
     /// The number of messages.
     pub count: u64,
@@ -49,8 +50,9 @@ pub struct Cause {
 
 /// Reduces an error text to its *cause*, by which similar errors are grouped.
 ///
-/// Each word that contains a digit, or looks like an email address, becomes `#`. Status codes are kept, because they
-/// tell different failures apart. Applying this function to a cause returns it unchanged.
+/// Each word that contains a digit, or looks like an email address, becomes `#`. Status codes are
+/// kept, because they tell different failures apart. Applying this function to a cause returns it
+/// unchanged.
 pub fn cause_of(error: &str) -> String {
     let is_joiner = |character: char| "-_.@+".contains(character);
     let mut cause = String::with_capacity(error.len());
@@ -60,8 +62,9 @@ pub fn cause_of(error: &str) -> String {
         }
         let mut rest = part;
         while let Some(first) = rest.chars().next() {
-            // The characters `-_.@+` count as part of a word, so that a UUID or an address is masked as a whole. At the
-            // end of a word, such as the period of a sentence, they do not.
+            // The characters `-_.@+` count as part of a word, so that a UUID or an address is
+            // masked as a whole. At the end of a word, such as the period of a sentence, they do
+            // not.
             let is_word =
                 |character: char| character.is_ascii_alphanumeric() || is_joiner(character);
             let word = if first.is_ascii_alphanumeric() {
@@ -98,8 +101,8 @@ pub fn cause_of(error: &str) -> String {
     }
 }
 
-/// Whether `word` is a status code, judging by the text around it. In doubt it is one, because splitting a cause is
-/// harmless, whereas an action on a merged cause affects unrelated messages.
+/// Whether `word` is a status code, judging by the text around it. In doubt it is one, because
+/// splitting a cause is harmless, whereas an action on a merged cause affects unrelated messages.
 fn is_status_code(before: &str, word: &str, after: &str) -> bool {
     const REASON_PHRASES: [&str; 16] = [
         "Bad ",

@@ -26,7 +26,8 @@ pub enum ConsumerKind {
 pub struct NewConsumer {
     /// How messages are delivered.
     pub kind: ConsumerKind,
-    /// For `url`: the receiver's URL. It must be a public HTTPS endpoint unless the administrator allows its network.
+    /// For `url`: the receiver's URL. It must be a public HTTPS endpoint unless the administrator
+    /// allows its network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, required = false, max_length = 2048, format = "uri")]
     pub url: Option<String>,
@@ -38,15 +39,15 @@ pub struct NewConsumer {
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 4_294_967_295_i64)]
     pub concurrency: Option<u32>,
-    /// The signing secret: `whsec_` followed by 24 to 64 bytes in base64. If omitted, the current secret is kept or a new
-    /// one is generated.
+    /// The signing secret: `whsec_` followed by 24 to 64 bytes in base64. If omitted, the current
+    /// secret is kept or a new one is generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, required = false,
              pattern = "^whsec_([A-Za-z0-9+/]{4}){8,20}([A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=|([A-Za-z0-9+/]{4})?([A-Za-z0-9+/][AQgw]==)?)$")]
     pub secret: Option<String>,
-    /// For `url`: how many seconds an outage of the receiver costs no retries. Timeouts, and 5xx responses other than
-    /// 502 to 504, still count until the circuit breaker opens. 0 counts every failure. If omitted, the current value
-    /// is kept; the default is one day.
+    /// For `url`: how many seconds an outage of the receiver costs no retries. Timeouts, and 5xx
+    /// responses other than 502 to 504, still count until the circuit breaker opens. 0 counts every
+    /// failure. If omitted, the current value is kept; the default is one day.
     #[serde(
         default,
         deserialize_with = "integer",
@@ -54,13 +55,14 @@ pub struct NewConsumer {
     )]
     #[schema(value_type = u32, required = false, maximum = 2_592_000)]
     pub outage_grace_s: Option<u32>,
-    /// For `url`: up to 16 headers, with 8 KiB in total, to send with every webhook. They replace the current ones. If
-    /// omitted, the current ones are kept. Requires feature level 3.
+    /// For `url`: up to 16 headers, with 8 KiB in total, to send with every webhook. They replace
+    /// the current ones. If omitted, the current ones are kept. Requires feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     pub headers: Option<BTreeMap<String, String>>,
-    /// For `url`: text that precedes the message ID in `webhook-id`, such as `eu-` for `eu-msg_41`. If omitted, the
-    /// current prefix is kept; an empty string removes it. Requires feature level 3.
+    /// For `url`: text that precedes the message ID in `webhook-id`, such as `eu-` for `eu-msg_41`.
+    /// If omitted, the current prefix is kept; an empty string removes it. Requires feature
+    /// level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>, required = false, max_length = 32, pattern = "^[A-Za-z0-9_-]*$")]
     pub id_prefix: Option<String>,
@@ -71,7 +73,8 @@ pub struct NewConsumer {
 pub struct Consumer {
     /// How messages are delivered.
     pub kind: ConsumerKind,
-    /// The receiver's URL. Its query is shown only to callers with the `admin` permission on the queue.
+    /// The receiver's URL. Its query is shown only to callers with the `admin` permission on the
+    /// queue.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub url: String,

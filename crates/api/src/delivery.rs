@@ -24,8 +24,8 @@ pub struct Pull {
     )]
     #[schema(value_type = u32, required = false, minimum = 1, maximum = 100)]
     pub max: Option<u32>,
-    /// The visibility timeout in seconds: a message that is not settled by then is delivered again. Default: the queue's
-    /// `processing_timeout_s`.
+    /// The visibility timeout in seconds: a message that is not settled by then is delivered again.
+    /// Default: the queue's `processing_timeout_s`.
     #[serde(
         default,
         deserialize_with = "optional_integer",
@@ -66,7 +66,8 @@ pub struct Settle {
     #[serde(default, deserialize_with = "or_default")]
     #[schema(max_items = 100, required = false, inline)]
     pub ack: Vec<Lease>,
-    /// Report failures: the messages are retried or, without retries left, dead-lettered, buried or dropped.
+    /// Report failures: the messages are retried or, without retries left, dead-lettered, buried or
+    /// dropped.
     #[serde(default, deserialize_with = "objects")]
     #[schema(max_items = 100, required = false)]
     pub fail: Vec<Fail>,

@@ -8,8 +8,8 @@ use trellis_queue::managed::QueueError;
 use trellis_types::limits;
 use utoipa::ToSchema;
 
-/// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`] cuts the detail
-/// there.
+/// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`]
+/// cuts the detail there.
 const CREATE_HINT: &str = "; PUT /v1/queues/";
 
 /// Why a request failed.
@@ -161,7 +161,8 @@ impl Code {
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Whether the cluster gave no result, for lack of a majority or with an unknown outcome. A retry may succeed.
+    /// Whether the cluster gave no result, for lack of a majority or with an unknown outcome. A
+    /// retry may succeed.
     pub fn is_cluster_unavailable(self) -> bool {
         matches!(self, Self::NoMajority | Self::OutcomeUnknown)
     }
@@ -232,7 +233,8 @@ impl Problem {
         self
     }
 
-    /// Starts the detail with the path of the nested object that it is about, such as `messages[3]`.
+    /// Starts the detail with the path of the nested object that it is about, such as
+    /// `messages[3]`.
     pub fn with_path(mut self, path: &str) -> Self {
         self.0.detail = format!("{path}: {}", self.0.detail);
         self
@@ -277,8 +279,8 @@ impl Problem {
         self.0.retry_after_s
     }
 
-    /// The name of the code, taken from the documentation link. This also works for a newer release's code, which
-    /// parses as [`Code::Unknown`].
+    /// The name of the code, taken from the documentation link. This also works for a newer
+    /// release's code, which parses as [`Code::Unknown`].
     pub fn code_name(&self) -> &str {
         self.0.page.rsplit('#').next().unwrap_or_default()
     }

@@ -39,11 +39,12 @@ pub fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
 
 /// Converts a deserialization error to a [`Problem`].
 ///
-/// The problem's `detail` has the full path of the value. Its `field` follows the convention of range errors: it has no
-/// array indexes, and is the same for a single message and a batch.
+/// The problem's `detail` has the full path of the value. Its `field` follows the convention of
+/// range errors: it has no array indexes, and is the same for a single message and a batch.
 pub(crate) fn invalid_field(error: &serde_path_to_error::Error<impl fmt::Display>) -> Problem {
     let message = error.inner().to_string();
-    // For an unknown or missing field, `field` is only the last name of the path, as existing clients expect.
+    // For an unknown or missing field, `field` is only the last name of the path, as existing
+    // clients expect.
     let is_unknown = message.starts_with("unknown field");
     if (is_unknown || message.starts_with("missing field"))
         && let Some(field) = message.split('`').nth(1)
@@ -107,8 +108,8 @@ pub fn message_id(job: JobId) -> String {
     format!("msg_{}", job.0)
 }
 
-/// Formats a message ID for SQS clients, some of which accept only UUIDs. The result is a version 8 UUID that contains
-/// 60 bits of `cluster`, followed by the job ID.
+/// Formats a message ID for SQS clients, some of which accept only UUIDs. The result is a version 8
+/// UUID that contains 60 bits of `cluster`, followed by the job ID.
 pub fn message_uuid(cluster: u64, job: JobId) -> String {
     format!(
         "{:08x}-{:04x}-8{:03x}-8{:03x}-{:012x}",
@@ -179,15 +180,16 @@ pub fn check_length(
     Err(Problem::malformed(field, detail))
 }
 
-/// Deserializes a field that may be omitted. Unlike serde's default, it passes `null` on to `T` instead of treating it
-/// as omitted.
+/// Deserializes a field that may be omitted. Unlike serde's default, it passes `null` on to `T`
+/// instead of treating it as omitted.
 pub(crate) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(value).map(Some)
 }
 
-/// Deserializes an integer field that may be omitted but not `null`. Accepts `5.0`, which some languages write for 5.
+/// Deserializes an integer field that may be omitted but not `null`. Accepts `5.0`, which some
+/// languages write for 5.
 pub(crate) fn integer<'de, N: TryFrom<u64>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<N>, D::Error> {

@@ -130,7 +130,8 @@ impl From<managed::AttemptOutcome> for AttemptOutcome {
 /// A page of search results.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct SearchResults {
-    /// Messages in the queue, grouped by state, followed by finished messages, roughly newest first.
+    /// Messages in the queue, grouped by state, followed by finished messages, roughly newest
+    /// first.
     pub messages: Vec<Message>,
     /// The `cursor` of the next page. Omitted on the last page. An empty page need not be the last.
     #[serde(skip_serializing_if = "Option::is_none")]

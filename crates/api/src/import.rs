@@ -14,7 +14,8 @@ use crate::{
 
 /// Total size of the bodies in one import request.
 pub const IMPORTED_BYTES_MAX: usize = 512 * 1024;
-/// The size of a message that is imported alone. The largest SQS message fits, with the escapes in its metadata.
+/// The size of a message that is imported alone. The largest SQS message fits, with the escapes in
+/// its metadata.
 pub const IMPORTED_MESSAGE_BYTES_MAX: usize = 2560 * 1024;
 /// The size limit of an import request, which such a message fits in base64.
 pub const IMPORT_REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -102,7 +103,8 @@ pub struct ImportedMessage {
     )]
     #[schema(value_type = DeadLetterOrigin, required = false)]
     pub died: Option<DeadLetterOrigin>,
-    /// The metadata of a message that was sent over the SQS protocol. It counts toward the size of the bodies.
+    /// The metadata of a message that was sent over the SQS protocol. It counts toward the size of
+    /// the bodies.
     #[serde(
         default,
         deserialize_with = "present",
@@ -116,7 +118,8 @@ pub struct ImportedMessage {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeadLetterOrigin {
-    /// The queue that a redrive returns it to. It need not exist yet, but the caller must be allowed to send to it.
+    /// The queue that a redrive returns it to. It need not exist yet, but the caller must be
+    /// allowed to send to it.
     #[schema(
         min_length = 1,
         max_length = 200,

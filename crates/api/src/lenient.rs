@@ -10,8 +10,8 @@ use serde::{
     },
 };
 
-/// A value that must be written as an object. serde would also read a struct from an array, field by field. An empty
-/// array is accepted, because PHP writes an empty object that way.
+/// A value that must be written as an object. serde would also read a struct from an array, field
+/// by field. An empty array is accepted, because PHP writes an empty object that way.
 pub(crate) struct Object<T>(pub(crate) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
@@ -41,7 +41,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// Treats `null` as an omitted field. Go writes it for an empty slice, and Java, C# and Python for an unset field.
+/// Treats `null` as an omitted field. Go writes it for an empty slice, and Java, C# and Python for
+/// an unset field.
 pub(crate) fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(
     value: D,
 ) -> Result<T, D::Error> {
@@ -70,8 +71,8 @@ pub(crate) fn objects<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     optional_objects(value).map(Option::unwrap_or_default)
 }
 
-/// Deserializes an error text or `null`. Truncating a string in JavaScript can leave half a surrogate pair, which
-/// becomes replacement characters.
+/// Deserializes an error text or `null`. Truncating a string in JavaScript can leave half a
+/// surrogate pair, which becomes replacement characters.
 pub(crate) fn optional_text<'de, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<String>, D::Error> {

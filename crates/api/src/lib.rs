@@ -1,7 +1,8 @@
-//! Layer 2: the requests, responses, errors and routes of the HTTP API, shared by the server and the CLI.
+//! Layer 2: the requests, responses, errors and routes of the HTTP API, shared by the server and
+//! the CLI.
 //!
-//! This crate does no I/O. Its encodings are also the protocol between groups, which may run different releases: requests
-//! omit absent fields, and responses tolerate unknown ones.
+//! This crate does no I/O. Its encodings are also the protocol between groups, which may run
+//! different releases: requests omit absent fields, and responses tolerate unknown ones.
 
 pub mod attributes;
 pub mod bulk;

@@ -80,7 +80,8 @@ pub struct Message {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub labels: BTreeMap<String, String>,
-    /// The attributes of a message that was sent over the SQS protocol. Omitted whenever the body is.
+    /// The attributes of a message that was sent over the SQS protocol. Omitted whenever the body
+    /// is.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub attributes: BTreeMap<String, MessageAttribute>,
@@ -113,8 +114,8 @@ impl Message {
         self.attributes = SqsMetadata::from_trailer(trailer).attributes;
     }
 
-    /// Sets `body` if `encoding` is automatic and the bytes are JSON, and `body_base64` otherwise. JSON is embedded as
-    /// text, so numbers of any length are preserved.
+    /// Sets `body` if `encoding` is automatic and the bytes are JSON, and `body_base64` otherwise.
+    /// JSON is embedded as text, so numbers of any length are preserved.
     pub fn set_body(&mut self, body: &[u8], encoding: Encoding) {
         self.body = match encoding {
             Encoding::Auto => serde_json::from_slice(body).ok(),
@@ -142,7 +143,8 @@ impl Encoding {
     }
 }
 
-/// The query of routes that return bodies. Earlier releases ignore it in a pull, so workers can send it to any node.
+/// The query of routes that return bodies. Earlier releases ignore it in a pull, so workers can
+/// send it to any node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct BodyFormat {

@@ -52,7 +52,8 @@ pub(crate) struct SchedulePath {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct IdempotencyKey {
-    /// A request that is retried with the same key within 10 minutes takes effect once, on any node.
+    /// A request that is retried with the same key within 10 minutes takes effect once, on any
+    /// node.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -117,8 +118,8 @@ pub(crate) struct SearchParams {
     /// Only the message with this ID.
     #[param(required = false, pattern = "^(msg_)?[0-9]{1,19}$")]
     id: String,
-    /// Only messages whose body contains this text, with the same case. In a JSON body, escapes such as `\u00fc`
-    /// also match the characters that they stand for.
+    /// Only messages whose body contains this text, with the same case. In a JSON body, escapes
+    /// such as `\u00fc` also match the characters that they stand for.
     #[param(required = false, min_length = 1, max_length = 1_000)]
     text: String,
     /// Only messages in this state, or finished ones with this outcome. Default: all.
@@ -127,7 +128,8 @@ pub(crate) struct SearchParams {
         pattern = "^(ready|delayed|in_flight|dead|finished|done|dropped|expired|deleted|moved)$"
     )]
     state: String,
-    /// Only messages that finished at or after this time. For the others, the time of sending counts.
+    /// Only messages that finished at or after this time. For the others, the time of sending
+    /// counts.
     #[param(required = false, format = DateTime)]
     since: String,
     /// As `since`, but before this time.
@@ -168,9 +170,10 @@ pub(crate) fn complete_document<'a>(
         {
             parameters.extend(precondition_headers());
         }
-        // An optional body may be omitted or `null`. utoipa describes that with `oneOf`, on which client generators
-        // fail, as they do on a nullable component. They ignore a `type` next to a `$ref`, so that form is used
-        // instead. The component's own `type` is removed because it would exclude `null`.
+        // An optional body may be omitted or `null`. utoipa describes that with `oneOf`, on which
+        // client generators fail, as they do on a nullable component. They ignore a `type` next to
+        // a `$ref`, so that form is used instead. The component's own `type` is removed because it
+        // would exclude `null`.
         if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
             && let Some(Value::Array(alternatives)) = schema.get("oneOf")
             && let Some(object) = alternatives
@@ -191,8 +194,8 @@ pub(crate) fn complete_document<'a>(
     document
 }
 
-/// Adds the schema rules that utoipa cannot derive. Rules between fields use `if`, because client generators would turn
-/// `anyOf` into separate types.
+/// Adds the schema rules that utoipa cannot derive. Rules between fields use `if`, because client
+/// generators would turn `anyOf` into separate types.
 fn add_constraints(schemas: &mut Value) {
     let message = &mut schemas["NewMessage"];
     message["if"] = json!({"required": ["body_base64"]});
@@ -209,7 +212,8 @@ fn add_constraints(schemas: &mut Value) {
     headers["additionalProperties"] = json!({"type": "string", "pattern": "^[ -~]*$"});
 
     ChangedSettings::describe(schemas);
-    // `ChangedSettings` is also used as an optional body, so `complete_document` has removed its `type`.
+    // `ChangedSettings` is also used as an optional body, so `complete_document` has removed its
+    // `type`.
     schemas["ProposedChange"]["properties"]["settings"]["type"] = json!("object");
 }
 
@@ -228,8 +232,8 @@ fn precondition_headers() -> [Value; 2] {
     ]
 }
 
-/// Changes the format `int32` to `int64` unless a `maximum` makes the value fit. utoipa describes `u32` as `int32`,
-/// which cannot hold the upper half of its range.
+/// Changes the format `int32` to `int64` unless a `maximum` makes the value fit. utoipa describes
+/// `u32` as `int32`, which cannot hold the upper half of its range.
 fn widen_integers(value: &mut Value) {
     let fits = value
         .get("maximum")

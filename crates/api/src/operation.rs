@@ -16,15 +16,16 @@ use crate::{
     tokens::Access,
 };
 
-/// The characters that are escaped in a path parameter: all except the unreserved characters of RFC 3986.
+/// The characters that are escaped in a path parameter: all except the unreserved characters of
+/// RFC 3986.
 const PERCENT_ENCODED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
 
-/// An API operation: a route, and the types of its request and response. `()` stands for a part that the route does not
-/// have, and that is ignored in a request.
+/// An API operation: a route, and the types of its request and response. `()` stands for a part
+/// that the route does not have, and that is ignored in a request.
 pub trait Operation: Clone + Debug + Send + Sync + 'static {
     /// The path parameters.
     type Path: PathParams + Clone + Debug + Send;
@@ -103,8 +104,8 @@ pub enum Placement {
     MessageOwner,
     /// The group that stores tokens.
     TokenGroup,
-    /// The group that receives the request. If the operation needs data of the other groups, it queries them and merges
-    /// the results.
+    /// The group that receives the request. If the operation needs data of the other groups, it
+    /// queries them and merges the results.
     AllGroups,
 }
 

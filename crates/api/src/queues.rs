@@ -32,7 +32,8 @@ pub struct Queue {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Consumer, required = false)]
     pub consumer: Option<Consumer>,
-    /// Present if the queue was configured for SQS clients and neither drops nor reorders their messages.
+    /// Present if the queue was configured for SQS clients and neither drops nor reorders their
+    /// messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = SqsSettings, required = false)]
     pub sqs: Option<SqsSettings>,
@@ -59,7 +60,8 @@ pub struct Queue {
     /// Its dead letters: buried messages, and those in dead-letter queues.
     #[serde(default)]
     pub dead: u64,
-    /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also has messages of its own.
+    /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also
+    /// has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
@@ -136,7 +138,8 @@ pub enum Sort {
 pub struct Queues {
     /// Totals of all queues that the token may read, not only of this page.
     pub totals: QueueTotals,
-    /// The events in all managed queues that the token may read, over time. Present if the query has `range`.
+    /// The events in all managed queues that the token may read, over time. Present if the query
+    /// has `range`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Series, required = false)]
     pub series: Option<Series>,
@@ -204,7 +207,8 @@ pub struct QueueSummary {
     /// Its dead letters: buried messages, and those in dead-letter queues.
     #[serde(default)]
     pub dead: u64,
-    /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also has messages of its own.
+    /// The part of `ready` that is dead letters of other queues. A lower bound if the queue also
+    /// has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
@@ -270,13 +274,15 @@ pub struct Preview {
     pub discards: u64,
     /// Additional messages that it would discard within a minute unless they are delivered.
     pub discards_soon: u64,
-    /// The most history records that a shorter or smaller history would delete, now or within a minute.
+    /// The most history records that a shorter or smaller history would delete, now or within a
+    /// minute.
     #[serde(default)]
     pub discards_history: u64,
     /// Whether the queue keeps messages that exhaust their retries now, and would drop them.
     #[serde(default)]
     pub starts_dropping: bool,
-    /// Whether the proposed consumer has `headers` and they equal the current ones, whose values cannot be read.
+    /// Whether the proposed consumer has `headers` and they equal the current ones, whose values
+    /// cannot be read.
     #[serde(default)]
     pub same_headers: bool,
 }

@@ -1,4 +1,5 @@
-//! Encoded requests and responses. Groups forward these unchanged, because idempotency keys are bound to the exact bytes.
+//! Encoded requests and responses. Groups forward these unchanged, because idempotency keys are
+//! bound to the exact bytes.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
@@ -20,7 +21,8 @@ pub struct RawRequest {
     pub method: Method,
     /// The percent-encoded path and query.
     pub target: String,
-    /// The headers. Only those in [`Self::HEADERS`] affect an operation and are forwarded to other groups.
+    /// The headers. Only those in [`Self::HEADERS`] affect an operation and are forwarded to other
+    /// groups.
     pub headers: HeaderMap,
     /// The body.
     pub body: Bytes,

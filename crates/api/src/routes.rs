@@ -1,4 +1,5 @@
-//! The route table. Operation types, routing, permissions and the OpenAPI document all derive from it.
+//! The route table. Operation types, routing, permissions and the OpenAPI document all derive from
+//! it.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -32,8 +33,8 @@ use crate::{
     workers::{WorkerQuery, Workers},
 };
 
-/// Defines the operation types, [`OperationId`], [`ROUTES`] and the OpenAPI paths. An entry's doc comment becomes its
-/// summary and description in the OpenAPI document. Each entry has this form:
+/// Defines the operation types, [`OperationId`], [`ROUTES`] and the OpenAPI paths. An entry's doc
+/// comment becomes its summary and description in the OpenAPI document. Each entry has this form:
 ///
 /// ```text
 /// Name(path parameters, query, body) -> response {
@@ -128,9 +129,9 @@ routes! {
 
     /// Create a queue or replace its settings
     ///
-    /// Omitted settings get their defaults, except that a queue keeps `exhausted` and `sqs`, and a webhook queue also
-    /// its `concurrency`. A plain tube becomes a queue and keeps its jobs. With `If-None-Match: *` the queue must not
-    /// exist; with `If-Match` it must have that version.
+    /// Omitted settings get their defaults, except that a queue keeps `exhausted` and `sqs`, and a
+    /// webhook queue also its `concurrency`. A plain tube becomes a queue and keeps its jobs. With
+    /// `If-None-Match: *` the queue must not exist; with `If-Match` it must have that version.
     PutQueue(TubeName, (), ChangedSettings) -> Queue {
         put "/v1/queues/{queue}", Admin on Queue at QueueOwner, is_conditional;
         put_queue(tag = "queues", params(QueuePath), request_body = Option<ChangedSettings>)
@@ -146,9 +147,9 @@ routes! {
 
     /// Delete a queue
     ///
-    /// A queue with messages needs a selection that includes all of them; otherwise nothing is deleted. If the deletion
-    /// takes more than 10 s, it continues in the background and `not_empty` has a `selection` with which to repeat the
-    /// request.
+    /// A queue with messages needs a selection that includes all of them; otherwise nothing is
+    /// deleted. If the deletion takes more than 10 s, it continues in the background and
+    /// `not_empty` has a `selection` with which to repeat the request.
     DeleteQueue(TubeName, DeleteQuery, ()) -> () {
         delete "/v1/queues/{queue}", Admin on Queue at QueueOwner, is_conditional;
         delete_queue(tag = "queues", params(QueuePath, DeleteQuery))
@@ -157,8 +158,9 @@ routes! {
 
     /// Validate a change without applying it
     ///
-    /// Checks values, permissions and shard placement, and counts the messages that the change would discard. Neither the
-    /// queue nor its dead-letter queue has to exist yet, so the dead-letter chain is not checked.
+    /// Checks values, permissions and shard placement, and counts the messages that the change
+    /// would discard. Neither the queue nor its dead-letter queue has to exist yet, so the
+    /// dead-letter chain is not checked.
     PreviewQueue(TubeName, (), ProposedChange) -> Preview {
         post "/v1/queues/{queue}/preview", Admin on Queue at QueueOwner;
         preview_queue(tag = "queues", params(QueuePath), request_body = Option<ProposedChange>)
@@ -220,8 +222,9 @@ routes! {
 
     /// Send messages
     ///
-    /// Each message of a batch is accepted or refused individually, so check each `status`. A batch has up to 100 messages
-    /// and 256 KiB of bodies. A W3C `traceparent` header becomes a label of each message.
+    /// Each message of a batch is accepted or refused individually, so check each `status`. A batch
+    /// has up to 100 messages and 256 KiB of bodies. A W3C `traceparent` header becomes a label of
+    /// each message.
     SendMessages(TubeName, (), NewMessages) -> SentMessages {
         post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner;
         send_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = NewMessages)
@@ -264,8 +267,9 @@ routes! {
 
     /// Search messages in all states
     ///
-    /// Includes finished messages if the queue keeps history. One request examines up to 100,000 messages, so follow
-    /// `next` until it is omitted. `label.NAME=VALUE` filters by label. Also works on plain tubes.
+    /// Includes finished messages if the queue keeps history. One request examines up to 100,000
+    /// messages, so follow `next` until it is omitted. `label.NAME=VALUE` filters by label. Also
+    /// works on plain tubes.
     SearchMessages(TubeName, SearchQuery, ()) -> SearchResults {
         get "/v1/queues/{queue}/search", Read on Queue at QueueOwner;
         search_messages(tag = "messages", params(QueuePath, SearchParams, MessageParams, BodyFormat))
@@ -274,8 +278,8 @@ routes! {
 
     /// Show what happened to a message
     ///
-    /// Covers all queues and plain tubes that the token may read. A message that existed but is not kept has the status
-    /// `gap`; `message_not_found` means that no message has had this ID.
+    /// Covers all queues and plain tubes that the token may read. A message that existed but is not
+    /// kept has the status `gap`; `message_not_found` means that no message has had this ID.
     ShowTimeline(String, BodyFormat, ()) -> Timeline {
         get "/v1/messages/{id}", Read on AnyQueue at MessageOwner;
         show_timeline(tag = "messages", params(MessagePath, BodyFormat))
@@ -284,8 +288,9 @@ routes! {
 
     /// Send a finished message again
     ///
-    /// Sends a new message with the body, key, labels and priority recorded in the queue's history. It adds the label
-    /// `resent_from` with the original's ID, unless that would exceed the limits on labels.
+    /// Sends a new message with the body, key, labels and priority recorded in the queue's history.
+    /// It adds the label `resent_from` with the original's ID, unless that would exceed the limits
+    /// on labels.
     ResendMessage((TubeName, String), (), ()) -> SentMessages {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
@@ -312,8 +317,8 @@ routes! {
 
     /// Select messages
     ///
-    /// Counts messages for a later action without changing them. An empty filter requires `"all": true`. Also works on
-    /// plain tubes.
+    /// Counts messages for a later action without changing them. An empty filter requires
+    /// `"all": true`. Also works on plain tubes.
     SelectMessages(TubeName, (), NewSelection) -> Selection {
         post "/v1/queues/{queue}/selections", Admin on Queue at QueueOwner;
         select_messages(tag = "messages", params(QueuePath), request_body = NewSelection)
@@ -322,9 +327,10 @@ routes! {
 
     /// Delete, retry, redrive or move messages
     ///
-    /// One request changes up to 10,000 messages atomically and reports how many are `left`. If they do not all fit
-    /// into their target queue, none is moved. Messages that arrived, were buried or left the selected state after the
-    /// selection are skipped, so a request with a selection is safe to retry. Also works on plain tubes.
+    /// One request changes up to 10,000 messages atomically and reports how many are `left`. If
+    /// they do not all fit into their target queue, none is moved. Messages that arrived, were
+    /// buried or left the selected state after the selection are skipped, so a request with a
+    /// selection is safe to retry. Also works on plain tubes.
     ActOnMessages(TubeName, (), Action) -> Progress {
         post "/v1/queues/{queue}/actions", Admin on Queue at QueueOwner;
         act_on_messages(tag = "messages", params(QueuePath), request_body = Action)
@@ -333,8 +339,8 @@ routes! {
 
     /// Show the statistics of a queue
     ///
-    /// A plain tube has no counters. To get them without changing its behavior, convert it with `max_retries: null` and
-    /// `retry_delay_s: 0`.
+    /// A plain tube has no counters. To get them without changing its behavior, convert it with
+    /// `max_retries: null` and `retry_delay_s: 0`.
     ShowStats(TubeName, (), ()) -> Stats {
         get "/v1/queues/{queue}/stats", Read on Queue at QueueOwner;
         show_stats(tag = "numbers", params(QueuePath))
@@ -366,7 +372,8 @@ routes! {
 
     /// List workers
     ///
-    /// Covers the workers that hold or await messages from the queues and plain tubes that the token may read.
+    /// Covers the workers that hold or await messages from the queues and plain tubes that the
+    /// token may read.
     ListWorkers((), WorkerQuery, ()) -> Workers {
         get "/v1/workers", Read on AnyQueue at AllGroups;
         list_workers(tag = "messages", params(WorkerQuery))
@@ -474,8 +481,8 @@ routes! {
 
     /// Show usage
     ///
-    /// Each started 64 KiB of a message that is sent, delivered or settled is one operation. Only queues that the token may
-    /// read are counted.
+    /// Each started 64 KiB of a message that is sent, delivered or settled is one operation. Only
+    /// queues that the token may read are counted.
     ShowUsage((), UsageQuery, ()) -> Usage {
         get "/v1/usage", Read on AnyQueue at AllGroups;
         show_usage(tag = "numbers", params(UsageQuery))
@@ -491,10 +498,11 @@ routes! {
 
     /// Receive batches over a WebSocket
     ///
-    /// The worker sends `{"queue": "emails", "max_batch_size": 10, "max_batch_wait_ms": 500}` and receives `{"batch": 1,
-    /// "queue": "emails", "messages": [...]}`. It replies `{"batch": 1}` to acknowledge all messages, or `{"batch": 1,
-    /// "retry": ["41.1"]}` to fail some. With `"error"`, all messages that are not listed in `"ack"` fail. `"encoding":
-    /// "base64"` in the subscription returns exact bodies.
+    /// The worker sends `{"queue": "emails", "max_batch_size": 10, "max_batch_wait_ms":
+    /// 500}` and receives `{"batch": 1, "queue": "emails", "messages":
+    /// [...]}`. It replies `{"batch": 1}` to acknowledge all messages, or
+    /// `{"batch": 1, "retry": ["41.1"]}` to fail some. With `"error"`, all messages that are not
+    /// listed in `"ack"` fail. `"encoding": "base64"` in the subscription returns exact bodies.
     Work((), (), ()) -> () {
         get "/v1/work", Consume on AnyQueue at AllGroups;
         work(tag = "messages", params(WorkerName))

@@ -23,15 +23,15 @@ impl PathParams for ScheduleName {
 
     fn decode(params: &Params<'_>) -> Result<Self, Problem> {
         let name = params.get("schedule")?;
-        // Any schedule may later get a URL, and with it a queue of its own, so its name must be valid as part of a
-        // queue name.
+        // Any schedule may later get a URL, and with it a queue of its own, so its name must be
+        // valid as part of a queue name.
         schedule_queue_name(&name)?;
         Ok(Self(name))
     }
 }
 
-/// Returns the name of the queue through which the schedule `name` sends webhooks. Fails if `name` is not a valid
-/// schedule name.
+/// Returns the name of the queue through which the schedule `name` sends webhooks. Fails if `name`
+/// is not a valid schedule name.
 pub fn schedule_queue_name(name: &str) -> Result<TubeName, Problem> {
     let queue = TubeName::parse(format!("{SCHEDULE_QUEUE_PREFIX}{name}").as_bytes());
     let max = limits::TUBE_NAME_BYTES_MAX - SCHEDULE_QUEUE_PREFIX.len();
@@ -55,7 +55,8 @@ pub fn schedule_queue_name(name: &str) -> Result<TubeName, Problem> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewSchedule {
-    /// A cron expression with five fields (minute, hour, day of month, month, day of week), or an alias such as `@daily`.
+    /// A cron expression with five fields (minute, hour, day of month, month, day of week), or an
+    /// alias such as `@daily`.
     #[serde(
         default,
         deserialize_with = "present",
@@ -63,8 +64,8 @@ pub struct NewSchedule {
     )]
     #[schema(value_type = String, required = false, max_length = 200)]
     pub cron: Option<String>,
-    /// The time zone of `cron`, or of an `at` without an offset, such as `Europe/Berlin`. The default for `cron` is the
-    /// node's `schedule_zone`, normally UTC.
+    /// The time zone of `cron`, or of an `at` without an offset, such as `Europe/Berlin`. The
+    /// default for `cron` is the node's `schedule_zone`, normally UTC.
     #[serde(
         default,
         deserialize_with = "present",
@@ -88,7 +89,8 @@ pub struct NewSchedule {
     )]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 200)]
     pub queue: Option<String>,
-    /// Instead of `queue`: a URL that receives the messages as webhooks, through a queue that belongs to the schedule.
+    /// Instead of `queue`: a URL that receives the messages as webhooks, through a queue that
+    /// belongs to the schedule.
     #[serde(
         default,
         deserialize_with = "present",

@@ -20,8 +20,8 @@ pub const PAGE_SIZE_MAX: usize = 100;
 /// The maximum of `older_s`: ten years.
 const AGE_SECONDS_MAX: u64 = 315_360_000;
 
-/// Conditions on messages. An empty filter matches all. Selection tokens contain the serialized filter, so its field
-/// names are a format.
+/// Conditions on messages. An empty filter matches all. Selection tokens contain the serialized
+/// filter, so its field names are a format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Filter {
@@ -235,7 +235,8 @@ impl QueryParams for MessageQuery {
             .iter()
             .map(|(name, value)| (format!("label.{name}"), value))
             .collect();
-        // The default is omitted, because earlier releases refuse the parameter `encoding` in this query.
+        // The default is omitted, because earlier releases refuse the parameter `encoding` in this
+        // query.
         let encoding = Some(encoding).filter(|requested| !requested.is_auto());
         let named = (
             ("state", state),

@@ -119,7 +119,8 @@ pub struct NewMessage {
     )]
     #[schema(value_type = u64, required = false, maximum = 4_294_967_295_i64)]
     pub priority: Option<u32>,
-    /// The message group, for FIFO ordering, concurrency limits and fairness (see `per_key`). Up to 128 bytes of UTF-8.
+    /// The message group, for FIFO ordering, concurrency limits and fairness (see `per_key`). Up to
+    /// 128 bytes of UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false, min_length = 1, max_length = 128)]
     pub key: Option<String>,
@@ -165,7 +166,8 @@ pub struct Dedup {
     pub window_s: Option<u32>,
 }
 
-/// How long duplicates are ignored. Deduplication also ends when the message is dead, deleted or moved.
+/// How long duplicates are ignored. Deduplication also ends when the message is dead, deleted or
+/// moved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DedupMode {
@@ -267,7 +269,8 @@ impl NewMessages {
                 dedup_id,
             }]);
         };
-        // Generated clients send `"body": null` along with a batch, so that does not count as a body.
+        // Generated clients send `"body": null` along with a batch, so that does not count as a
+        // body.
         let is_batch_only = body.is_none_or(|body| body.get() == "null")
             && body_base64.is_none()
             && delay_s.or(priority).is_none()

@@ -55,8 +55,10 @@ pub struct Settings {
     pub per_key: PerKey,
     /// Whether the queue refuses new messages.
     pub closed: bool,
-    // The two history settings are omitted unless set, so that a client can pass the settings on to an earlier release.
-    /// Seconds for which finished messages and attempts are kept. Omitted if the queue keeps no history.
+    // The two history settings are omitted unless set, so that a client can pass the settings on to
+    // an earlier release.
+    /// Seconds for which finished messages and attempts are kept. Omitted if the queue keeps no
+    /// history.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
     pub history_s: Option<u32>,
@@ -86,8 +88,8 @@ pub struct Rate {
     /// The interval in seconds. Default: 1.
     #[serde(default = "one", deserialize_with = "Setting::parse")]
     pub per_s: u32,
-    /// Deliveries that may start at once after an idle period. Default: the allowance of 200 ms. A smaller burst may not
-    /// reach the rate.
+    /// Deliveries that may start at once after an idle period. Default: the allowance of 200 ms. A
+    /// smaller burst may not reach the rate.
     #[serde(
         default,
         deserialize_with = "given",
@@ -109,12 +111,13 @@ pub struct PerKey {
 }
 
 patch! {
-    /// Settings to change. Omitted settings keep their value, or get their default in a new queue. `PUT` resets most of
-    /// them.
+    /// Settings to change. Omitted settings keep their value, or get their default in a new queue.
+    /// `PUT` resets most of them.
     pub struct ChangedSettings {
         /// Maximum number of retries; null means unlimited. Default: 3.
         max_retries: Option<u32> = 0..=1_000,
-        /// The delay after the first failure, in seconds. It doubles with each further failure. Default: 5.
+        /// The delay after the first failure, in seconds. It doubles with each further failure.
+        /// Default: 5.
         retry_delay_s: u32 = 0..=DURATION_SECONDS_MAX,
         /// The maximum backoff in seconds, before a jitter of ±20%. Default: 43200.
         retry_delay_max_s: u32 = 0..=DURATION_SECONDS_MAX,
@@ -122,8 +125,8 @@ patch! {
         #[schema(min_length = 1, max_length = 200)]
         #[schema(pattern = "^[A-Za-z0-9+/;.$_()][A-Za-z0-9+/;.$_()-]*$")]
         dead_letter_queue: Option<String>,
-        /// What happens to messages that exhaust their retries if there is no dead-letter queue. Default: `drop`, or `bury`
-        /// for a tube that already had jobs.
+        /// What happens to messages that exhaust their retries if there is no dead-letter queue.
+        /// Default: `drop`, or `bury` for a tube that already had jobs.
         exhausted: Exhausted,
         /// The visibility timeout in seconds, unless the worker requests another. Default: 30.
         processing_timeout_s: u32 = 1..=DURATION_SECONDS_MAX,
@@ -143,14 +146,15 @@ patch! {
         per_key: ChangedPerKey,
         /// Whether the queue refuses new messages.
         closed: bool,
-        /// Seconds for which finished messages and attempts are kept; null deletes the history. Requires feature level 3.
+        /// Seconds for which finished messages and attempts are kept; null deletes the history.
+        /// Requires feature level 3.
         history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
         /// Maximum size of the message history; the oldest part is deleted first. Default: 1 GiB.
         history_bytes: Option<u64> = 65_536..=JSON_INTEGER_MAX,
-        /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the defaults of SQS:
-        /// unlimited retries without a delay, a retention of four days, and ordered keys if its name ends with `.fifo`. Any
-        /// other queue that has no `sqs` yet gets these retries and this order, but keeps its `max_retries` if it has a
-        /// dead-letter queue.
+        /// Makes it a queue for SQS clients, even if the object is empty. A new queue then gets the
+        /// defaults of SQS: unlimited retries without a delay, a retention of four days, and
+        /// ordered keys if its name ends with `.fifo`. Any other queue that has no `sqs` yet gets
+        /// these retries and this order, but keeps its `max_retries` if it has a dead-letter queue.
         sqs: SqsSettings,
     }
 }
@@ -191,8 +195,8 @@ pub fn setting_names() -> Vec<String> {
     names
 }
 
-/// Validates the types and ranges of queue settings as the API does, without a cluster. The error names the first
-/// invalid setting.
+/// Validates the types and ranges of queue settings as the API does, without a cluster. The error
+/// names the first invalid setting.
 pub fn validate_settings(settings: &Map<String, Value>) -> Result<(), String> {
     for (name, value) in settings {
         let changes = ChangedSettings::deserialize(json!({ name: value }));
@@ -290,8 +294,9 @@ impl Setting for Rate {
 
 impl Rate {
     fn into_policy_rate(self) -> managed::Rate {
-        // The default burst is the allowance of 200 ms. An empty token bucket is refilled only after at least 100 ms,
-        // and tokens beyond the burst are lost, so a much smaller burst would not reach the rate.
+        // The default burst is the allowance of 200 ms. An empty token bucket is refilled only
+        // after at least 100 ms, and tokens beyond the burst are lost, so a much smaller burst
+        // would not reach the rate.
         managed::Rate {
             deliveries: self.starts,
             per: Seconds(self.per_s),

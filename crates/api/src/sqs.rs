@@ -32,7 +32,8 @@ patch! {
         content_dedup: bool,
         /// Whether `DeduplicationScope` is `messageGroup`, in a FIFO queue.
         dedup_per_group: bool,
-        /// Whether `FifoThroughputLimit` is `perMessageGroupId`, in a FIFO queue. It requires `dedup_per_group`.
+        /// Whether `FifoThroughputLimit` is `perMessageGroupId`, in a FIFO queue. It requires
+        /// `dedup_per_group`.
         throughput_per_group: bool,
     }
 }
@@ -42,8 +43,8 @@ pub fn has_fifo_name(name: &TubeName) -> bool {
     name.as_str().ends_with(FIFO_SUFFIX)
 }
 
-/// The policy of a new SQS queue. A tube that already has jobs gets no retention, because the default one would discard
-/// its old jobs.
+/// The policy of a new SQS queue. A tube that already has jobs gets no retention, because the
+/// default one would discard its old jobs.
 pub fn default_policy(name: &TubeName, has_jobs: bool) -> Policy {
     let policy = Policy {
         retention: (!has_jobs).then_some(RETENTION_DEFAULT),
@@ -52,9 +53,9 @@ pub fn default_policy(name: &TubeName, has_jobs: bool) -> Policy {
     converted_policy(name, policy, false)
 }
 
-/// Adapts an existing policy to SQS: no retry delay, fair keys, and ordered keys for a FIFO name. Retries are unlimited
-/// unless there is a dead-letter queue, and `exhausted` becomes `Bury`. The other limits, the retention and the
-/// dead-letter queue are kept.
+/// Adapts an existing policy to SQS: no retry delay, fair keys, and ordered keys for a FIFO name.
+/// Retries are unlimited unless there is a dead-letter queue, and `exhausted` becomes `Bury`. The
+/// other limits, the retention and the dead-letter queue are kept.
 pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: bool) -> Policy {
     Policy {
         max_retries: policy.max_retries.filter(|_| has_dead_letter_queue),
@@ -69,8 +70,8 @@ pub fn converted_policy(name: &TubeName, policy: Policy, has_dead_letter_queue: 
     }
 }
 
-/// Describes how the queue would drop or reorder messages without any SQS attribute showing it. Returns `None` if it
-/// would not.
+/// Describes how the queue would drop or reorder messages without any SQS attribute showing it.
+/// Returns `None` if it would not.
 pub fn mismatch(name: &TubeName, policy: &Policy) -> Option<&'static str> {
     if policy.drops_exhausted() {
         Some("drops messages that exhaust their retries")

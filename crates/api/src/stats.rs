@@ -22,11 +22,13 @@ pub struct Stats {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Rates, required = false)]
     pub per_minute: Option<Rates>,
-    /// The time from when a message is due until its first delivery. Omitted without recent deliveries.
+    /// The time from when a message is due until its first delivery. Omitted without recent
+    /// deliveries.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Percentiles, required = false)]
     pub wait: Option<Percentiles>,
-    /// The time from a delivery until it is acknowledged, fails or times out. Omitted if none ended recently.
+    /// The time from a delivery until it is acknowledged, fails or times out. Omitted if none ended
+    /// recently.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Percentiles, required = false)]
     pub run: Option<Percentiles>,

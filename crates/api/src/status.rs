@@ -10,7 +10,8 @@ pub struct QueueStatus {
     pub code: QueueCondition,
     /// An explanation for people. Its wording may change.
     pub detail: String,
-    /// Whether messages are stuck, failing, lost or refused for a reason that an operator should look at.
+    /// Whether messages are stuck, failing, lost or refused for a reason that an operator should
+    /// look at.
     pub needs_attention: bool,
 }
 
@@ -44,7 +45,8 @@ pub enum QueueCondition {
     ReceiverFailing,
     /// It has recently discarded messages that exhausted their retries, were rejected or expired.
     Dropping,
-    /// Messages are ready, and the workers have neither taken, settled nor extended one for longer than its timeout.
+    /// Messages are ready, and the workers have neither taken, settled nor extended one for longer
+    /// than its timeout.
     Stalled,
     /// Most of its recent deliveries failed.
     Failing,
@@ -100,7 +102,8 @@ impl QueueCondition {
     }
 }
 
-/// Reduces an error to one line, in which an HTML page is replaced by its title. The page may be incomplete.
+/// Reduces an error to one line, in which an HTML page is replaced by its title. The page may be
+/// incomplete.
 pub fn error_line(error: &str) -> String {
     let lower = error.to_ascii_lowercase();
     let starts = ["<!doctype html", "<html", "<head>"].map(|tag| lower.find(tag));

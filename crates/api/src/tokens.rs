@@ -53,8 +53,8 @@ pub struct NewToken {
     /// A name that identifies the token's owner.
     #[schema(min_length = 1, max_length = 100, pattern = "^[ -~]+$")]
     pub name: String,
-    /// Permissions: `read`, `produce`, `consume` or `admin`, on all queues, on one (`read:emails`) or on a prefix
-    /// (`read:mail-*`).
+    /// Permissions: `read`, `produce`, `consume` or `admin`, on all queues, on one (`read:emails`)
+    /// or on a prefix (`read:mail-*`).
     #[schema(min_items = 1)]
     pub rights: Vec<String>,
     /// Days until the token expires. Default: never.
@@ -80,7 +80,8 @@ pub struct NewToken {
 pub struct MadeToken {
     /// The ID by which the token is deleted.
     pub id: String,
-    /// The value for `Authorization: Bearer`, or the secret of an access key. It cannot be retrieved later.
+    /// The value for `Authorization: Bearer`, or the secret of an access key. It cannot be
+    /// retrieved later.
     pub token: String,
     /// The access key ID, if the kind is `sqs`. It cannot be retrieved later either.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -3,7 +3,8 @@
 /// The name of the header and of the label.
 pub const TRACEPARENT: &str = "traceparent";
 
-/// Whether `text` is a valid `traceparent`. The specification requires invalid values to be ignored.
+/// Whether `text` is a valid `traceparent`. The specification requires invalid values to be
+/// ignored.
 pub fn is_traceparent(text: &str) -> bool {
     let is_hex = |field: &str, length: usize| {
         field.len() == length

@@ -1,5 +1,5 @@
-//! The WebSocket frames of `/v1/work`. Groups exchange the same frames when a worker subscribes to another group's
-//! queue.
+//! The WebSocket frames of `/v1/work`. Groups exchange the same frames when a worker subscribes to
+//! another group's queue.
 
 use serde::{Deserialize, Serialize};
 

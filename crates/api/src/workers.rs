@@ -16,7 +16,8 @@ pub const WORKER_NAME: HeaderName = HeaderName::from_static("trellis-worker");
 pub struct Worker {
     /// How it receives messages.
     pub protocol: Protocol,
-    /// Its IP address, or the host of a webhook receiver. Empty for a Unix socket, or if it is unknown.
+    /// Its IP address, or the host of a webhook receiver. Empty for a Unix socket, or if it is
+    /// unknown.
     pub address: String,
     /// The name in its `Trellis-Worker` header.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -102,7 +103,8 @@ pub struct WorkerQuery {
 pub struct Workers {
     /// The workers, longest-running delivery first.
     pub workers: Vec<ActiveWorker>,
-    /// Whether the list is incomplete: it exceeds `limit`, or only 100,000 deliveries or watched tubes were examined.
+    /// Whether the list is incomplete: it exceeds `limit`, or only 100,000 deliveries or watched
+    /// tubes were examined.
     pub more: bool,
     /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

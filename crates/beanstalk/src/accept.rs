@@ -1,4 +1,5 @@
-//! The accept loop of one listener, and the checks that a connection must pass before it gets a session.
+//! The accept loop of one listener, and the checks that a connection must pass before it gets a
+//! session.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -15,12 +16,12 @@ use crate::{
     socket::Socket,
 };
 
-/// The pause after `accept` fails for lack of a resource such as file descriptors, so that the loop does not spin (edge
-/// 143).
+/// The pause after `accept` fails for lack of a resource such as file descriptors, so that the loop
+/// does not spin (edge 143).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts connections until the future is dropped. Each connection runs in its own task, which ends when `closed` is
-/// canceled.
+/// Accepts connections until the future is dropped. Each connection runs in its own task, which
+/// ends when `closed` is canceled.
 pub(crate) async fn run<B: NodeHandle>(
     listener: Arc<Listener>,
     node: B,
@@ -58,7 +59,8 @@ pub(crate) async fn run<B: NodeHandle>(
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 context.refusal_log.record(&error);
-                // Free a descriptor to accept and close one connection, so that its client does not hang.
+                // Free a descriptor to accept and close one connection, so that its client does not
+                // hang.
                 if context.spare_descriptor.release() {
                     if let Ok(excess) =
                         tokio::time::timeout(ACCEPT_RETRY_DELAY, listener.accept()).await
@@ -73,7 +75,8 @@ pub(crate) async fn run<B: NodeHandle>(
     }
 }
 
-/// The steps between accepting a connection and serving it: PROXY header, allow list, TLS handshake.
+/// The steps between accepting a connection and serving it: PROXY header, allow list, TLS
+/// handshake.
 #[derive(Clone)]
 struct Admission<B> {
     node: B,
@@ -84,7 +87,8 @@ struct Admission<B> {
 }
 
 impl<B: NodeHandle> Admission<B> {
-    /// The header is mandatory. If it were optional, a balancer that omits it would let clients choose their address.
+    /// The header is mandatory. If it were optional, a balancer that omits it would let clients
+    /// choose their address.
     async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
         match proxy_header::read_client_address(&mut stream).await {
             Ok(client) => self.admit(Socket::Tcp(stream), client.or(Some(peer))),
@@ -132,8 +136,8 @@ impl<B: NodeHandle> Admission<B> {
         }
     }
 
-    /// Opens a session and spawns the connection's task. The session comes first, so that a connection over the limit
-    /// is closed at once and does not keep its descriptor.
+    /// Opens a session and spawns the connection's task. The session comes first, so that a
+    /// connection over the limit is closed at once and does not keep its descriptor.
     fn start_session(&self, socket: Socket, address: Option<IpAddr>) {
         if let Some(connection) = Connection::open(&self.node, socket, address, &self.context) {
             tracing::debug!(
@@ -146,7 +150,8 @@ impl<B: NodeHandle> Admission<B> {
     }
 }
 
-/// Closes every connection as soon as it is accepted, so that clients try another node. Never returns.
+/// Closes every connection as soon as it is accepted, so that clients try another node. Never
+/// returns.
 pub(crate) async fn refuse_all(listener: Arc<Listener>) {
     loop {
         match listener.accept().await {
@@ -156,7 +161,8 @@ pub(crate) async fn refuse_all(listener: Arc<Listener>) {
     }
 }
 
-/// Returns whether an error from `accept` concerns only one connection, so that the loop can continue at once.
+/// Returns whether an error from `accept` concerns only one connection, so that the loop can
+/// continue at once.
 fn is_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),

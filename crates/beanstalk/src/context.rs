@@ -23,7 +23,8 @@ use crate::{
 /// The number of threads that may read bodies from disk at once, for all connections together.
 const CONCURRENT_FETCHES_MAX: usize = 8;
 
-/// The number of connections that may be waiting for their PROXY header at once. At this limit, the accept loop pauses.
+/// The number of connections that may be waiting for their PROXY header at once. At this limit, the
+/// accept loop pauses.
 const PENDING_HEADERS_MAX: usize = 256;
 
 /// The settings, budgets and logs that all connections share.
@@ -90,8 +91,8 @@ impl FrontendContext {
     }
 }
 
-/// A file descriptor kept in reserve. When the process has no other, releasing it allows one connection to be accepted
-/// and closed.
+/// A file descriptor kept in reserve. When the process has no other, releasing it allows one
+/// connection to be accepted and closed.
 #[derive(Debug)]
 pub(crate) struct SpareDescriptor(Mutex<Option<fs::File>>);
 

@@ -103,7 +103,8 @@ pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
         SessionReply::NotFound => Reply::NotFound,
         SessionReply::OutOfMemory => Reply::OutOfMemory,
         SessionReply::InternalError => Reply::InternalError,
-        // This is temporary: the node is about to close the connection, and the client's next one gets a router.
+        // This is temporary: the node is about to close the connection, and the client's next one
+        // gets a router.
         SessionReply::WrongGroup => Reply::Draining,
         SessionReply::Draining => Reply::Draining,
         SessionReply::JobStats(view) => Reply::Ok(stats::job(&view)),
@@ -122,12 +123,12 @@ pub(crate) fn to_wire(reply: SessionReply) -> EncodedReply {
     })
 }
 
-/// Bodies up to this size are copied after their reply line, so that the reply is one contiguous buffer. Larger ones
-/// are written without copying.
+/// Bodies up to this size are copied after their reply line, so that the reply is one contiguous
+/// buffer. Larger ones are written without copying.
 pub(crate) const COPIED_BODY_BYTES_MAX: usize = 32 * 1024;
 
-/// Appends a reply to `out`. For a large body it appends only the reply line and returns the body, which the caller
-/// must write next, followed by CRLF.
+/// Appends a reply to `out`. For a large body it appends only the reply line and returns the body,
+/// which the caller must write next, followed by CRLF.
 pub(crate) fn append_reply(reply: &Reply, out: &mut BytesMut) -> Option<Bytes> {
     match reply.body() {
         Some(body) if body.len() > COPIED_BODY_BYTES_MAX => {

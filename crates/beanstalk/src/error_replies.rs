@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use trellis_node::SessionReply;
 use trellis_wire::beanstalk::ProtocolError;
 
-/// The keywords of the error replies. `TIMED_OUT` and `DEADLINE_SOON` are not included, because they are normal results
-/// of a reserve.
+/// The keywords of the error replies. `TIMED_OUT` and `DEADLINE_SOON` are not included, because
+/// they are normal results of a reserve.
 const ERROR_KEYWORDS: [&str; 9] = [
     "BAD_FORMAT",
     "UNKNOWN_COMMAND",

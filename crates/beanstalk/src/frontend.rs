@@ -1,9 +1,9 @@
 //! The frontend's life cycle.
 //!
-//! Addresses are bound at startup, so that configuration errors appear early, but they listen only while the node
-//! serves clients. When the node stops serving, the frontend closes its listeners and connections, so that clients move
-//! to another node (design 7.6). Sockets from a service manager are the exception: they never stop listening (see
-//! [`Frontend::inherit`]).
+//! Addresses are bound at startup, so that configuration errors appear early, but they listen only
+//! while the node serves clients. When the node stops serving, the frontend closes its listeners
+//! and connections, so that clients move to another node (design 7.6). Sockets from a service
+//! manager are the exception: they never stop listening (see [`Frontend::inherit`]).
 
 use std::{
     collections::BTreeMap,
@@ -35,8 +35,8 @@ use crate::{
 /// The delay before another attempt to listen on an address.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Serves simulated connections as [`Frontend::run`] serves sockets. A connection that arrives while the node is not
-/// serving clients is dropped.
+/// Serves simulated connections as [`Frontend::run`] serves sockets. A connection that arrives
+/// while the node is not serving clients is dropped.
 ///
 /// Returns when the node has stopped or `incoming` is closed.
 pub async fn serve_streams<B: NodeHandle>(
@@ -51,8 +51,8 @@ pub async fn serve_streams<B: NodeHandle>(
         tokio::select! {
             biased;
             changed = serving_state.changed() => {
-                // A change from one open incarnation to another also closes the connections, because their sessions
-                // have ended.
+                // A change from one open incarnation to another also closes the connections,
+                // because their sessions have ended.
                 closed.cancel();
                 if changed.is_err() {
                     return;
@@ -74,11 +74,12 @@ pub async fn serve_streams<B: NodeHandle>(
     }
 }
 
-/// The beanstalkd frontend. It binds its addresses when it is created, and accepts clients once [`Frontend::run`] is
-/// called.
+/// The beanstalkd frontend. It binds its addresses when it is created, and accepts clients once
+/// [`Frontend::run`] is called.
 pub struct Frontend {
     bound: BTreeMap<ListenAddress, BoundSocket>,
-    /// Sockets from a service manager. They keep listening, because they cannot be closed and bound again.
+    /// Sockets from a service manager. They keep listening, because they cannot be closed and bound
+    /// again.
     inherited: Vec<BoundSocket>,
     context: Arc<FrontendContext>,
 }
@@ -100,9 +101,9 @@ impl Frontend {
 
     /// Uses listening sockets from a service manager instead of [`FrontendSettings::listen`].
     ///
-    /// Until the node first serves clients, connections wait in the kernel's backlog. Whenever it stops serving after
-    /// that, they are accepted and closed. Fails with [`BindError::NotListening`] if a socket is not a listening
-    /// socket.
+    /// Until the node first serves clients, connections wait in the kernel's backlog. Whenever it
+    /// stops serving after that, they are accepted and closed. Fails with
+    /// [`BindError::NotListening`] if a socket is not a listening socket.
     pub fn inherit(settings: FrontendSettings, sockets: Vec<OwnedFd>) -> Result<Self, BindError> {
         let inherited = sockets.into_iter().map(BoundSocket::inherited);
         Ok(Self {
@@ -112,7 +113,8 @@ impl Frontend {
         })
     }
 
-    /// Sets the handshake pool for [`ListenAddress::Tls`] addresses. Without one, those addresses refuse all connections.
+    /// Sets the handshake pool for [`ListenAddress::Tls`] addresses. Without one, those addresses
+    /// refuse all connections.
     pub fn with_tls(self, tls: Option<HandshakePool>) -> Self {
         if let Some(tls) = tls {
             // If a pool is already set, it is kept.
@@ -121,8 +123,8 @@ impl Frontend {
         self
     }
 
-    /// Serves TLS connections on `runtime` instead of the one that calls [`Self::run`]. Only the first call has an
-    /// effect.
+    /// Serves TLS connections on `runtime` instead of the one that calls [`Self::run`]. Only the
+    /// first call has an effect.
     pub fn with_tls_runtime(self, runtime: tokio::runtime::Handle) -> Self {
         self.context.tls_runtime.get_or_init(|| runtime);
         self
@@ -139,8 +141,8 @@ impl Frontend {
         Arc::clone(&self.context.errors)
     }
 
-    /// Listens while the node serves clients, and closes all connections and its own listeners whenever the node stops
-    /// serving (design 7.6). Returns when the node has shut down.
+    /// Listens while the node serves clients, and closes all connections and its own listeners
+    /// whenever the node stops serving (design 7.6). Returns when the node has shut down.
     pub async fn run<B: NodeHandle>(self, node: B) {
         let Self {
             mut bound,
@@ -155,7 +157,8 @@ impl Frontend {
             }
         }
         let mut was_open = false;
-        // The process may tighten its umask after startup, so remember the mode of each Unix socket for rebinding it.
+        // The process may tighten its umask after startup, so remember the mode of each Unix socket
+        // for rebinding it.
         let addresses: Vec<_> = bound
             .values()
             .map(|bound| (bound.listen().clone(), bound.mode()))
@@ -198,8 +201,8 @@ impl Frontend {
                         }
                     });
                 }
-                // A change from one open incarnation to another also closes the connections, because their sessions
-                // have ended.
+                // A change from one open incarnation to another also closes the connections,
+                // because their sessions have ended.
                 let node_stopped = serving_state.changed().await.is_err();
                 node.set_listening(false);
                 closed.cancel();
@@ -223,8 +226,8 @@ impl Frontend {
     }
 }
 
-/// Listens on an address, and retries until that succeeds. The address could be bound at startup, so a failure is
-/// probably temporary and must not leave the node unreachable.
+/// Listens on an address, and retries until that succeeds. The address could be bound at startup,
+/// so a failure is probably temporary and must not leave the node unreachable.
 async fn listen_with_retry(
     listen: &ListenAddress,
     initial: Option<BoundSocket>,

@@ -1,13 +1,15 @@
-//! Layer 8: the beanstalkd frontend. It listens on TCP and Unix sockets, decodes requests for a node's sessions, and
-//! encodes their replies.
+//! Layer 8: the beanstalkd frontend. It listens on TCP and Unix sockets, decodes requests for a
+//! node's sessions, and encodes their replies.
 //!
-//! The frontend only translates: it has no access to cluster time, the log or the state machine. A client that sends
-//! too much or stops reading does not block other clients. Buffering is bounded per connection, and two `MemoryBudget`s
-//! bound the unsubmitted input and the unsent replies of all connections together.
+//! The frontend only translates: it has no access to cluster time, the log or the state machine. A
+//! client that sends too much or stops reading does not block other clients. Buffering is bounded
+//! per connection, and two `MemoryBudget`s bound the unsubmitted input and the unsent replies of
+//! all connections together.
 //!
-//! Each connection's `Reader` decodes the complete commands that have arrived and submits them together. The node
-//! replies through the connection's `Outbox`, which writes to the socket from the replying thread. It leaves to the
-//! connection's task only the bytes that the socket does not accept, bodies that are on disk, and TLS encryption.
+//! Each connection's `Reader` decodes the complete commands that have arrived and submits them
+//! together. The node replies through the connection's `Outbox`, which writes to the socket from
+//! the replying thread. It leaves to the connection's task only the bytes that the socket does not
+//! accept, bodies that are on disk, and TLS encryption.
 
 mod accept;
 mod connection;

@@ -59,7 +59,8 @@ pub enum BindError {
     NotListening,
 }
 
-/// A socket that is bound to its address, but from which the frontend does not accept connections yet.
+/// A socket that is bound to its address, but from which the frontend does not accept connections
+/// yet.
 #[derive(Debug)]
 pub(crate) struct BoundSocket {
     listen: ListenAddress,
@@ -119,7 +120,8 @@ impl BoundSocket {
         Ok(Self { listen, socket })
     }
 
-    /// Binds an address again after its listener was closed, and restores the file mode of a Unix socket.
+    /// Binds an address again after its listener was closed, and restores the file mode of a Unix
+    /// socket.
     pub(crate) fn rebind(
         listen: &ListenAddress,
         mode: Option<&fs::Permissions>,
@@ -214,7 +216,8 @@ fn bind_unix(path: &Path) -> io::Result<socket2::Socket> {
     Ok(socket)
 }
 
-/// Removes a socket file on which no process is listening. The file is not removed at exit (protocol 8.1 and edge 134).
+/// Removes a socket file on which no process is listening. The file is not removed at exit
+/// (protocol 8.1 and edge 134).
 fn remove_stale(path: &Path, listen: &ListenAddress) -> Result<(), BindError> {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return Ok(());

@@ -16,10 +16,12 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
     /// Subscribes to whether the node is serving clients.
     fn serving_state(&self) -> watch::Receiver<ServingState>;
 
-    /// Reports whether all of the frontend's listeners are open. The node is not ready while they are not.
+    /// Reports whether all of the frontend's listeners are open. The node is not ready while they
+    /// are not.
     fn set_listening(&self, _listening: bool) {}
 
-    /// Opens a session for a new connection. This fails at the connection limit, or if the node is not serving clients.
+    /// Opens a session for a new connection. This fails at the connection limit, or if the node is
+    /// not serving clients.
     fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Self::Session, OpenSessionError>;
 
     /// Returns whether a proxy can use this node, and the ID of the node's cluster.
@@ -43,7 +45,8 @@ pub trait SessionHandle: Send + Sync + 'static {
     /// Waits until [`Self::may_read`] is true.
     fn wait_readable(&self) -> impl Future<Output = ()> + Send;
 
-    /// Waits until the node's budget has capacity for a body of `bytes`, without reserving that capacity.
+    /// Waits until the node's budget has capacity for a body of `bytes`, without reserving that
+    /// capacity.
     fn wait_for_capacity(&self, bytes: usize) -> impl Future<Output = ()> + Send;
 
     /// Reports that the client has half-closed, although some of its input is still unread.

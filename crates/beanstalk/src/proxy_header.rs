@@ -8,10 +8,12 @@ use tokio::{
     time::timeout,
 };
 
-/// Long enough for a TCP retransmission. Load balancers send the header as soon as they have connected.
+/// Long enough for a TCP retransmission. Load balancers send the header as soon as they have
+/// connected.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Large enough for the optional fields of version 2, such as cloud endpoint IDs and certificate names.
+/// Large enough for the optional fields of version 2, such as cloud endpoint IDs and certificate
+/// names.
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 /// Why a connection from a balancer has no usable header.
@@ -30,8 +32,8 @@ pub(crate) enum HeaderError {
     Io(#[from] io::Error),
 }
 
-/// Reads exactly the header, because a TLS handshake may follow. Returns `None` if the header names no client, as on
-/// the balancer's own health checks.
+/// Reads exactly the header, because a TLS handshake may follow. Returns `None` if the header names
+/// no client, as on the balancer's own health checks.
 pub(crate) async fn read_client_address(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<IpAddr>, HeaderError> {

@@ -11,31 +11,34 @@ use crate::{listener::ListenAddress, socket::KeepAlive};
 pub struct FrontendSettings {
     /// The addresses to listen on.
     pub listen: Vec<ListenAddress>,
-    /// The networks from which TCP clients may connect. Other connections are closed before any request is read.
+    /// The networks from which TCP clients may connect. Other connections are closed before any
+    /// request is read.
     pub allow: AllowList,
-    /// Networks whose connections must start with a PROXY header; empty for none. [`Self::allow`] then applies to the
-    /// address in the header.
+    /// Networks whose connections must start with a PROXY header; empty for none. [`Self::allow`]
+    /// then applies to the address in the header.
     pub proxies: AllowList,
     /// The size limit of a job's body.
     pub body_bytes_max: u32,
     /// The TCP settings that detect vanished clients.
     pub keep_alive: KeepAlive,
-    /// The memory limit for the unsent replies of all connections together. Above it, the connection that has made no
-    /// progress for longest is closed. Bodies on disk stay there until they fit.
+    /// The memory limit for the unsent replies of all connections together. Above it, the
+    /// connection that has made no progress for longest is closed. Bodies on disk stay there until
+    /// they fit.
     pub unsent_reply_bytes_max: usize,
-    /// A connection whose buffered replies make no progress for this long may be closed, to free memory for bodies that
-    /// other connections must fetch from disk.
+    /// A connection whose buffered replies make no progress for this long may be closed, to free
+    /// memory for bodies that other connections must fetch from disk.
     pub stall_timeout: Duration,
-    /// The memory limit for the partial bodies and unsubmitted commands of all connections together. Above it, the
-    /// connection that has stalled for longest is closed.
+    /// The memory limit for the partial bodies and unsubmitted commands of all connections
+    /// together. Above it, the connection that has stalled for longest is closed.
     pub input_bytes_max: usize,
-    /// The limit on the total size of the large bodies that are being received. A single body may exceed it.
+    /// The limit on the total size of the large bodies that are being received. A single body may
+    /// exceed it.
     pub large_bodies_bytes_max: usize,
-    /// The limit on the pipelined commands of all connections together, beyond a few guaranteed to each. At the limit,
-    /// pipelines get shorter.
+    /// The limit on the pipelined commands of all connections together, beyond a few guaranteed to
+    /// each. At the limit, pipelines get shorter.
     pub pipelined_commands_max: usize,
-    /// The limit on the watched tubes of all connections together, beyond a few guaranteed to each. At the limit,
-    /// `watch` gets `OUT_OF_MEMORY`.
+    /// The limit on the watched tubes of all connections together, beyond a few guaranteed to each.
+    /// At the limit, `watch` gets `OUT_OF_MEMORY`.
     pub watches_max: usize,
 }
 
@@ -58,6 +61,6 @@ impl FrontendSettings {
     }
 }
 
-/// The default of [`FrontendSettings::stall_timeout`]. A client that is reading at all makes progress every few
-/// seconds.
+/// The default of [`FrontendSettings::stall_timeout`]. A client that is reading at all makes
+/// progress every few seconds.
 const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);

@@ -19,13 +19,15 @@ use tokio::{
 };
 use trellis_tls::TlsSocket;
 
-/// A simulated client connection. As with a socket, at most one task waits for each kind of readiness at a time.
+/// A simulated client connection. As with a socket, at most one task waits for each kind of
+/// readiness at a time.
 pub trait Stream: fmt::Debug + Send + Sync + 'static {
-    /// Writes as much as possible without waiting. Fails with [`io::ErrorKind::WouldBlock`] if nothing can be written.
+    /// Writes as much as possible without waiting. Fails with [`io::ErrorKind::WouldBlock`] if
+    /// nothing can be written.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
 
-    /// Appends the available input to `buffer`, up to its capacity. Returns 0 at the end of the input, and fails with
-    /// [`io::ErrorKind::WouldBlock`] if there is no input yet.
+    /// Appends the available input to `buffer`, up to its capacity. Returns 0 at the end of the
+    /// input, and fails with [`io::ErrorKind::WouldBlock`] if there is no input yet.
     fn try_read(&self, buffer: &mut BytesMut) -> io::Result<usize>;
 
     /// Ready when a read would return data, the end of the input or an error.
@@ -34,7 +36,8 @@ pub trait Stream: fmt::Debug + Send + Sync + 'static {
     /// Ready when a write would succeed or the connection is broken.
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<()>;
 
-    /// Ready when the client has half-closed (`false`) or disconnected (`true`), even if input is still unread.
+    /// Ready when the client has half-closed (`false`) or disconnected (`true`), even if input is
+    /// still unread.
     fn poll_hung_up(&self, context: &mut Context<'_>) -> Poll<bool>;
 
     /// Ready when the connection is broken in both directions.
@@ -44,8 +47,8 @@ pub trait Stream: fmt::Debug + Send + Sync + 'static {
     fn shutdown_write(&self);
 }
 
-/// A client's socket. All methods take `&self`, so that another thread can write replies while the connection's task
-/// waits to read.
+/// A client's socket. All methods take `&self`, so that another thread can write replies while the
+/// connection's task waits to read.
 #[derive(Debug)]
 pub enum Socket {
     Tcp(TcpStream),
@@ -55,8 +58,8 @@ pub enum Socket {
 }
 
 impl Socket {
-    /// Sets `TCP_NODELAY`, keepalive and the user timeout. The last two end the session of a worker that has vanished
-    /// (design 7.7).
+    /// Sets `TCP_NODELAY`, keepalive and the user timeout. The last two end the session of a worker
+    /// that has vanished (design 7.7).
     pub fn configure(&self, keep_alive: &KeepAlive) -> io::Result<()> {
         let stream = match self {
             Self::Tcp(stream) => stream,
@@ -73,7 +76,8 @@ impl Socket {
         socket.set_tcp_user_timeout(Some(keep_alive.disconnect_timeout()))
     }
 
-    /// Returns whether writes involve encryption, which is too slow to run on the apply task that delivers replies.
+    /// Returns whether writes involve encryption, which is too slow to run on the apply task that
+    /// delivers replies.
     pub(crate) fn encrypts(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
@@ -101,10 +105,12 @@ impl Socket {
         }
     }
 
-    /// Appends the available input to `buffer`, up to its capacity. Returns 0 at the end of the input.
+    /// Appends the available input to `buffer`, up to its capacity. Returns 0 at the end of the
+    /// input.
     ///
-    /// A read that does not fill the buffer has drained the socket. It is reported to tokio as `WouldBlock`, which
-    /// clears the readiness flag and saves a system call that would find nothing.
+    /// A read that does not fill the buffer has drained the socket. It is reported to tokio as
+    /// `WouldBlock`, which clears the readiness flag and saves a system call that would find
+    /// nothing.
     pub fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         let spare = buffer.capacity() - buffer.len();
         let mut drained = None;
@@ -154,11 +160,11 @@ impl Socket {
         }
     }
 
-    /// Waits until the client has half-closed or disconnected, even if input is still unread. Returns true if it has
-    /// disconnected.
+    /// Waits until the client has half-closed or disconnected, even if input is still unread.
+    /// Returns true if it has disconnected.
     ///
-    /// The kernel reports both as `EPOLLRDHUP`, which tokio includes in priority readiness. The socket is not
-    /// registered for urgent data, so nothing else ends the wait.
+    /// The kernel reports both as `EPOLLRDHUP`, which tokio includes in priority readiness. The
+    /// socket is not registered for urgent data, so nothing else ends the wait.
     pub async fn wait_hung_up(&self) -> io::Result<bool> {
         let ready = match self {
             Self::Tcp(stream) => stream.ready(Interest::PRIORITY).await?,
@@ -187,7 +193,8 @@ impl Socket {
         self.has_events(PollFlags::ERR | PollFlags::HUP)
     }
 
-    /// Asks the kernel whether the client has half-closed or disconnected. This is always false for a simulated socket.
+    /// Asks the kernel whether the client has half-closed or disconnected. This is always false for
+    /// a simulated socket.
     pub(crate) fn has_hung_up(&self) -> bool {
         self.has_events(PollFlags::ERR | PollFlags::HUP | PollFlags::RDHUP)
     }
@@ -208,8 +215,9 @@ impl Socket {
             && fds[0].revents().intersects(events)
     }
 
-    /// Shuts down the sending side and discards unread input, so that the client receives every reply. Closing a socket
-    /// with unread input would reset the connection, which can destroy replies in transit.
+    /// Shuts down the sending side and discards unread input, so that the client receives every
+    /// reply. Closing a socket with unread input would reset the connection, which can destroy
+    /// replies in transit.
     pub fn close_gracefully(&self) {
         let result = match self {
             Self::Tcp(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
@@ -236,8 +244,8 @@ impl Socket {
     }
 }
 
-/// With [`DISCARD_READS_MAX`], this limits the input that a graceful close discards. A client that keeps sending after
-/// `quit` gets a reset.
+/// With [`DISCARD_READS_MAX`], this limits the input that a graceful close discards. A client that
+/// keeps sending after `quit` gets a reset.
 const DISCARD_BYTES_PER_READ: usize = 16 * 1024;
 const DISCARD_READS_MAX: usize = 64;
 
@@ -250,14 +258,14 @@ pub struct KeepAlive {
     pub interval: Duration,
     /// The number of unanswered probes that ends the connection.
     pub probes: u32,
-    /// How long sent data may stay unacknowledged, or the client's receive window closed. It is raised if the probes
-    /// take longer.
+    /// How long sent data may stay unacknowledged, or the client's receive window closed. It is
+    /// raised if the probes take longer.
     pub user_timeout: Duration,
 }
 
 impl KeepAlive {
-    /// Returns the value for `TCP_USER_TIMEOUT`. When that option is set, Linux uses it instead of the probe count (see
-    /// tcp(7)), so it must cover all probes.
+    /// Returns the value for `TCP_USER_TIMEOUT`. When that option is set, Linux uses it instead of
+    /// the probe count (see tcp(7)), so it must cover all probes.
     fn disconnect_timeout(&self) -> Duration {
         let probe_timeout = self.idle + self.interval * self.probes;
         self.user_timeout.max(probe_timeout)
@@ -283,7 +291,8 @@ mod tests {
 
     use super::*;
 
-    /// Linux closes an unresponsive connection at the user timeout, regardless of how many probes remain.
+    /// Linux closes an unresponsive connection at the user timeout, regardless of how many probes
+    /// remain.
     #[tokio::test]
     async fn the_user_timeout_covers_all_keepalive_probes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

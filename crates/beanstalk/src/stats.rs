@@ -48,7 +48,8 @@ pub(crate) fn tube(stats: &TubeStats) -> Bytes {
         .finish()
 }
 
-/// Formats `stats`: beanstalkd's 51 keys in its order, then those of Trellis (protocol 7.2, design 8).
+/// Formats `stats`: beanstalkd's 51 keys in its order, then those of Trellis (protocol 7.2,
+/// design 8).
 pub(crate) fn server(stats: &ServerStats) -> Bytes {
     let ServerStats { view, counters, .. } = stats;
     let process = ProcessInfo::current();

@@ -1,9 +1,11 @@
-//! Translates command lines in the syntax of other queue services, where a clap alias cannot express the difference.
+//! Translates command lines in the syntax of other queue services, where a clap alias cannot
+//! express the difference.
 
 use std::ffi::OsString;
 
-/// Translates a command line, including the program name. Call it only after clap has rejected the original, so that
-/// no valid line changes its meaning: `queues dead-letters retry` lists the dead letters of a queue named `retry`.
+/// Translates a command line, including the program name. Call it only after clap has rejected the
+/// original, so that no valid line changes its meaning: `queues dead-letters retry` lists the dead
+/// letters of a queue named `retry`.
 pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
     let words: Option<Vec<&str>> = arguments.iter().map(|word| word.to_str()).collect();
     let words = words?;

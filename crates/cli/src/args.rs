@@ -44,7 +44,8 @@ pub struct NodeArgs {
 /// The API endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct ApiArgs {
-    /// HTTP API endpoint of any node, as HOST:PORT or a URL. Separate several with commas for failover.
+    /// HTTP API endpoint of any node, as HOST:PORT or a URL. Separate several with commas for
+    /// failover.
     #[arg(
         long,
         value_name = "URL",

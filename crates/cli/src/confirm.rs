@@ -20,8 +20,8 @@ pub struct ConfirmArgs {
     pub dry_run: bool,
 }
 
-/// Whether to perform `action`: true with `--yes` or after confirmation on a terminal, and false with `--dry-run`.
-/// Fails if the user declines or there is no terminal.
+/// Whether to perform `action`: true with `--yes` or after confirmation on a terminal, and false
+/// with `--dry-run`. Fails if the user declines or there is no terminal.
 pub(crate) fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Failure> {
     if confirm.dry_run {
         print(&format!("would {action}\n"));
@@ -37,8 +37,8 @@ pub(crate) fn confirmed(action: &str, confirm: &ConfirmArgs) -> Result<bool, Fai
     prompt(action).map(|()| true)
 }
 
-/// Prints warnings about data loss and, on a terminal without `--yes` or `--dry-run`, asks whether to continue. Scripts
-/// only get the warnings.
+/// Prints warnings about data loss and, on a terminal without `--yes` or `--dry-run`, asks whether
+/// to continue. Scripts only get the warnings.
 pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Failure> {
     for warning in warnings {
         let _ = writeln!(io::stderr(), "warning: {warning}");

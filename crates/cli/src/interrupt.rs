@@ -13,7 +13,8 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::exit::{Exit, Failure};
 
-/// Returns a flag that the first SIGINT or SIGTERM sets, so that the current request can finish. A second signal exits.
+/// Returns a flag that the first SIGINT or SIGTERM sets, so that the current request can finish. A
+/// second signal exits.
 pub fn interrupt_flag() -> Result<Arc<AtomicBool>, Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::System, error.to_string());
     let runtime = tokio::runtime::Builder::new_current_thread()

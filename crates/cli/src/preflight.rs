@@ -72,7 +72,8 @@ impl Impact {
 /// Parses a request body from user input, with the error that the server would return for it.
 pub(crate) fn parse_body<T: DeserializeOwned>(json: &str) -> Result<T, ClientError> {
     serde_json::from_str(json).map_err(|error| {
-        // serde's position refers to JSON that the CLI generated, so it is removed from the message.
+        // serde's position refers to JSON that the CLI generated, so it is removed from the
+        // message.
         let position = format!(" at line {} column {}", error.line(), error.column());
         Problem::new(Code::Malformed, error.to_string().replace(&position, "")).into()
     })
@@ -91,7 +92,8 @@ pub fn parse_change(
     parse_body(&change.to_string())
 }
 
-/// A queue's current settings, including the SQS ones, in the form of `ChangedSettings`. It is null for a plain tube.
+/// A queue's current settings, including the SQS ones, in the form of `ChangedSettings`. It is null
+/// for a plain tube.
 pub(crate) fn all_settings(queue: &Queue) -> Value {
     let mut settings = json!(queue.settings);
     if let (Value::Object(fields), Some(sqs)) = (&mut settings, queue.sqs) {
@@ -104,15 +106,16 @@ fn validate(settings: &Map<String, Value>) -> Result<(), Problem> {
     validate_settings(settings).map_err(|detail| Problem::new(Code::Malformed, detail))
 }
 
-/// Validates a change of a queue, which need not exist yet, and returns its effect on existing messages. With
-/// `dry_run`, a missing permission causes only a notice.
+/// Validates a change of a queue, which need not exist yet, and returns its effect on existing
+/// messages. With `dry_run`, a missing permission causes only a notice.
 pub fn preview(
     client: &Client,
     queue: &str,
     change: &ProposedChange,
     dry_run: bool,
 ) -> Result<Impact, ClientError> {
-    // The settings are also validated locally, because nodes of earlier releases have no preview route.
+    // The settings are also validated locally, because nodes of earlier releases have no preview
+    // route.
     if let Value::Object(settings) = json!(change.settings) {
         validate(&settings)?;
     }
@@ -160,8 +163,8 @@ pub fn preview(
     })
 }
 
-/// Estimates how many messages a retention discards, for a node without the preview route. Such a node can only count
-/// messages by the time since they were sent.
+/// Estimates how many messages a retention discards, for a node without the preview route. Such a
+/// node can only count messages by the time since they were sent.
 fn estimate_discards(client: &Client, queue: &str, retention: u64) -> Result<Preview, ClientError> {
     let older_than = |seconds: u64| -> Result<u64, ClientError> {
         let selection = NewSelection {
@@ -185,8 +188,8 @@ fn estimate_discards(client: &Client, queue: &str, retention: u64) -> Result<Pre
     })
 }
 
-/// Orders planned changes so that each queue follows its dead-letter queue. Applied in that order, no intermediate
-/// state has a loop or a missing queue. Fails if the final state would have one.
+/// Orders planned changes so that each queue follows its dead-letter queue. Applied in that order,
+/// no intermediate state has a loop or a missing queue. Fails if the final state would have one.
 ///
 /// `planned` maps each queue to the `dead_letter_queue` of its `ChangedSettings`.
 pub fn dead_letter_order(
@@ -219,7 +222,8 @@ pub fn dead_letter_order(
                             format!("{first}: the dead-letter queue {name} does not exist");
                         return Err(invalid(Code::QueueNotFound, reason));
                     }
-                    // A token may send to a queue that it cannot read. The cluster checks the rest of the chain.
+                    // A token may send to a queue that it cannot read. The cluster checks the rest
+                    // of the chain.
                     Err(error) if error.has_code(Code::NotAllowed) => None,
                     Err(error) => return Err(error),
                 },

@@ -11,8 +11,8 @@ pub(crate) const SQS: &str = "sqs";
 const ATTRIBUTE_NAMES: &str = "ContentBasedDeduplication, DeduplicationScope, DelaySeconds, FifoQueue, FifoThroughputLimit, \
     MaximumMessageSize, MessageRetentionPeriod, ReceiveMessageWaitTimeSeconds, RedrivePolicy or VisibilityTimeout";
 
-/// Returns the settings that one SQS attribute of `queue` corresponds to. The SQS-only ones are nested under [`SQS`].
-/// As in SQS, any value may be a string.
+/// Returns the settings that one SQS attribute of `queue` corresponds to. The SQS-only ones are
+/// nested under [`SQS`]. As in SQS, any value may be a string.
 pub(crate) fn translate(
     queue: &str,
     name: &str,
@@ -99,7 +99,8 @@ fn parse_number(name: &str, text: &str, allowed: RangeInclusive<u32>) -> Result<
     })
 }
 
-/// Translates a `RedrivePolicy`, whose target may be an ARN or a queue name. An empty text removes the policy.
+/// Translates a `RedrivePolicy`, whose target may be an ARN or a queue name. An empty text removes
+/// the policy.
 fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -6,12 +6,14 @@ use bytesize::ByteSize;
 use jiff::{Span, SpanRelativeTo};
 use trellis_api::settings::Rate;
 
-/// A value, or `None` for `unlimited`. The alias keeps clap from treating `Option<Option<T>>` as a flag with an optional value.
+/// A value, or `None` for `unlimited`. The alias keeps clap from treating `Option<Option<T>>` as a
+/// flag with an optional value.
 pub(crate) type Limit<T> = Option<T>;
 
 pub(crate) const UNLIMITED: &str = "unlimited";
 
-/// Parses `90s`, `1h30m` or `1w` as a whole number of `unit`s. A bare number is already in that unit.
+/// Parses `90s`, `1h30m` or `1w` as a whole number of `unit`s. A bare number is already in that
+/// unit.
 pub fn duration_in(unit: Duration, text: &str) -> Result<u64, String> {
     if let Ok(number) = text.trim().parse() {
         return Ok(number);

@@ -29,7 +29,8 @@ use crate::{
     upgrade::tracker::UpgradeTracker,
 };
 
-/// Checks the settings against the data directory, and creates the state that the membership tasks share.
+/// Checks the settings against the data directory, and creates the state that the membership tasks
+/// share.
 pub async fn create_context(
     identity: Arc<dyn Identity>,
     disk: Arc<dyn Disk>,
@@ -117,8 +118,9 @@ pub async fn create_context(
     }))
 }
 
-/// Spawns `peer_server` and the membership and maintenance tasks. Once the node participates in its cluster,
-/// `start_data_plane` is called, and `member_task` runs alongside the other tasks of a member.
+/// Spawns `peer_server` and the membership and maintenance tasks. Once the node participates in its
+/// cluster, `start_data_plane` is called, and `member_task` runs alongside the other tasks of a
+/// member.
 pub fn start_tasks(
     context: Arc<ClusterContext>,
     consensus: Consensus,
@@ -127,8 +129,8 @@ pub fn start_tasks(
     start_data_plane: impl FnOnce() + Send + 'static,
     member_task: impl Future<Output = ()> + Send + 'static,
 ) -> ClusterHandle {
-    // Both cells are set only here. While they are empty, requests fail with an error that says that the node is
-    // starting.
+    // Both cells are set only here. While they are empty, requests fail with an error that says
+    // that the node is starting.
     let _ = context.consensus.set(consensus.clone());
     let _ = context.data_plane.set(data_plane);
     if context.quarantine_reason.get().is_some() {

@@ -1,8 +1,9 @@
 //! [`ClusterContext`], the state that the membership and maintenance tasks share.
 //!
-//! Lock order: `bind_lock` and `change_lock` are held across awaits, and are taken before any other lock, but never
-//! together. The remaining locks are held briefly. Among them, `stage` precedes `stage_logged_at`, and `divergence`
-//! precedes the lock of the recent digests. `unresolved_divergence` precedes the data plane's locks.
+//! Lock order: `bind_lock` and `change_lock` are held across awaits, and are taken before any other
+//! lock, but never together. The remaining locks are held briefly. Among them, `stage` precedes
+//! `stage_logged_at`, and `divergence` precedes the lock of the recent digests.
+//! `unresolved_divergence` precedes the data plane's locks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +37,8 @@ use crate::{
     upgrade::tracker::UpgradeTracker,
 };
 
-/// How long a follower keeps serving clients during an unresolved divergence. The next reports usually resolve it.
+/// How long a follower keeps serving clients during an unresolved divergence. The next reports
+/// usually resolve it.
 const DIVERGENCE_GRACE: Duration = Duration::from_secs(2);
 
 /// The reason for blocking clients on a quarantined node.
@@ -54,8 +56,8 @@ const EXPECTED_ELSEWHERE: &str = "another cluster has a member with this name an
 /// How often an unchanged stage is logged again while the node waits.
 const STAGE_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The state that the membership and maintenance tasks share: this node's identity, its stage, and what it knows about
-/// the other members.
+/// The state that the membership and maintenance tasks share: this node's identity, its stage, and
+/// what it knows about the other members.
 ///
 /// The public part is what the layer above needs to start a node and to coordinate groups.
 pub struct ClusterContext {
@@ -77,20 +79,22 @@ pub struct ClusterContext {
     pub(crate) applied_info: Arc<AppliedInfo>,
     /// The number of digest mismatches between replicas. Each is counted once.
     pub(crate) digest_mismatches: AtomicU64,
-    /// Compares digests. The leader has those of all members; a follower receives only the leader's.
+    /// Compares digests. The leader has those of all members; a follower receives only the
+    /// leader's.
     pub(crate) divergence: Mutex<DivergenceDetector>,
     /// Set if this node's state can no longer be trusted. Only a rebuild ends a quarantine.
     pub(crate) quarantine_reason: OnceLock<String>,
-    /// Set while this node's state differs from another's and no majority shows which is correct. Holds the start time
-    /// and a message.
+    /// Set while this node's state differs from another's and no majority shows which is correct.
+    /// Holds the start time and a message.
     pub(crate) unresolved_divergence: Mutex<Option<(Instant, String)>>,
-    /// Set if this node is alone, and another cluster expects a member with its name at its address. Holds the message
-    /// for the operator.
+    /// Set if this node is alone, and another cluster expects a member with its name at its
+    /// address. Holds the message for the operator.
     pub(crate) expected_elsewhere: OnceLock<String>,
-    /// Set if a peer reported, while this node was not serving, that a restored or recovered cluster has replaced its
-    /// cluster.
+    /// Set if a peer reported, while this node was not serving, that a restored or recovered
+    /// cluster has replaced its cluster.
     pub(crate) replaced_by: OnceLock<HelloError>,
-    /// The latest warning that a cluster and its replacement are both serving clients, and when it was logged.
+    /// The latest warning that a cluster and its replacement are both serving clients, and when it
+    /// was logged.
     pub(crate) fork_warning: Mutex<Option<(Instant, String)>>,
     /// Serializes binding and unbinding.
     pub(crate) bind_lock: tokio::sync::Mutex<()>,
@@ -108,18 +112,21 @@ pub struct ClusterContext {
     pub(crate) stalled: AtomicBool,
     /// The latest probe results for the members that are not live.
     pub(crate) member_probes: Mutex<BTreeMap<NodeId, MemberProbe>>,
-    /// Whether the cluster continues without this node, because it is low on disk space while a majority is not.
+    /// Whether the cluster continues without this node, because it is low on disk space while a
+    /// majority is not.
     pub(crate) excluded: AtomicBool,
     /// Why each learner cannot be promoted yet. Empty unless this node is the leader.
     pub(crate) waiting_learners: Mutex<Vec<String>>,
     /// Tracks requests and support for the next feature level.
     pub(crate) upgrade: UpgradeTracker,
-    /// Serializes membership changes on the leader. The layer above also holds it while it changes the routing table.
+    /// Serializes membership changes on the leader. The layer above also holds it while it changes
+    /// the routing table.
     pub change_lock: tokio::sync::Mutex<()>,
 
     /// The IDs and names of the voters that were low on disk space at the last check.
     pub(crate) low_disk_voters: Mutex<BTreeMap<NodeId, String>>,
-    /// Whether this process has passed its self-check for duplicates, and so advertises its address in hellos.
+    /// Whether this process has passed its self-check for duplicates, and so advertises its address
+    /// in hellos.
     pub(crate) claims_id: AtomicBool,
     /// When this process started Raft.
     pub(crate) participating_since: OnceLock<Instant>,
@@ -213,8 +220,8 @@ impl ClusterContext {
             .unwrap_or_default()
     }
 
-    /// Whether the node has a log entry. The first entry of every log is a membership, so it is enough to check for
-    /// voters.
+    /// Whether the node has a log entry. The first entry of every log is a membership, so it is
+    /// enough to check for voters.
     pub(crate) fn has_log(&self) -> bool {
         !self.membership().voters.is_empty()
     }
@@ -238,8 +245,8 @@ impl ClusterContext {
             .map(|_| term)
     }
 
-    /// Returns this node if it is a valid leader, or else its leader if they have been in contact within
-    /// [`LEADER_CONTACT_AGE_MAX`].
+    /// Returns this node if it is a valid leader, or else its leader if they have been in contact
+    /// within [`LEADER_CONTACT_AGE_MAX`].
     pub(crate) fn active_leader(&self) -> Option<NodeId> {
         if self.leader_term().is_some() {
             return Some(self.id());
@@ -257,8 +264,9 @@ impl ClusterContext {
         }
     }
 
-    /// The time since the last contact with a valid leader, or `None` if there has been none since startup. The leader
-    /// pings only nodes that have a forward stream, so its response to a report also counts.
+    /// The time since the last contact with a valid leader, or `None` if there has been none since
+    /// startup. The leader pings only nodes that have a forward stream, so its response to a report
+    /// also counts.
     pub(crate) fn leader_contact_age(&self) -> Option<Duration> {
         let ping_age = self
             .data_plane
@@ -268,8 +276,8 @@ impl ClusterContext {
         ping_age.into_iter().chain(report_ack_age).min()
     }
 
-    /// How long this process has participated in Raft, or zero while it has no active leader. Of two duplicates, the
-    /// one with the longer time continues.
+    /// How long this process has participated in Raft, or zero while it has no active leader. Of
+    /// two duplicates, the one with the longer time continues.
     pub(crate) fn serving_time(&self) -> Duration {
         match self.participating_since.get() {
             Some(since) if self.active_leader().is_some() => {
@@ -279,7 +287,8 @@ impl ClusterContext {
         }
     }
 
-    /// Builds a hello. If `to` is a member, the request names it as the node expected at the address.
+    /// Builds a hello. If `to` is a member, the request names it as the node expected at the
+    /// address.
     pub(crate) fn hello_request(&self, to: NodeId) -> pb::HelloRequest {
         let membership = self.membership();
         let advertises = !self.has_log() || self.claims_id.load(Ordering::Relaxed);
@@ -299,8 +308,8 @@ impl ClusterContext {
         }
     }
 
-    /// Quarantines this node, because its state differs from that of a majority (ADR 0005). Its log and vote are
-    /// intact, so it remains a follower, but it serves no clients.
+    /// Quarantines this node, because its state differs from that of a majority (ADR 0005). Its log
+    /// and vote are intact, so it remains a follower, but it serves no clients.
     pub(crate) async fn quarantine(&self, reason: String) {
         if self.quarantine_reason.set(reason.clone()).is_err() {
             return;
@@ -328,8 +337,8 @@ impl ClusterContext {
 
     /// Records or clears an unresolved divergence, and then updates whether clients are blocked.
     ///
-    /// If the divergence lasts for [`DIVERGENCE_GRACE`], a follower blocks its clients and leaves the leader to serve.
-    /// Clients then see one consistent state, even if it may be the wrong one.
+    /// If the divergence lasts for [`DIVERGENCE_GRACE`], a follower blocks its clients and leaves
+    /// the leader to serve. Clients then see one consistent state, even if it may be the wrong one.
     pub(crate) fn set_unresolved_divergence(&self, reason: Option<String>) {
         if self.quarantine_reason.get().is_some() {
             return;
@@ -363,7 +372,8 @@ impl ClusterContext {
         let Some(data_plane) = self.data_plane.get() else {
             return;
         };
-        // Several tasks call this. The lock is held to the end, so that an older decision cannot overwrite a newer one.
+        // Several tasks call this. The lock is held to the end, so that an older decision cannot
+        // overwrite a newer one.
         let divergence = self.unresolved_divergence.lock();
         let grace_expired = divergence.as_ref().is_some_and(|(since, _)| {
             time::now().saturating_duration_since(*since) >= DIVERGENCE_GRACE
@@ -380,7 +390,8 @@ impl ClusterContext {
         data_plane.block_clients(reason);
     }
 
-    /// Sets whether the cluster continues without this node because it is low on disk space (ADR 0009).
+    /// Sets whether the cluster continues without this node because it is low on disk space
+    /// (ADR 0009).
     pub(crate) fn set_excluded(&self, excluded: bool) {
         if self.excluded.swap(excluded, Ordering::Relaxed) == excluded {
             return;
@@ -398,8 +409,8 @@ impl ClusterContext {
         self.update_client_block();
     }
 
-    /// Whether this node is fit to become the leader: it is not stalled, excluded or quarantined, and is not draining
-    /// unless the cluster still needs it.
+    /// Whether this node is fit to become the leader: it is not stalled, excluded or quarantined,
+    /// and is not draining unless the cluster still needs it.
     pub(crate) fn can_lead(&self) -> bool {
         (!*self.draining.borrow() || self.drain_progress.lock().is_needed)
             && !self.stalled.load(Ordering::Relaxed)
@@ -413,8 +424,8 @@ impl ClusterContext {
             .is_none_or(|age| age > LEADER_SILENCE_THRESHOLD)
     }
 
-    /// Sets and logs the stage, unless the node has stopped. An unchanged stage is logged again only after
-    /// [`STAGE_LOG_INTERVAL`].
+    /// Sets and logs the stage, unless the node has stopped. An unchanged stage is logged again
+    /// only after [`STAGE_LOG_INTERVAL`].
     pub(crate) fn set_stage(&self, stage: Stage) {
         self.stage.send_if_modified(|current| {
             let mut stage_logged_at = self.stage_logged_at.lock();
@@ -466,8 +477,8 @@ impl ClusterContext {
         }
         let is_new = self.cluster() != Some(cluster);
         self.peer_identity().set_cluster(cluster);
-        // Each retry of a bind or join request binds again, so an unconditional wakeup would cancel the backoff after a
-        // refusal.
+        // Each retry of a bind or join request binds again, so an unconditional wakeup would cancel
+        // the backoff after a refusal.
         if is_new {
             self.bound_or_invited.notify_one();
         }

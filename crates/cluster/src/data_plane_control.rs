@@ -1,4 +1,5 @@
-//! The interface through which membership and maintenance use the data plane, the part of a node that serves clients.
+//! The interface through which membership and maintenance use the data plane, the part of a node
+//! that serves clients.
 
 use std::time::Duration;
 
@@ -10,12 +11,12 @@ use trellis_types::{IncarnationId, NodeId};
 /// What membership and maintenance need from the data plane: liveness, cluster time, control of the
 /// frontends, and proposals.
 pub trait DataPlaneControl: Send + Sync + 'static {
-    /// The time since the last ping from a valid leader, or `None` if there has been none since startup. A valid leader
-    /// also pings itself.
+    /// The time since the last ping from a valid leader, or `None` if there has been none since
+    /// startup. A valid leader also pings itself.
     fn leader_contact_age(&self) -> Option<Duration>;
 
-    /// Whether `node` has a live incarnation, that is, one whose age is at most 1.5 s (design 7.4). Always false unless
-    /// this node is the leader.
+    /// Whether `node` has a live incarnation, that is, one whose age is at most 1.5 s (design 7.4).
+    /// Always false unless this node is the leader.
     fn is_live(&self, node: NodeId) -> bool;
 
     /// Returns this node's estimate of cluster time, for a hello response.
@@ -38,12 +39,13 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// Resolves to the entry's index. After an error, the entry may still commit.
     fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>>;
 
-    /// Sets the feature level that all initial members support, or 0 if one did not report its level. If this node
-    /// becomes the new cluster's first leader, it applies that level before any client is served.
+    /// Sets the feature level that all initial members support, or 0 if one did not report its
+    /// level. If this node becomes the new cluster's first leader, it applies that level before any
+    /// client is served.
     fn set_initial_level(&self, level: u32);
 
-    /// Tells the leader how many bytes of entries a majority of disks can store. If they are used up before the next
-    /// call, the leader refuses puts.
+    /// Tells the leader how many bytes of entries a majority of disks can store. If they are used
+    /// up before the next call, the leader refuses puts.
     fn set_disk_quota(&self, bytes: u64);
 
     /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
@@ -52,11 +54,11 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// The longest time without contact with a leader during which this node is still ready.
     fn ready_contact_age_max(&self) -> Duration;
 
-    /// Closes the listeners and sessions for a planned stop, in bounded time. Submitted commands complete, and the
-    /// remaining reservations are orphaned.
+    /// Closes the listeners and sessions for a planned stop, in bounded time. Submitted commands
+    /// complete, and the remaining reservations are orphaned.
     fn close_frontends(&self) -> BoxFuture<'_, ()>;
 
-    /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs. Resolves when all are
-    /// gone, or after `timeout`.
+    /// Stops delivering jobs, and disconnects each client when it has finished its reserved jobs.
+    /// Resolves when all are gone, or after `timeout`.
     fn drain_clients(&self, timeout: Duration) -> BoxFuture<'_, ()>;
 }

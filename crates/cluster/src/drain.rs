@@ -1,12 +1,14 @@
-//! Graceful drain: takes a node out of service without costing the cluster its majority, or workers their jobs.
+//! Graceful drain: takes a node out of service without costing the cluster its majority, or workers
+//! their jobs.
 //!
-//! The node first reports itself as not ready. It is *needed* while the other live, caught-up voters are not a
-//! majority, and waits until that ends, so that a rolling restart does not stop the cluster. It then transfers
-//! leadership, and disconnects clients as they finish their reserved jobs. Another voter may fail meanwhile, so the
-//! node checks again before it completes the drain.
+//! The node first reports itself as not ready. It is *needed* while the other live, caught-up
+//! voters are not a majority, and waits until that ends, so that a rolling restart does not stop
+//! the cluster. It then transfers leadership, and disconnects clients as they finish their reserved
+//! jobs. Another voter may fail meanwhile, so the node checks again before it completes the drain.
 //!
-//! The node does not wait if that cannot help: when the cluster has fewer than three voters, all responding voters are
-//! draining too, or this node is not part of a working majority. One timeout bounds all the waiting.
+//! The node does not wait if that cannot help: when the cluster has fewer than three voters, all
+//! responding voters are draining too, or this node is not part of a working majority. One timeout
+//! bounds all the waiting.
 
 use std::time::Duration;
 
@@ -29,8 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterHandle {
-    /// Waits up to `limit` in total until the cluster no longer needs this node and its clients have finished their
-    /// jobs, and then calls [`Self::drain`]. A second call returns at once.
+    /// Waits up to `limit` in total until the cluster no longer needs this node and its clients
+    /// have finished their jobs, and then calls [`Self::drain`]. A second call returns at once.
     pub async fn drain_gracefully(&self, limit: Duration) {
         let context = &self.0;
         if !context.drain_progress.lock().try_start() {
@@ -53,14 +55,15 @@ impl ClusterHandle {
             }
         };
         join(hand_off, self.drain_clients(time_left())).await;
-        // Disconnecting the clients may have taken minutes, during which another voter may have failed.
+        // Disconnecting the clients may have taken minutes, during which another voter may have
+        // failed.
         self.wait_while_needed(time_left).await;
         self.drain().await;
         context.drain_progress.lock().step = Some(DRAINED.to_owned());
     }
 
-    /// Gives clients up to `limit` to finish their requests and jobs before a [`Self::drain`]. Unlike
-    /// [`Self::drain_gracefully`], it does not wait for unreachable voters.
+    /// Gives clients up to `limit` to finish their requests and jobs before a [`Self::drain`].
+    /// Unlike [`Self::drain_gracefully`], it does not wait for unreachable voters.
     pub async fn finish_work(&self, limit: Duration) {
         self.0.draining.send_replace(true);
         let while_useful = async {
@@ -89,7 +92,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Whether the cluster can still commit commands, and the other responding voters are not all draining as well.
+    /// Whether the cluster can still commit commands, and the other responding voters are not all
+    /// draining as well.
     async fn cluster_continues(&self) -> bool {
         let peers = self.probe_voters().await;
         let membership = self.0.membership();
@@ -113,8 +117,9 @@ impl ClusterHandle {
         self.0.drain_progress.lock().is_needed = false;
     }
 
-    /// Whether this node remains unneeded for the time that load balancers take to notice the drain. One check is not
-    /// enough, because a voter that has just failed still counts as live for a moment.
+    /// Whether this node remains unneeded for the time that load balancers take to notice the
+    /// drain. One check is not enough, because a voter that has just failed still counts as live
+    /// for a moment.
     async fn stays_unneeded(&self, time_left: impl Fn() -> Duration) -> bool {
         let start = time::now();
         while time::since(start) < LOAD_BALANCER_DELAY && !time_left().is_zero() {
@@ -126,7 +131,8 @@ impl ClusterHandle {
         true
     }
 
-    /// Returns why the cluster needs this node now, or `None` if it does not or waiting would not help.
+    /// Returns why the cluster needs this node now, or `None` if it does not or waiting would not
+    /// help.
     async fn needed_reason(&self) -> Option<String> {
         // A node that was removed, or has not started Raft yet, does not vote.
         if *self.0.stage.borrow() != Stage::Running {
@@ -138,8 +144,8 @@ impl ClusterHandle {
         waiting_helps(checks::leader_check(&self.0).ok, voters, &peers).then_some(reason)
     }
 
-    /// Sends a hello to each other voter, and returns the responses. The member table would be stale when there is no
-    /// leader.
+    /// Sends a hello to each other voter, and returns the responses. The member table would be
+    /// stale when there is no leader.
     async fn probe_voters(&self) -> Vec<pb::HelloReply> {
         let (context, membership) = (&self.0, self.0.membership());
         let mut voters = membership.all_voters();
@@ -154,7 +160,8 @@ impl ClusterHandle {
                 PROBE_TIMEOUT,
                 |mut peer| async move { peer.hello(pb::HelloRequest::default()).await },
             );
-            // A node that has lost its data responds at the same address with a new ID, and does not count.
+            // A node that has lost its data responds at the same address with a new ID, and does
+            // not count.
             call.await.ok().filter(|reply| reply.from == member.id.0)
         });
         join_all(probes).await.into_iter().flatten().collect()
@@ -172,8 +179,8 @@ impl ClusterHandle {
 /// The final step of a drain in the status. The CLI waits for this value.
 pub const DRAINED: &str = "drained";
 
-/// Returns a message if the other live, caught-up voters are not a majority. Returns `None` if they could never be one,
-/// as in a cluster of two voters.
+/// Returns a message if the other live, caught-up voters are not a majority. Returns `None` if they
+/// could never be one, as in a cluster of two voters.
 fn majority_at_risk(status: &Status) -> Option<String> {
     let own = status
         .members
@@ -198,13 +205,14 @@ fn majority_at_risk(status: &Status) -> Option<String> {
     ))
 }
 
-/// Whether this node belongs to a majority that will continue to serve clients. `peers` holds the responses of the
-/// other voters.
+/// Whether this node belongs to a majority that will continue to serve clients. `peers` holds the
+/// responses of the other voters.
 fn waiting_helps(has_leader: bool, voters: usize, peers: &[pb::HelloReply]) -> bool {
     if all_draining(peers) {
         return false;
     }
-    // If a peer is the leader but this node has no contact with it, that peer has a majority without this node.
+    // If a peer is the leader but this node has no contact with it, that peer has a majority
+    // without this node.
     let can_elect = (peers.len() + 1) * 2 > voters && !peers.iter().any(|peer| peer.is_leader);
     has_leader || can_elect
 }

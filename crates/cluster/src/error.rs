@@ -43,7 +43,8 @@ pub enum BootError {
 /// Why a node must stop. The message tells the operator what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FatalError {
-    /// The node was removed or is a duplicate, its data directory is stale, or its cluster was replaced.
+    /// The node was removed or is a duplicate, its data directory is stale, or its cluster was
+    /// replaced.
     #[error(transparent)]
     Hello(#[from] HelloError),
     /// The cluster uses a feature level that this binary does not support.

@@ -1,12 +1,14 @@
 //! Replaces a crashed leader without waiting for its leader lease and an election timeout.
 //!
-//! Every follower keeps an idle `Lifeline` stream open to the leader. If the stream breaks and a new connection is
-//! refused, the leader's host is up but its process is gone. The follower then polls the other voters. If a majority
-//! agrees that the leader is gone, the fit voter among them with the longest log campaigns at once. Each follower runs
-//! this on its own, and campaigns only if it is that voter, at most once per term.
+//! Every follower keeps an idle `Lifeline` stream open to the leader. If the stream breaks and a
+//! new connection is refused, the leader's host is up but its process is gone. The follower then
+//! polls the other voters. If a majority agrees that the leader is gone, the fit voter among them
+//! with the longest log campaigns at once. Each follower runs this on its own, and campaigns only
+//! if it is that voter, at most once per term.
 //!
-//! A false suspicion costs an election but is safe, because reads do not rely on the leader lease. If the leader's
-//! whole machine is unreachable, no connection is refused and the normal election takes place. See design 14.2.
+//! A false suspicion costs an election but is safe, because reads do not rely on the leader lease.
+//! If the leader's whole machine is unreachable, no connection is refused and the normal election
+//! takes place. See design 14.2.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +29,8 @@ const LIFELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a voter may take to check the leader itself and respond to a poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The number of polls in one attempt. They are repeated because the voter that should campaign may fail too.
+/// The number of polls in one attempt. They are repeated because the voter that should campaign may
+/// fail too.
 const POLL_ROUNDS_MAX: u32 = 10;
 
 /// The delay between two polls, and between two attempts to open the lifeline.
@@ -49,16 +52,17 @@ pub(crate) struct LeaderOpinion {
 pub(crate) enum ElectionDecision {
     /// This node campaigns at once.
     Campaign,
-    /// The given voter should campaign, because it has a longer log, or an equal log and a higher ID, or because this
-    /// node is unfit.
+    /// The given voter should campaign, because it has a longer log, or an equal log and a higher
+    /// ID, or because this node is unfit.
     Defer(NodeId),
-    /// No majority considers the leader gone, or none of that majority is fit to lead. A later poll or the normal
-    /// election decides.
+    /// No majority considers the leader gone, or none of that majority is fit to lead. A later poll
+    /// or the normal election decides.
     Undecided,
 }
 
-/// Chooses who campaigns. The voters that consider the leader gone, including this node, must be a majority. Among
-/// those that can lead, the one with the highest (last log ID, node ID) is chosen. See design 14.
+/// Chooses who campaigns. The voters that consider the leader gone, including this node, must be a
+/// majority. Among those that can lead, the one with the highest (last log ID, node ID) is chosen.
+/// See design 14.
 pub(crate) fn choose_candidate(
     own_id: NodeId,
     own: LeaderOpinion,
@@ -86,8 +90,8 @@ pub(crate) fn choose_candidate(
     }
 }
 
-/// Keeps a lifeline open to the current leader. When it breaks and a new connection is refused, runs a fast election.
-/// Returns when consensus stops.
+/// Keeps a lifeline open to the current leader. When it breaks and a new connection is refused,
+/// runs a fast election. Returns when consensus stops.
 pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut role = consensus.role();
     let mut campaigned_term = 0;
@@ -132,8 +136,8 @@ async fn wait_for_disconnect(context: &ClusterContext, member: &Member) {
     }
 }
 
-/// Polls the other voters up to [`POLL_ROUNDS_MAX`] times. Returns `true` if this node has campaigned, or is no longer
-/// a follower in `term`.
+/// Polls the other voters up to [`POLL_ROUNDS_MAX`] times. Returns `true` if this node has
+/// campaigned, or is no longer a follower in `term`.
 async fn run_fast_election(
     context: &ClusterContext,
     consensus: &Consensus,
@@ -199,8 +203,8 @@ async fn run_fast_election(
     false
 }
 
-/// Responds to a poll. This node agrees that `leader` is gone if it follows that leader in `term`, and the leader
-/// refuses a connection or has been silent.
+/// Responds to a poll. This node agrees that `leader` is gone if it follows that leader in `term`,
+/// and the leader refuses a connection or has been silent.
 pub(crate) async fn answer_poll(
     context: &ClusterContext,
     leader: NodeId,

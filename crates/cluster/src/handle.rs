@@ -1,4 +1,5 @@
-//! [`ClusterHandle`], through which the rest of the process reads the node's status and runs administrative operations.
+//! [`ClusterHandle`], through which the rest of the process reads the node's status and runs
+//! administrative operations.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,19 +18,20 @@ use crate::{
     membership::{admin, plan::find_member},
 };
 
-/// The maximum number of attempts at a membership change. Only a retryable error, such as a change of leader, leads to
-/// another attempt.
+/// The maximum number of attempts at a membership change. Only a retryable error, such as a change
+/// of leader, leads to another attempt.
 const CHANGE_ATTEMPTS: usize = 5;
 
 const CHANGE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How many times a draining leader tries to transfer leadership. A new leader needs a moment to learn which voters are
-/// reachable.
+/// How many times a draining leader tries to transfer leadership. A new leader needs a moment to
+/// learn which voters are reachable.
 const STEP_DOWN_ATTEMPTS: usize = 10;
 
 const STEP_DOWN_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// How long [`ClusterHandle::snapshot_and_wait`] waits. A snapshot of a large state can take longer.
+/// How long [`ClusterHandle::snapshot_and_wait`] waits. A snapshot of a large state can take
+/// longer.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,13 +39,14 @@ const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long [`ClusterHandle::stop`] waits for Raft to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The operator's interface to a node: health, status, membership changes and shutdown. Clones are cheap and share one
-/// context.
+/// The operator's interface to a node: health, status, membership changes and shutdown. Clones are
+/// cheap and share one context.
 #[derive(Clone, Debug)]
 pub struct ClusterHandle(pub(crate) Arc<ClusterContext>);
 
 impl ClusterHandle {
-    /// Runs the checks for the liveness and readiness probes. It does no I/O and can be called from any thread.
+    /// Runs the checks for the liveness and readiness probes. It does no I/O and can be called from
+    /// any thread.
     pub fn health(&self) -> Health {
         checks::health(&self.0)
     }
@@ -53,18 +56,20 @@ impl ClusterHandle {
         status::status(&self.0)
     }
 
-    /// Returns the ID of the cluster that this node is bound to. A restore or recovery creates a cluster with a new ID.
+    /// Returns the ID of the cluster that this node is bound to. A restore or recovery creates a
+    /// cluster with a new ID.
     pub fn cluster_id(&self) -> Option<String> {
         self.0.cluster().map(|cluster| cluster.to_string())
     }
 
-    /// Resolves when this node must stop. The error's message tells the operator why, and what to do.
+    /// Resolves when this node must stop. The error's message tells the operator why, and what to
+    /// do.
     pub async fn stopped(&self) -> FatalError {
         self.0.stopped().await
     }
 
-    /// Invites the node whose peer port is at `address`, which must not be in a cluster yet. That node then asks to
-    /// join.
+    /// Invites the node whose peer port is at `address`, which must not be in a cluster yet. That
+    /// node then asks to join.
     pub async fn add_member(&self, address: &str) -> Result<String, AdminError> {
         self.submit_change(Change::Add(address.to_owned())).await
     }
@@ -73,10 +78,11 @@ impl ClusterHandle {
     ///
     /// # Errors
     ///
-    /// The leader refuses, for example, if no majority of the remaining voters is live. Without `force`, it also
-    /// refuses to remove a live voter if that leaves two voters.
+    /// The leader refuses, for example, if no majority of the remaining voters is live. Without
+    /// `force`, it also refuses to remove a live voter if that leaves two voters.
     pub async fn remove_member(&self, name_or_id: &str, force: bool) -> Result<String, AdminError> {
-        // Send the ID if it is known, because by the time of a retry the name may refer to the member's replacement.
+        // Send the ID if it is known, because by the time of a retry the name may refer to the
+        // member's replacement.
         let membership = self.0.membership();
         let member = find_member(&membership, name_or_id);
         let member = member.map_or_else(|| name_or_id.to_owned(), |member| member.id.to_string());
@@ -87,8 +93,8 @@ impl ClusterHandle {
         .await
     }
 
-    /// Transfers leadership to the member with this name or ID or, without one, to the reachable voter with the least
-    /// lag.
+    /// Transfers leadership to the member with this name or ID or, without one, to the reachable
+    /// voter with the least lag.
     pub async fn transfer_leader(&self, name_or_id: Option<&str>) -> Result<String, AdminError> {
         self.submit_change(Change::TransferLeader(
             name_or_id.unwrap_or_default().to_owned(),
@@ -161,7 +167,8 @@ impl ClusterHandle {
         context.peer_identity().set_cluster(ClusterId::NONE);
         info!(%cluster, "unbound");
         if !matches!(*context.stage.borrow(), Stage::Bootstrapping(_)) {
-            // The node may already have voted in that cluster, so it must restart before it enters another.
+            // The node may already have voted in that cluster, so it must restart before it enters
+            // another.
             context.stop(FatalError::Unbound);
         }
         context.bound_or_invited.notify_one();
@@ -189,8 +196,8 @@ impl ClusterHandle {
         })
     }
 
-    /// Returns the consensus handle if the node has a log. A node that is still bootstrapping has no state to read or
-    /// save.
+    /// Returns the consensus handle if the node has a log. A node that is still bootstrapping has
+    /// no state to read or save.
     fn consensus_with_log(&self) -> Result<&Consensus, AdminError> {
         let consensus = self.consensus()?;
         if self.0.has_log() {
@@ -202,15 +209,15 @@ impl ClusterHandle {
         })
     }
 
-    /// Runs `read` on the state that this node has applied, even if it has no leader or has not started Raft. It blocks
-    /// `apply`, so it must be quick. The result is always `Some`, because a handle exists only after the log has been
-    /// replayed.
+    /// Runs `read` on the state that this node has applied, even if it has no leader or has not
+    /// started Raft. It blocks `apply`, so it must be quick. The result is always `Some`, because a
+    /// handle exists only after the log has been replayed.
     pub fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> Option<R> {
         Some(self.0.consensus.get()?.with_machine(read))
     }
 
-    /// Runs `read` on the state machine between two entries, after the replies to the last entry have been produced. It
-    /// blocks `apply`, so it must be quick.
+    /// Runs `read` on the state machine between two entries, after the replies to the last entry
+    /// have been produced. It blocks `apply`, so it must be quick.
     ///
     /// # Errors
     ///
@@ -226,8 +233,8 @@ impl ClusterHandle {
         })
     }
 
-    /// Triggers a snapshot and waits up to `SNAPSHOT_TIMEOUT` for it. A timeout is not an error: the message then says
-    /// that the snapshot is still being written.
+    /// Triggers a snapshot and waits up to `SNAPSHOT_TIMEOUT` for it. A timeout is not an error:
+    /// the message then says that the snapshot is still being written.
     ///
     /// # Errors
     ///
@@ -253,11 +260,11 @@ impl ClusterHandle {
         }
     }
 
-    /// Prepares the node for shutdown in bounded time. It reports itself as not ready, transfers leadership if it can,
-    /// and closes its client listeners and sessions.
+    /// Prepares the node for shutdown in bounded time. It reports itself as not ready, transfers
+    /// leadership if it can, and closes its client listeners and sessions.
     ///
-    /// Raft keeps running, so the cluster has this node's vote until the process exits. Clients of other nodes stay
-    /// connected.
+    /// Raft keeps running, so the cluster has this node's vote until the process exits. Clients of
+    /// other nodes stay connected.
     pub async fn drain(&self) {
         let context = &self.0;
         context.draining.send_replace(true);
@@ -271,8 +278,8 @@ impl ClusterHandle {
         info!("drained");
     }
 
-    /// Transfers leadership, with up to [`STEP_DOWN_ATTEMPTS`] attempts. Does nothing if this node is not the leader or
-    /// is the only voter.
+    /// Transfers leadership, with up to [`STEP_DOWN_ATTEMPTS`] attempts. Does nothing if this node
+    /// is not the leader or is the only voter.
     pub(crate) async fn step_down(&self) {
         let context = &self.0;
         let has_other_voters = context.membership().all_voters().len() > 1;
@@ -292,7 +299,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Shuts Raft down, waiting up to `SHUTDOWN_TIMEOUT`. This is the last step before storage is closed.
+    /// Shuts Raft down, waiting up to `SHUTDOWN_TIMEOUT`. This is the last step before storage is
+    /// closed.
     pub async fn stop(&self) {
         if let Some(consensus) = self.0.consensus.get()
             && tokio::time::timeout(SHUTDOWN_TIMEOUT, consensus.shutdown())

@@ -20,7 +20,8 @@ pub(crate) enum Stage {
 pub(crate) struct DrainProgress {
     /// A description of the current step, or `None` if no graceful drain has started.
     pub(crate) step: Option<String>,
-    /// Whether the other voters would have no majority without this node. It then remains eligible as the leader.
+    /// Whether the other voters would have no majority without this node. It then remains eligible
+    /// as the leader.
     pub(crate) is_needed: bool,
 }
 

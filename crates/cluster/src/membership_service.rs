@@ -20,8 +20,8 @@ use crate::{
     startup::{duplicate, hello::DurableProgress, missing},
 };
 
-/// The membership and health calls of the `Peer` service. The `node` crate implements that service, and delegates these
-/// calls here.
+/// The membership and health calls of the `Peer` service. The `node` crate implements that service,
+/// and delegates these calls here.
 pub struct MembershipService {
     context: Arc<ClusterContext>,
 }
@@ -70,8 +70,9 @@ impl MembershipService {
             let boot_id = BootId(request.boot_id);
             duplicate = duplicate::find_duplicate(context, caller, boot_id, &request.address).await;
             if duplicate.is_some() && boot_id == BootId::UNKNOWN {
-                // An older version sends no boot ID and does not understand reports of duplicates. A higher epoch makes
-                // it stop too, because it then considers its data directory stale.
+                // An older version sends no boot ID and does not understand reports of duplicates.
+                // A higher epoch makes it stop too, because it then considers its data directory
+                // stale.
                 progress.epoch.0 += 1;
             }
             if duplicate.is_none()
@@ -245,8 +246,8 @@ impl MembershipService {
         reports::on_report(&self.context, report).map(Response::new)
     }
 
-    /// Returns the highest epoch, term and synced index that `caller` is known to have reached. A caller whose disk has
-    /// less was started from a stale data directory (design 12.5).
+    /// Returns the highest epoch, term and synced index that `caller` is known to have reached. A
+    /// caller whose disk has less was started from a stale data directory (design 12.5).
     fn durable_progress(&self, caller: NodeId) -> DurableProgress {
         let mut progress = self.context.member_table.durable_progress(caller);
         if let Some(consensus) = self.context.consensus.get() {
@@ -257,8 +258,8 @@ impl MembershipService {
         progress
     }
 
-    /// Whether the caller's ID has been removed from the cluster for good. `caller_membership_index` is the log index
-    /// of the latest membership that the caller knows.
+    /// Whether the caller's ID has been removed from the cluster for good.
+    /// `caller_membership_index` is the log index of the latest membership that the caller knows.
     fn is_removed(&self, caller: NodeId, caller_membership_index: Option<u64>) -> bool {
         let Some(consensus) = self.context.consensus.get() else {
             return false;
@@ -266,7 +267,8 @@ impl MembershipService {
         if self.context.is_retired(caller) {
             return true;
         }
-        // The caller was also removed if a committed membership is newer than its own and does not include it.
+        // The caller was also removed if a committed membership is newer than its own and does not
+        // include it.
         let membership = consensus.membership();
         let is_committed = membership
             .position

@@ -1,5 +1,5 @@
-//! Copies the parts of the applied state that membership needs, so that they can be read without locking the state
-//! machine.
+//! Copies the parts of the applied state that membership needs, so that they can be read without
+//! locking the state machine.
 
 use std::{collections::BTreeSet, sync::Arc};
 

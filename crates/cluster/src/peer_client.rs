@@ -1,4 +1,5 @@
-//! Control calls to other nodes: their timeout, forwarding to the leader, and descriptions of their failures.
+//! Control calls to other nodes: their timeout, forwarding to the leader, and descriptions of their
+//! failures.
 
 use std::{error::Error, io, time::Duration};
 
@@ -12,7 +13,8 @@ use trellis_types::NodeId;
 
 use crate::{ClusterContext, timeouts::CHANGE_TIMEOUT};
 
-/// How many times a request may be forwarded toward the leader. One hop is enough unless leadership moves meanwhile.
+/// How many times a request may be forwarded toward the leader. One hop is enough unless leadership
+/// moves meanwhile.
 pub const HOPS_MAX: u32 = 3;
 
 pub(crate) const NO_RESPONSE: &str =
@@ -38,8 +40,8 @@ pub(crate) enum ForwardError {
 
 /// Makes one call on the control channel to `address`, and waits up to `limit` for the response.
 ///
-/// `node` is the member that is expected there. The default ID names no member, and works only for methods that
-/// `IdentityGuard` exempts from its check of the receiver, such as `Hello` and `Join`.
+/// `node` is the member that is expected there. The default ID names no member, and works only for
+/// methods that `IdentityGuard` exempts from its check of the receiver, such as `Hello` and `Join`.
 pub(crate) async fn call<T, F>(
     peers: &Peers,
     node: NodeId,
@@ -59,7 +61,8 @@ where
     }
 }
 
-/// Forwards a request that has `hops_left` to the leader. `send` receives the hops that remain after this one.
+/// Forwards a request that has `hops_left` to the leader. `send` receives the hops that remain
+/// after this one.
 pub(crate) async fn forward_to_leader<T, F>(
     context: &ClusterContext,
     hops_left: u32,
@@ -77,8 +80,8 @@ where
     })
 }
 
-/// Returns the ID and address of the leader to forward a request to. Returns `None` if there is no active leader, this
-/// node is the leader, or no hops remain.
+/// Returns the ID and address of the leader to forward a request to. Returns `None` if there is no
+/// active leader, this node is the leader, or no hops remain.
 pub fn forward_target(context: &ClusterContext, hops: u32) -> Option<(NodeId, String)> {
     let leader = context
         .active_leader()
@@ -87,8 +90,8 @@ pub fn forward_target(context: &ClusterContext, hops: u32) -> Option<(NodeId, St
     Some((leader, member.address))
 }
 
-/// Describes a failed RPC for an operator. It searches the error's sources for a specific cause, because tonic's
-/// "transport error" does not help.
+/// Describes a failed RPC for an operator. It searches the error's sources for a specific cause,
+/// because tonic's "transport error" does not help.
 pub(crate) fn describe_rpc_error(status: &Status) -> String {
     if let Some(cluster) = responder_cluster(status) {
         return match cluster {
@@ -142,8 +145,8 @@ pub(crate) fn describe_rpc_error(status: &Status) -> String {
 mod tests {
     use super::*;
 
-    /// The status imitates one from `IdentityGuard`. The tests in `crates/node/tests/node/health.rs` cover errors of
-    /// the operating system.
+    /// The status imitates one from `IdentityGuard`. The tests in
+    /// `crates/node/tests/node/health.rs` cover errors of the operating system.
     #[test]
     fn a_rejection_by_another_cluster_names_that_cluster() {
         let describe = |cluster: ClusterId| {

@@ -11,16 +11,19 @@ pub struct MemberSettings {
     pub name: String,
     /// The local address of the peer listener.
     pub listen: SocketAddr,
-    /// The host and port at which other nodes reach the peer listener. A DNS name is kept unresolved. If
-    /// `initial_members` lists another address for this node, the leader later replaces it with this one.
+    /// The host and port at which other nodes reach the peer listener. A DNS name is kept
+    /// unresolved. If `initial_members` lists another address for this node, the leader later
+    /// replaces it with this one.
     pub address: String,
-    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone or only joins.
+    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone
+    /// or only joins.
     pub initial_members: Vec<Seed>,
     /// Peer addresses of an existing cluster to join.
     pub join: Vec<String>,
     /// The free space below which a node is low on disk space.
     pub disk_threshold: DiskThreshold,
-    /// The number of jobs that fit in this node's memory. The cluster's limit is at most that of its smallest member.
+    /// The number of jobs that fit in this node's memory. The cluster's limit is at most that of
+    /// its smallest member.
     pub jobs_max: u64,
     /// The limit on the jobs of a tube that has none of its own, or 0. The leader's value applies.
     pub default_messages_max: u64,
@@ -71,7 +74,8 @@ impl MemberSettings {
                 }
             }
         }
-        // A joining node may share the `initial_members` of the original nodes, which does not list it.
+        // A joining node may share the `initial_members` of the original nodes, which does not list
+        // it.
         if self.join.is_empty()
             && !self.initial_members.is_empty()
             && !self

@@ -13,12 +13,13 @@ pub trait Identity: Send + Sync + 'static {
     /// Returns the current record.
     fn get(&self) -> IdentityRecord;
 
-    /// Applies `change` and returns the record that it has produced. It syncs before it returns, so call it only where
-    /// blocking is allowed.
+    /// Applies `change` and returns the record that it has produced. It syncs before it returns, so
+    /// call it only where blocking is allowed.
     ///
     /// # Errors
     ///
-    /// Fails if the write does, or if the change is not allowed. The changed value must then not be used.
+    /// Fails if the write does, or if the change is not allowed. The changed value must then not be
+    /// used.
     fn update(&self, change: IdentityChange) -> io::Result<IdentityRecord>;
 }
 
@@ -35,8 +36,8 @@ pub struct IdentityRecord {
     pub epoch: Epoch,
     /// The node's address before it moved, where a duplicate of it may still be running.
     pub former_address: Option<String>,
-    /// Whether this node started a restored or recovered cluster alone, and still waits for the other initial members
-    /// to join.
+    /// Whether this node started a restored or recovered cluster alone, and still waits for the
+    /// other initial members to join.
     pub awaits_initial_members: bool,
     /// The cluster that this one replaced, if it was created by a restore or recovery.
     pub replaced_cluster: Option<ClusterId>,
@@ -63,10 +64,11 @@ pub enum IdentityChange {
 pub trait Disk: Send + Sync + 'static {
     /// Returns the free and total space on the data directory's volume. It may block briefly.
     fn space(&self) -> io::Result<DiskSpace>;
-    /// The approximate size in bytes of the log entries after `index`, or of the whole log for `None`.
+    /// The approximate size in bytes of the log entries after `index`, or of the whole log for
+    /// `None`.
     fn log_bytes_after(&self, index: Option<u64>) -> u64;
-    /// The highest index up to which the log can be purged while `bytes` of it remain. Returns `None` if the log is no
-    /// larger than that.
+    /// The highest index up to which the log can be purged while `bytes` of it remain. Returns
+    /// `None` if the log is no larger than that.
     fn log_index_keeping(&self, bytes: u64) -> Option<u64>;
     /// The approximate size in bytes of the stored state.
     fn state_bytes(&self) -> u64;
@@ -78,8 +80,9 @@ pub trait Disk: Send + Sync + 'static {
     fn quarantine(&self, reason: &str) -> io::Result<()>;
     /// The reason for a quarantine that was recorded before this start, if any.
     fn quarantine_reason(&self) -> Option<String>;
-    /// Writes the member list to the data directory, for operators and tools that are about to clear it. Correctness
-    /// does not depend on the list, so the default implementation does nothing.
+    /// Writes the member list to the data directory, for operators and tools that are about to
+    /// clear it. Correctness does not depend on the list, so the default implementation does
+    /// nothing.
     fn write_member_list(&self, _membership: &Membership, _local_id: NodeId) -> io::Result<()> {
         Ok(())
     }

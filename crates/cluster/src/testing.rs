@@ -30,7 +30,8 @@ impl MemoryIdentity {
         }
     }
 
-    /// Creates the identity of a restored cluster's first node, which awaits the other initial members.
+    /// Creates the identity of a restored cluster's first node, which awaits the other initial
+    /// members.
     pub fn restored(node: NodeId) -> Self {
         let identity = Self::new(node);
         identity.record.lock().awaits_initial_members = true;

@@ -1,19 +1,23 @@
-//! The timeouts by which nodes judge whether a leader or a member is live, and how long they wait for a change.
+//! The timeouts by which nodes judge whether a leader or a member is live, and how long they wait
+//! for a change.
 //!
 //! They are ordered, and the assertions at the end of this file keep them so:
 //!
-//! - A follower suspects a silent leader first, in a fast election. The leader then stops considering itself valid,
-//!   before its followers stop considering it active.
-//! - A member whose reports are missing is first contacted. Its last report then stops showing that it is live, first
-//!   for promotions and log retention, and later for the status. Its disk space remains valid the longest.
-//! - A leadership transfer fits within a membership change, because removing the leader includes one.
+//! - A follower suspects a silent leader first, in a fast election. The leader then stops
+//!   considering itself valid, before its followers stop considering it active.
+//! - A member whose reports are missing is first contacted. Its last report then stops showing that
+//!   it is live, first for promotions and log retention, and later for the status. Its disk space
+//!   remains valid the longest.
+//! - A leadership transfer fits within a membership change, because removing the leader includes
+//!   one.
 //!
-//! The node lease, after which an unreachable node loses its sessions, is a setting of the data plane.
+//! The node lease, after which an unreachable node loses its sessions, is a setting of the data
+//! plane.
 
 use std::time::Duration;
 
-/// After this time without contact, three heartbeats by default, a follower agrees in a fast election that the leader
-/// is gone.
+/// After this time without contact, three heartbeats by default, a follower agrees in a fast
+/// election that the leader is gone.
 pub(crate) const LEADER_SILENCE_THRESHOLD: Duration = Duration::from_millis(300);
 
 /// A leader is valid only if a majority has acknowledged it within this time (design 7.5).
@@ -34,22 +38,23 @@ pub(crate) const MISSING_REPORT_AGE: Duration = Duration::from_secs(1);
 /// A report is evidence that its member is live for this long.
 pub(crate) const LIVE_REPORT_AGE_MAX: Duration = Duration::from_millis(1_500);
 
-/// A node that is not the leader treats a member as live if its latest report is at most this old. The status also uses
-/// this to decide whether a report is recent.
+/// A node that is not the leader treats a member as live if its latest report is at most this old.
+/// The status also uses this to decide whether a report is recent.
 pub(crate) const STATUS_REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// How long a voter's report of its disk space remains valid. This is longer than a new leader takes to receive all
-/// reports.
+/// How long a voter's report of its disk space remains valid. This is longer than a new leader
+/// takes to receive all reports.
 pub(crate) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// How long the leader waits for a leadership transfer, or for the response to an invitation.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a node waits for a change to commit, or for the leader's response to a forwarded request.
+/// How long a node waits for a change to commit, or for the leader's response to a forwarded
+/// request.
 pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long load balancers may take to notice that this node is not ready. Once a draining node that has peers starts
-/// to disconnect its clients, it accepts new ones for at most this long.
+/// How long load balancers may take to notice that this node is not ready. Once a draining node
+/// that has peers starts to disconnect its clients, it accepts new ones for at most this long.
 pub const LOAD_BALANCER_DELAY: Duration = Duration::from_secs(5);
 
 const _: () = {

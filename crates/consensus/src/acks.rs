@@ -24,8 +24,8 @@ impl AckTracker {
         *latest = (*latest).max((term, sent_at));
     }
 
-    /// Returns whether a majority of each set in `voters` has acknowledged a message that was sent in `term`, at or
-    /// after `since`. The leader `me` counts as having acknowledged.
+    /// Returns whether a majority of each set in `voters` has acknowledged a message that was sent
+    /// in `term`, at or after `since`. The leader `me` counts as having acknowledged.
     pub(crate) fn has_majority<'a>(
         &self,
         voters: impl IntoIterator<Item = &'a BTreeSet<NodeId>>,
@@ -58,8 +58,8 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// After a pause, the leader may receive responses to messages that it sent before the pause. They must not confirm
-    /// a read that began after it.
+    /// After a pause, the leader may receive responses to messages that it sent before the pause.
+    /// They must not confirm a read that began after it.
     #[test]
     fn only_messages_sent_after_the_read_began_confirm_it() {
         let (acks, read_start) = (AckTracker::default(), Instant::now());

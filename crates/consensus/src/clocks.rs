@@ -1,7 +1,8 @@
 //! Collects the voters' estimates of cluster time during an election.
 //!
-//! Cluster time is the replicated clock that timestamps log entries, and a new leader must continue it. Replies to vote
-//! requests therefore carry the voter's estimate, and the candidate stores them by term. See design 4.3 and 15.
+//! Cluster time is the replicated clock that timestamps log entries, and a new leader must continue
+//! it. Replies to vote requests therefore carry the voter's estimate, and the candidate stores them
+//! by term. See design 4.3 and 15.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -17,13 +18,13 @@ pub type ClockSource = Arc<dyn Fn() -> pb::Clock + Send + Sync>;
 pub struct VoterClock {
     pub node: NodeId,
     pub clock: pb::Clock,
-    /// When the reply arrived, on this node's monotonic clock. A slow disk can delay the end of the election, so the
-    /// new leader must add the time that has passed since.
+    /// When the reply arrived, on this node's monotonic clock. A slow disk can delay the end of the
+    /// election, so the new leader must add the time that has passed since.
     pub received_at: Instant,
 }
 
-/// The number of terms for which voters' clocks are kept. A few suffice, because a candidate campaigns for one term at
-/// a time.
+/// The number of terms for which voters' clocks are kept. A few suffice, because a candidate
+/// campaigns for one term at a time.
 const TERMS_KEPT: usize = 4;
 
 /// The source of this node's clock readings, and the readings that it has received from voters.
@@ -44,7 +45,8 @@ impl ElectionClocks {
         source.map(|source| source())
     }
 
-    /// Stores the readings that `node` has just sent in reply to a vote or pre-vote request for `term`.
+    /// Stores the readings that `node` has just sent in reply to a vote or pre-vote request for
+    /// `term`.
     pub(crate) fn record(&self, term: u64, node: NodeId, clock: pb::Clock) {
         let voter_clock = VoterClock {
             node,

@@ -1,9 +1,9 @@
 //! Protects committed entries from a leader that lacks them.
 //!
-//! Raft assumes that disks lose nothing. If a node silently loses the end of its log, it can form a majority with a
-//! lagging node and elect a leader that lacks committed entries. Only a node that still has those entries can notice.
-//! openraft does not check for this, so [`CommitGuard`] checks appends, heartbeats and snapshots before they are passed
-//! to openraft.
+//! Raft assumes that disks lose nothing. If a node silently loses the end of its log, it can form a
+//! majority with a lagging node and elect a leader that lacks committed entries. Only a node that
+//! still has those entries can notice. openraft does not check for this, so [`CommitGuard`] checks
+//! appends, heartbeats and snapshots before they are passed to openraft.
 
 use std::sync::Arc;
 
@@ -16,19 +16,20 @@ use crate::{
     status::stopped_status,
 };
 
-/// Compares the log IDs in a leader's request with the last entry that this node knows to be committed.
+/// Compares the log IDs in a leader's request with the last entry that this node knows to be
+/// committed.
 #[derive(Clone)]
 pub(crate) struct CommitGuard {
     pub(crate) raft: Raft<TypeConfig, StateMachine>,
     pub(crate) store: Arc<dyn StateStore>,
-    /// The last committed entry according to this node's disk at startup. openraft's metrics are empty until its task
-    /// runs.
+    /// The last committed entry according to this node's disk at startup. openraft's metrics are
+    /// empty until its task runs.
     pub(crate) committed_at_start: Option<LogId>,
 }
 
 impl CommitGuard {
-    /// Rejects a request from the leader with this `vote`, and quarantines this node, if one of the leader's log IDs
-    /// `ids` proves that its log lacks a committed entry.
+    /// Rejects a request from the leader with this `vote`, and quarantines this node, if one of the
+    /// leader's log IDs `ids` proves that its log lacks a committed entry.
     pub(crate) async fn check(
         &self,
         vote: RaftVote,
@@ -44,8 +45,8 @@ impl CommitGuard {
         let Some((committed, conflicting)) = conflict else {
             return Ok(());
         };
-        // A deposed leader may have entries that were never committed. That is no data loss, and openraft rejects its
-        // request anyway.
+        // A deposed leader may have entries that were never committed. That is no data loss, and
+        // openraft rejects its request anyway.
         let is_current = self
             .raft
             .with_raft_state(move |state| vote >= *state.vote_ref());

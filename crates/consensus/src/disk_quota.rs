@@ -1,7 +1,7 @@
 //! Limits how many bytes of log entries are accepted between two checks of the free disk space.
 //!
-//! The node checks its free space only a few times a second, and a fast producer can fill a disk between two checks.
-//! Each check therefore sets a quota, which entries then use up (ADR 0009).
+//! The node checks its free space only a few times a second, and a fast producer can fill a disk
+//! between two checks. Each check therefore sets a quota, which entries then use up (ADR 0009).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -32,8 +32,8 @@ impl DiskQuota {
         previous.unwrap_or_else(|unbounded| unbounded)
     }
 
-    /// Deducts an entry of `bytes`, and returns whether this call reduced the quota to zero. It returns false if the
-    /// quota was already zero.
+    /// Deducts an entry of `bytes`, and returns whether this call reduced the quota to zero. It
+    /// returns false if the quota was already zero.
     pub fn is_exhausted_by(&self, bytes: u64) -> bool {
         let previous = self.consume(bytes);
         previous != u64::MAX && previous != 0 && previous <= bytes

@@ -21,15 +21,15 @@ pub enum BuildError {
 /// The reason why a proposal did not return an applied index.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node is not the leader of the given term, or no majority has acknowledged it recently. The entry was not
-    /// appended.
+    /// This node is not the leader of the given term, or no majority has acknowledged it recently.
+    /// The entry was not appended.
     #[error("not the leader")]
     NotLeader {
         /// The current leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// The entry may have been appended, but this node lost leadership or stopped before applying it. It may still be
-    /// committed.
+    /// The entry may have been appended, but this node lost leadership or stopped before applying
+    /// it. It may still be committed.
     #[error("the outcome of the proposal is unknown")]
     OutcomeUnknown,
     /// Raft has not started yet, or has stopped.

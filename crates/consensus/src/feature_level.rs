@@ -5,8 +5,8 @@ use std::io;
 use tokio::sync::watch;
 use trellis_queue::FEATURE_LEVEL;
 
-/// The cluster's feature level is higher than this binary supports. If the node continued, it would misinterpret
-/// entries and its state would diverge.
+/// The cluster's feature level is higher than this binary supports. If the node continued, it would
+/// misinterpret entries and its state would diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster uses feature level {cluster_level}, but this version supports only level {FEATURE_LEVEL}; install a \

@@ -16,8 +16,8 @@ use trellis_rpc::{
 
 use crate::{Member, Transport, TransportError, TransportResult};
 
-/// The [`Transport`] of a real cluster. Appends, heartbeats and snapshots use separate connections. Votes and
-/// leadership transfers share the heartbeat connection.
+/// The [`Transport`] of a real cluster. Appends, heartbeats and snapshots use separate connections.
+/// Votes and leadership transfers share the heartbeat connection.
 #[derive(Clone)]
 pub struct GrpcTransport {
     peers: Peers,
@@ -135,7 +135,8 @@ impl Transport for GrpcTransport {
     }
 }
 
-/// Wraps a boxed stream in a concrete type. Without it, the compiler cannot prove that tonic's futures are `Send`.
+/// Wraps a boxed stream in a concrete type. Without it, the compiler cannot prove that tonic's
+/// futures are `Send`.
 struct RequestStream<T>(BoxStream<'static, T>);
 
 impl<T> Stream for RequestStream<T> {
@@ -146,8 +147,8 @@ impl<T> Stream for RequestStream<T> {
     }
 }
 
-/// Classifies a gRPC error. openraft backs off if the member is unreachable or has refused the call, and retries at
-/// once if the connection broke during the call.
+/// Classifies a gRPC error. openraft backs off if the member is unreachable or has refused the
+/// call, and retries at once if the connection broke during the call.
 fn transport_error(status: Status) -> TransportError {
     let reason = format!("{:?}: {}", status.code(), status.message());
     match status.code() {

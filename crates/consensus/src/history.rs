@@ -4,10 +4,11 @@ use std::{collections::BTreeMap, io, ops::Range};
 
 use bytes::Bytes;
 
-/// A view of the stored message history. It includes the records of all entries up to the one at which the view was
-/// created, except that records deleted since then may be missing.
+/// A view of the stored message history. It includes the records of all entries up to the one at
+/// which the view was created, except that records deleted since then may be missing.
 pub trait HistorySource: Send {
-    /// Passes the keys and values in the range `keys` to `visit` in key order, until it returns false. This may block.
+    /// Passes the keys and values in the range `keys` to `visit` in key order, until it returns
+    /// false. This may block.
     ///
     /// Fails if the disk fails or a snapshot has replaced the state.
     fn scan(

@@ -1,16 +1,17 @@
 //! Handles the Raft messages that other members send to this node.
 //!
 //! [`RaftInbound`] decodes each request and passes it to openraft. It adds these rules:
-//! - All messages are rejected until Raft is started, so that a node with a stale data directory can be detected before
-//!   it votes (design 12.5).
+//! - All messages are rejected until Raft is started, so that a node with a stale data directory
+//!   can be detected before it votes (design 12.5).
 //! - Entries must be contiguous and must not contradict a committed entry ([`CommitGuard`]).
 //! - Entries are rejected while the node's disk quota is used up (ADR 0009).
 //! - Entries wait while `apply` is far behind ([`ApplyBacklog`]).
 //! - A heartbeat is acknowledged without waiting for the disk (ADR 0003).
 //! - A node whose state has diverged refuses a leadership transfer (ADR 0005).
 //!
-//! Errors are gRPC statuses. UNAVAILABLE usually means that Raft is not running, INVALID_ARGUMENT that the request is
-//! malformed, and DATA_LOSS that it contradicts a committed entry or carries a corrupt snapshot.
+//! Errors are gRPC statuses. UNAVAILABLE usually means that Raft is not running, INVALID_ARGUMENT
+//! that the request is malformed, and DATA_LOSS that it contradicts a committed entry or carries a
+//! corrupt snapshot.
 
 use std::{
     collections::VecDeque,
@@ -68,8 +69,8 @@ struct Inner {
     state_diverged: Arc<AtomicBool>,
     applied: Arc<AppliedState>,
     snapshot_stall_timeout: Duration,
-    /// Locked during a snapshot download, so that only one runs at a time. Between downloads it keeps the progress of
-    /// an interrupted one.
+    /// Locked during a snapshot download, so that only one runs at a time. Between downloads it
+    /// keeps the progress of an interrupted one.
     download_state: Arc<tokio::sync::Mutex<DownloadState>>,
     snapshot_space_error: SharedSpaceError,
     backlog: ApplyBacklog,
@@ -104,7 +105,8 @@ impl RaftInbound {
         }))
     }
 
-    /// Returns whether both handles belong to the same Raft instance. A restarted node has a new one.
+    /// Returns whether both handles belong to the same Raft instance. A restarted node has a new
+    /// one.
     #[cfg(feature = "testing")]
     pub(crate) fn is_same_instance(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
@@ -114,8 +116,8 @@ impl RaftInbound {
         self.0.running.store(running, Ordering::Release);
     }
 
-    /// Sets the function that returns whether the leader may delay commit notices to this node. Replies on an append
-    /// stream report the result. Only the first call has an effect.
+    /// Sets the function that returns whether the leader may delay commit notices to this node.
+    /// Replies on an append stream report the result. Only the first call has an effect.
     pub fn report_idle_with(&self, is_idle: impl Fn() -> bool + Send + Sync + 'static) {
         self.0.is_idle.get_or_init(|| Box::new(is_idle));
     }
@@ -132,8 +134,8 @@ impl RaftInbound {
         self.0.snapshot_space_error.lock().clone()
     }
 
-    /// Deducts `bytes` from the disk quota, and returns whether the entries may be appended. Any remaining quota admits
-    /// the whole request, because a large entry might otherwise never fit.
+    /// Deducts `bytes` from the disk quota, and returns whether the entries may be appended. Any
+    /// remaining quota admits the whole request, because a large entry might otherwise never fit.
     fn charge_quota(&self, bytes: u64) -> bool {
         self.0.disk_quota.consume(bytes) > 0
     }
@@ -172,15 +174,15 @@ impl RaftInbound {
 
     /// Serves a pipelined stream of appends. An accepted request with `omit_reply` gets no reply.
     ///
-    /// The stream ends with an error at the first request that is invalid, or that carries entries while the disk quota
-    /// is used up (RESOURCE_EXHAUSTED).
+    /// The stream ends with an error at the first request that is invalid, or that carries entries
+    /// while the disk quota is used up (RESOURCE_EXHAUSTED).
     pub fn append(
         &self,
         requests: impl Stream<Item = Result<pb::AppendRequest, Status>> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<pb::AppendReply, Status>>, Status> {
         let raft = self.running_raft()?;
-        // openraft's input stream cannot carry errors. The first error therefore ends that stream, and is sent after
-        // the replies to the earlier requests.
+        // openraft's input stream cannot carry errors. The first error therefore ends that stream,
+        // and is sent after the replies to the earlier requests.
         let first_error = Arc::new(Mutex::new(None));
         let error_slot = first_error.clone();
         let this = self.clone();
@@ -233,12 +235,13 @@ impl RaftInbound {
 
     /// Handles a heartbeat, or any other single append.
     ///
-    /// openraft replies to an append only after all outstanding log writes. A few huge entries could then cost the
-    /// leader its quorum although all followers can reach it. A request without entries is therefore acknowledged as
-    /// soon as openraft has processed it, if this node's vote and log match it (ADR 0003).
+    /// openraft replies to an append only after all outstanding log writes. A few huge entries
+    /// could then cost the leader its quorum although all followers can reach it. A request without
+    /// entries is therefore acknowledged as soon as openraft has processed it, if this node's vote
+    /// and log match it (ADR 0003).
     ///
-    /// Such a reply promises nothing about the disk. Its `matched` only repeats a position that the leader has already
-    /// learned from an append.
+    /// Such a reply promises nothing about the disk. Its `matched` only repeats a position that the
+    /// leader has already learned from an append.
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let raft = self.running_raft()?;
         let request = self.check_request(decode_append_request(request)?).await?;
@@ -246,14 +249,15 @@ impl RaftInbound {
         let is_empty = request.entries.is_empty();
         let append = raft.append_entries(request);
         let log_matches = raft.with_raft_state(move |state| {
-            // openraft runs this after it has processed the heartbeat. If the vote or the log does not match, its own
-            // response is immediate.
+            // openraft runs this after it has processed the heartbeat. If the vote or the log does
+            // not match, its own response is immediate.
             let has_entry = |previous: LogId| state.log_ids.get(previous.index) == Some(previous);
             *state.vote_ref() == vote && previous.is_none_or(has_entry)
         });
         let mut append = std::pin::pin!(append);
         let early_response = tokio::select! {
-            // The append must be polled first, so that it precedes the state check in openraft's queue.
+            // The append must be polled first, so that it precedes the state check in openraft's
+            // queue.
             biased;
             response = &mut append => Some(response),
             log_matches = log_matches, if is_empty => if log_matches.map_err(stopped_status)? {
@@ -307,8 +311,8 @@ impl RaftInbound {
         request: pb::TransferRequest,
     ) -> Result<pb::TransferReply, Status> {
         let raft = self.running_raft()?;
-        // A diverged node must refuse here. The leader may not know of the divergence yet, and openraft campaigns on a
-        // transfer even if elections are disabled.
+        // A diverged node must refuse here. The leader may not know of the divergence yet, and
+        // openraft campaigns on a transfer even if elections are disabled.
         if NodeId(request.to) == self.0.me && self.0.state_diverged.load(Ordering::Relaxed) {
             return Ok(pb::TransferReply {
                 error: Some("this node's state may be incorrect".to_owned()),
@@ -330,12 +334,14 @@ impl RaftInbound {
 
     /// Receives a snapshot as a manifest followed by chunks.
     ///
-    /// The first reply gives the file and offset at which the sender must start, so that an interrupted transfer of the
-    /// same snapshot resumes. The last reply is this node's vote, which means that this node has the snapshot's entries
-    /// or that the sender is no longer the leader. A sender that is already known to be deposed gets only the vote.
+    /// The first reply gives the file and offset at which the sender must start, so that an
+    /// interrupted transfer of the same snapshot resumes. The last reply is this node's vote, which
+    /// means that this node has the snapshot's entries or that the sender is no longer the leader.
+    /// A sender that is already known to be deposed gets only the vote.
     ///
-    /// Fails with UNAVAILABLE while another snapshot is being received. The stream ends with DATA_LOSS if the data is
-    /// corrupt, and with RESOURCE_EXHAUSTED if the snapshot does not fit on the disk.
+    /// Fails with UNAVAILABLE while another snapshot is being received. The stream ends with
+    /// DATA_LOSS if the data is corrupt, and with RESOURCE_EXHAUSTED if the snapshot does not fit
+    /// on the disk.
     pub fn snapshot(
         &self,
         parts: impl Stream<Item = Result<pb::SnapshotPart, Status>> + Send + 'static,
@@ -366,8 +372,8 @@ fn decode_append_request(
         Status::invalid_argument(error.to_string())
     })?;
     let prev_log_id = log_id_from_pb(request.previous);
-    // openraft checks for gaps only in debug builds. A gap could leave stale entries of this node's log between the
-    // leader's entries, where they would be treated as the leader's.
+    // openraft checks for gaps only in debug builds. A gap could leave stale entries of this node's
+    // log between the leader's entries, where they would be treated as the leader's.
     let first_index = prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
     let indexes = entries.iter().map(|entry| entry.position().index);
     if let Some((found, expected)) = indexes
@@ -413,8 +419,8 @@ mod tests {
     use super::*;
     use crate::raft::LeaderId;
 
-    /// A leader of release 0.3.0 that reads its log during a purge could send entries with a gap before them. A follower with stale
-    /// entries in that gap would keep and apply them.
+    /// A leader of release 0.3.0 that reads its log during a purge could send entries with a gap
+    /// before them. A follower with stale entries in that gap would keep and apply them.
     #[test]
     fn entries_with_a_gap_are_refused() {
         let log_id = |index| LogId::new(LeaderId::new(1, NodeId(1)).to_committed(), index);

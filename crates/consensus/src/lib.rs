@@ -1,10 +1,10 @@
-//! Layer 3: the replicated log of a Raft group. This crate wraps openraft in a small interface, [`Consensus`], for
-//! proposals, read indexes, membership changes, snapshots and metrics.
+//! Layer 3: the replicated log of a Raft group. This crate wraps openraft in a small interface,
+//! [`Consensus`], for proposals, read indexes, membership changes, snapshots and metrics.
 //!
-//! The caller supplies a log, a [`StateStore`], a [`Transport`] to the other members, and an [`ApplyObserver`] that
-//! receives the outcome of applied entries. The only other user of openraft in the server is the store's log, which
-//! imports its types from [`raft`]. Batches remain opaque bytes until they are applied. See design 3, 5, 8, 10, 12,
-//! 14, 15.
+//! The caller supplies a log, a [`StateStore`], a [`Transport`] to the other members, and an
+//! [`ApplyObserver`] that receives the outcome of applied entries. The only other user of openraft
+//! in the server is the store's log, which imports its types from [`raft`]. Batches remain opaque
+//! bytes until they are applied. See design 3, 5, 8, 10, 12, 14, 15.
 
 mod acks;
 mod apply_backlog;

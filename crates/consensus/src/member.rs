@@ -12,13 +12,15 @@ use trellis_types::NodeId;
 pub struct Member {
     /// An ID is never reused after its node has been removed.
     pub id: NodeId,
-    /// A stable name such as `trellis-0`. A replacement node has the name of the node that it replaces.
+    /// A stable name such as `trellis-0`. A replacement node has the name of the node that it
+    /// replaces.
     pub name: String,
     /// The `host:port` of the node's peer listener. A DNS name is stored unresolved.
     pub address: String,
 }
 
-/// Identifies a log entry. A greater position is more recent, and equal positions denote the same entry.
+/// Identifies a log entry. A greater position is more recent, and equal positions denote the same
+/// entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Position {
     /// The term of the leader that proposed the entry.
@@ -40,7 +42,8 @@ impl fmt::Display for Position {
 pub struct Membership {
     /// The entry that set this membership, or `None` if there is none yet.
     pub position: Option<Position>,
-    /// One set of voters, or two during a joint membership change. A decision needs a majority of each set.
+    /// One set of voters, or two during a joint membership change. A decision needs a majority of
+    /// each set.
     pub voters: Vec<BTreeSet<NodeId>>,
     /// All members, both voters and learners.
     pub members: BTreeMap<NodeId, Member>,
@@ -57,7 +60,8 @@ impl Membership {
         self.voters.iter().flatten().copied().collect()
     }
 
-    /// Returns whether `nodes` contain a majority of every set of voters. An empty membership has no majority.
+    /// Returns whether `nodes` contain a majority of every set of voters. An empty membership has
+    /// no majority.
     pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         !self.voters.is_empty()
             && self

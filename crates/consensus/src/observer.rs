@@ -5,10 +5,11 @@ use trellis_types::Timestamp;
 
 use crate::{Membership, Position};
 
-/// Receives the results of applied entries, in log order. The apply task calls these methods, so they must not block.
+/// Receives the results of applied entries, in log order. The apply task calls these methods, so
+/// they must not block.
 pub trait ApplyObserver: Send + 'static {
-    /// Called after an entry with commands has been applied. `machine` is at exactly that entry. `outcome.changes` is
-    /// empty, because the changes have been passed to the state store.
+    /// Called after an entry with commands has been applied. `machine` is at exactly that entry.
+    /// `outcome.changes` is empty, because the changes have been passed to the state store.
     fn on_applied(
         &mut self,
         position: Position,
@@ -17,16 +18,19 @@ pub trait ApplyObserver: Send + 'static {
         machine: &Machine,
     );
 
-    /// Called after a membership entry has been applied, and after each [`Self::on_state_replaced`].
+    /// Called after a membership entry has been applied, and after each
+    /// [`Self::on_state_replaced`].
     fn on_membership(&mut self, membership: &Membership);
 
-    /// Called after a snapshot has replaced the state. The outcomes of the entries that it covers are not reported.
+    /// Called after a snapshot has replaced the state. The outcomes of the entries that it covers
+    /// are not reported.
     ///
-    /// This is also the first call at startup, with the loaded state. `position` is `None` if that state is empty.
+    /// This is also the first call at startup, with the loaded state. `position` is `None` if that
+    /// state is empty.
     fn on_state_replaced(&mut self, machine: &Machine, position: Option<Position>);
 
-    /// Called at the end of a round, a run of entries that were applied without waiting. The observer should now send
-    /// the replies that it has collected (ADR 0002).
+    /// Called at the end of a round, a run of entries that were applied without waiting. The
+    /// observer should now send the replies that it has collected (ADR 0002).
     fn on_round_end(&mut self);
 }
 

@@ -5,17 +5,18 @@ use std::fmt;
 use bytes::Bytes;
 use trellis_types::Timestamp;
 
-/// What the leader proposes as one log entry. Clones share the encoded bytes, and this crate does not decode the
-/// batches until it applies them.
+/// What the leader proposes as one log entry. Clones share the encoded bytes, and this crate does
+/// not decode the batches until it applies them.
 #[derive(Clone, Default, PartialEq)]
 pub struct Payload {
     /// The entry's cluster time, which the leader assigns.
     pub timestamp: Timestamp,
-    /// The encoded batches of client commands, in the order in which the leader accepted them. The leader has validated
-    /// each with [`check_batch`](trellis_rpc::codec::check_batch).
+    /// The encoded batches of client commands, in the order in which the leader accepted them. The
+    /// leader has validated each with [`check_batch`](trellis_rpc::codec::check_batch).
     pub batches: Vec<Bytes>,
-    /// The leader's own commands, encoded by [`encode_leader_command`](trellis_rpc::codec::encode_leader_command). They
-    /// are applied before the batches.
+    /// The leader's own commands, encoded by
+    /// [`encode_leader_command`](trellis_rpc::codec::encode_leader_command). They are applied
+    /// before the batches.
     pub leader_commands: Vec<Bytes>,
 }
 

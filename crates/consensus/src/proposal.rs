@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 
 use crate::{ProposeError, raft::TypeConfig};
 
-/// Resolves to the index of a proposed entry once this node has applied it. If openraft drops the responder, the result
-/// is [`ProposeError::OutcomeUnknown`].
+/// Resolves to the index of a proposed entry once this node has applied it. If openraft drops the
+/// responder, the result is [`ProposeError::OutcomeUnknown`].
 #[derive(Debug)]
 pub struct Proposal(oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 

@@ -5,8 +5,9 @@ use trellis_types::NodeId;
 /// A node's current role in its Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The node considers itself the leader. [`Consensus::quorum_ack_age`](crate::Consensus::quorum_ack_age) shows
-    /// whether a majority still acknowledges it.
+    /// The node considers itself the leader.
+    /// [`Consensus::quorum_ack_age`](crate::Consensus::quorum_ack_age) shows whether a majority
+    /// still acknowledges it.
     Leader { term: u64 },
     /// The node is a voter that is neither leading nor campaigning.
     Follower {

@@ -4,19 +4,20 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// Raft's timeouts and rates. The defaults suit a cluster within one site, and avoid spurious elections on a loaded
-/// machine with two cores (design 14).
+/// Raft's timeouts and rates. The defaults suit a cluster within one site, and avoid spurious
+/// elections on a loaded machine with two cores (design 14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsensusSettings {
     /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// The lower bound of the random election timeout. A follower campaigns once the leader lease has expired and this
-    /// timeout has passed as well.
+    /// The lower bound of the random election timeout. A follower campaigns once the leader lease
+    /// has expired and this timeout has passed as well.
     pub election_min: Duration,
-    /// The upper bound of the election timeout. It is also the leader lease: for this long after a message from the
-    /// leader, a follower refuses to vote for another node.
+    /// The upper bound of the election timeout. It is also the leader lease: for this long after a
+    /// message from the leader, a follower refuses to vote for another node.
     pub election_max: Duration,
-    /// The leader abandons a replication stream if a reply is missing for between one and two times this duration.
+    /// The leader abandons a replication stream if a reply is missing for between one and two times
+    /// this duration.
     pub append_timeout: Duration,
     /// A snapshot transfer fails if it makes no progress for this long.
     pub snapshot_stall_timeout: Duration,
@@ -53,7 +54,8 @@ const APPEND_ENTRIES_MAX: u64 = 4096;
 const PURGE_BATCH: u64 = 1024;
 
 impl ConsensusSettings {
-    /// Returns the openraft configuration, or an error message if the timings contradict each other.
+    /// Returns the openraft configuration, or an error message if the timings contradict each
+    /// other.
     pub(crate) fn to_raft(self) -> Result<Config, String> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let election_max = ms(self.election_max);
@@ -64,7 +66,8 @@ impl ConsensusSettings {
             election_timeout_max: election_max,
             install_snapshot_timeout: ms(self.snapshot_install_timeout),
             max_payload_entries: APPEND_ENTRIES_MAX,
-            // The node triggers snapshots and purges itself, based on sizes that only the store knows.
+            // The node triggers snapshots and purges itself, based on sizes that only the store
+            // knows.
             snapshot_policy: SnapshotPolicy::Never,
             replication_lag_threshold: u64::MAX,
             max_in_snapshot_log_to_keep: u64::MAX,
@@ -74,11 +77,13 @@ impl ConsensusSettings {
             enable_pre_vote: Some(true),
             // A restarted leader must win an election like any other node.
             enable_leader_restore: Some(false),
-            // In an asymmetric partition, a leader may be able to send but not to receive. It must pause its
-            // messages, so that the others can elect a new leader. This is the shortest pause that openraft
-            // allows, because it also delays the recovery from a brief loss of the majority.
+            // In an asymmetric partition, a leader may be able to send but not to receive. It must
+            // pause its messages, so that the others can elect a new leader. This is the shortest
+            // pause that openraft allows, because it also delays the recovery from a brief loss of
+            // the majority.
             quorum_loss_probe_interval: Some(election_max.saturating_mul(2)),
-            // The backoff is short, so that a follower that becomes reachable again soon receives its entries.
+            // The backoff is short, so that a follower that becomes reachable again soon receives
+            // its entries.
             backoff: Some("50ms 100ms 200ms ...500ms".into()),
             ..Config::default()
         };

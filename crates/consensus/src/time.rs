@@ -1,4 +1,5 @@
-//! The monotonic clock of the layers above. It is read through tokio, so that tests can pause and advance it.
+//! The monotonic clock of the layers above. It is read through tokio, so that tests can pause and
+//! advance it.
 
 use std::{
     sync::OnceLock,
@@ -25,10 +26,11 @@ pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Makes all periodic timers of this process expire at multiples of their period after now. Timers with related periods
-/// then share one wakeup.
+/// Makes all periodic timers of this process expire at multiples of their period after now. Timers
+/// with related periods then share one wakeup.
 ///
-/// Only the server calls this. Tests and the simulation run many nodes on separate clocks in one process.
+/// Only the server calls this. Tests and the simulation run many nodes on separate clocks in one
+/// process.
 pub fn align_timers() {
     TIMER_ORIGIN.get_or_init(now);
 }

@@ -8,7 +8,8 @@ use crate::Member;
 /// The reason why a call to a member failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// There is no connection, or the member refused the call. The caller should back off before it retries.
+    /// There is no connection, or the member refused the call. The caller should back off before it
+    /// retries.
     #[error("unreachable: {0}")]
     Unreachable(String),
     /// The connection broke during the call. The caller may retry at once.
@@ -22,8 +23,8 @@ pub enum TransportError {
 /// The result of a call to a member.
 pub type TransportResult<T> = Result<T, TransportError>;
 
-/// Sends Raft messages to members. The messages of one stream keep their order. Heartbeats and votes must not queue
-/// behind log entries or snapshots.
+/// Sends Raft messages to members. The messages of one stream keep their order. Heartbeats and
+/// votes must not queue behind log entries or snapshots.
 pub trait Transport: Send + Sync + 'static {
     /// Opens a pipelined stream of appends. The replies arrive in request order.
     fn append(
@@ -52,8 +53,8 @@ pub trait Transport: Send + Sync + 'static {
         request: pb::VoteRequest,
     ) -> BoxFuture<'static, TransportResult<pb::VoteReply>>;
 
-    /// Streams a snapshot. `parts` yields the manifest first, and the chunks once the first reply has said where to
-    /// start.
+    /// Streams a snapshot. `parts` yields the manifest first, and the chunks once the first reply
+    /// has said where to start.
     fn snapshot(
         &self,
         to: &Member,

@@ -1,5 +1,6 @@
-//! Detects cross-site requests and DNS rebinding from the headers that browsers send. Without these checks, a web page
-//! could use its visitor's network access to reach a port that requires no token.
+//! Detects cross-site requests and DNS rebinding from the headers that browsers send. Without these
+//! checks, a web page could use its visitor's network access to reach a port that requires no
+//! token.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -11,8 +12,8 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
 
 /// Returns the name and value of the header that identifies the requesting page.
 ///
-/// Browsers send `Origin` unless the method is GET or HEAD, and `Sec-Fetch-Site` only to HTTPS and loopback addresses.
-/// For an image loaded over plain HTTP, only `Referer` remains.
+/// Browsers send `Origin` unless the method is GET or HEAD, and `Sec-Fetch-Site` only to HTTPS and
+/// loopback addresses. For an image loaded over plain HTTP, only `Referer` remains.
 fn page_header(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
     let origin = header_text(headers, "origin").map(|origin| ("Origin", origin));
     origin.or_else(|| {
@@ -22,7 +23,8 @@ fn page_header(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
     })
 }
 
-/// If a page from another host or port sent the request, returns the header that shows this, for an error message.
+/// If a page from another host or port sent the request, returns the header that shows this, for an
+/// error message.
 pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     let site = header_text(headers, "sec-fetch-site");
     if let Some(site) = site
@@ -49,19 +51,21 @@ pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     }
 }
 
-/// Whether the headers show that a web page sent the request, rather than a program or a user who typed the URL.
+/// Whether the headers show that a web page sent the request, rather than a program or a user who
+/// typed the URL.
 pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
     page_header(headers).is_some()
         || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
 }
 
-/// Whether the client is a web browser. A page cannot change `User-Agent` without a CORS preflight, which is refused.
+/// Whether the client is a web browser. A page cannot change `User-Agent` without a CORS preflight,
+/// which is refused.
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     header_text(headers, "user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
 }
 
-/// Returns the name in `Host`, unless it is an IP address, `localhost` or in `allowed`. With DNS rebinding, a page's
-/// own host name resolves to this port, so its requests look same-origin.
+/// Returns the name in `Host`, unless it is an IP address, `localhost` or in `allowed`. With DNS
+/// rebinding, a page's own host name resolves to this port, so its requests look same-origin.
 pub(crate) fn disallowed_host(headers: &HeaderMap, allowed: &[String]) -> Option<String> {
     let host = header_text(headers, "host")?;
     let name = without_port(&host);

@@ -1,5 +1,5 @@
-//! Serves the dashboard's static files, which are embedded in the binary. The dashboard gets all its data through the
-//! HTTP API.
+//! Serves the dashboard's static files, which are embedded in the binary. The dashboard gets all
+//! its data through the HTTP API.
 
 use std::{
     borrow::Cow,
@@ -15,7 +15,8 @@ use axum::{
     routing::get,
 };
 
-/// Allows scripts, styles, images and requests only from the same origin, and forbids framing the page.
+/// Allows scripts, styles, images and requests only from the same origin, and forbids framing the
+/// page.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -58,8 +59,8 @@ pub(crate) fn routes() -> Router {
     })
 }
 
-/// Reads a file from the source tree. Debug builds prefer it to the embedded copy, so that edits show without
-/// recompiling.
+/// Reads a file from the source tree. Debug builds prefer it to the embedded copy, so that edits
+/// show without recompiling.
 fn read_from_source_tree(name: &str) -> Option<Vec<u8>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("dashboard");
     fs::read(dir.join(name)).ok()
@@ -159,7 +160,8 @@ mod tests {
             "{} bytes: {first_load:?}",
             bytes(&first_load)
         );
-        // The chart library is loaded only by pages with a chart, so it does not count toward the total.
+        // The chart library is loaded only by pages with a chart, so it does not count toward the
+        // total.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
         assert!(bytes(&all.collect()) < 250_000);

@@ -1,7 +1,9 @@
-//! The listener of all HTTP ports: allow-list, connection limit, TLS, and limits on request headers.
+//! The listener of all HTTP ports: allow-list, connection limit, TLS, and limits on request
+//! headers.
 //!
-//! A port has a fixed number of regular connections. When they are all in use, it accepts a few *overflow connections*,
-//! each of which serves one short request. Long polls and idle clients therefore cannot lock out probes and producers.
+//! A port has a fixed number of regular connections. When they are all in use, it accepts a few
+//! *overflow connections*, each of which serves one short request. Long polls and idle clients
+//! therefore cannot lock out probes and producers.
 
 use std::{
     io,
@@ -36,15 +38,16 @@ use trellis_tls::{ServerStream, ServerTls};
 
 use crate::stream::HttpStream;
 
-/// How long a client may take to send the next request line and headers, including the time that the connection is
-/// idle.
+/// How long a client may take to send the next request line and headers, including the time that
+/// the connection is idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
 /// Replaces [`HEAD_TIMEOUT`] on an overflow connection.
 const OVERFLOW_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size limit of a request line with its headers, and of a connection's buffer. nginx allows the same by default.
+/// The size limit of a request line with its headers, and of a connection's buffer. nginx allows
+/// the same by default.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// Idle time, interval and number of TCP keepalive probes. A dead client is detected only after [`SEND_TIMEOUT`],
-/// because Linux lets the TCP user timeout override the number of probes.
+/// Idle time, interval and number of TCP keepalive probes. A dead client is detected only after
+/// [`SEND_TIMEOUT`], because Linux lets the TCP user timeout override the number of probes.
 const KEEP_ALIVE: (Duration, Duration, u32) = (Duration::from_secs(15), Duration::from_secs(5), 3);
 /// The delay after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -60,10 +63,11 @@ pub(crate) struct Tls {
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     pub(crate) endpoints: Endpoints,
-    /// Whether the connection exceeds the port's limit. It then serves only one request, which must not wait for
-    /// messages.
+    /// Whether the connection exceeds the port's limit. It then serves only one request, which must
+    /// not wait for messages.
     pub(crate) is_overflow: bool,
-    /// Shared with the [`HttpStream`], which corrects a header of the WebSocket handshake while this is set.
+    /// Shared with the [`HttpStream`], which corrects a header of the WebSocket handshake while
+    /// this is set.
     is_upgrading: Arc<AtomicBool>,
     is_tls: Arc<AtomicBool>,
 }
@@ -92,7 +96,8 @@ impl Connection {
 /// Binds a nonblocking listener. This needs no Tokio runtime.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
-    // The default backlog of 128 resets connections when many clients arrive at once. The kernel caps this value.
+    // The default backlog of 128 resets connections when many clients arrive at once. The kernel
+    // caps this value.
     SockRef::from(&listener).listen(i32::MAX)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
@@ -100,8 +105,8 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 
 /// Serves a port for as long as the process runs.
 ///
-/// Beyond `connections_max`, it accepts overflow connections: an eighth as many, but at least 16. Further clients wait
-/// in the listen backlog.
+/// Beyond `connections_max`, it accepts overflow connections: an eighth as many, but at least 16.
+/// Further clients wait in the listen backlog.
 pub(crate) async fn serve(
     listener: TcpListener,
     connections_max: usize,
@@ -163,7 +168,8 @@ pub(crate) async fn serve_connection(
         })
         .keep_alive(!connection.is_overflow)
         .max_buf_size(HEAD_BYTES_MAX)
-        // Otherwise hyper copies each response into a buffer that the connection keeps, outside of any budget.
+        // Otherwise hyper copies each response into a buffer that the connection keeps, outside of
+        // any budget.
         .writev(true);
     let (routes, address) = (
         TowerToHyperService::new(routes),
@@ -176,8 +182,8 @@ pub(crate) async fn serve_connection(
         routes.call(request)
     });
     let serving = server.serve_connection(TokioIo::new(stream), service);
-    // An error ends only this connection. Oversized headers are counted as an overload. Timeouts are not, because idle
-    // connections also end that way.
+    // An error ends only this connection. Oversized headers are counted as an overload. Timeouts
+    // are not, because idle connections also end that way.
     if (serving.with_upgrades().await).is_err_and(|error| error.is_parse_too_large()) {
         drop(Overload::Headers.refuse(&address));
     }

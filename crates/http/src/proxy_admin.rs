@@ -27,8 +27,8 @@ impl ProxyAdminPort {
         bind(address).map(Self)
     }
 
-    /// Serves `/livez`, `/readyz` and `/metrics`. `check` returns what it has found, as an error if the proxy is not
-    /// ready. Returns only if the port fails.
+    /// Serves `/livez`, `/readyz` and `/metrics`. `check` returns what it has found, as an error if
+    /// the proxy is not ready. Returns only if the port fails.
     pub async fn serve<F>(
         self,
         metrics: Registry,

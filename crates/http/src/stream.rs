@@ -1,5 +1,5 @@
-//! An accepted HTTP connection. It adds two things that hyper lacks: the exact spelling of a WebSocket header, and a
-//! lingering close.
+//! An accepted HTTP connection. It adds two things that hyper lacks: the exact spelling of a
+//! WebSocket header, and a lingering close.
 
 use std::{
     io::{self, IoSlice},
@@ -21,7 +21,8 @@ use trellis_tls::ServerStream;
 
 /// How long input is read and discarded after the last response, before the socket is closed.
 const LINGER: Duration = Duration::from_secs(2);
-/// The original Adf client matches this header case-sensitively, and hyper cannot write this spelling.
+/// The original Adf client matches this header case-sensitively, and hyper cannot write this
+/// spelling.
 const ACCEPT_HEADER: &str = "Sec-WebSocket-Accept";
 
 pub(crate) struct HttpStream {
@@ -94,8 +95,9 @@ impl AsyncWrite for HttpStream {
         Pin::new(&mut self.inner).poll_flush(cx)
     }
 
-    /// Shuts down the write side, then discards input until the client closes or [`LINGER`] has passed. Closing a
-    /// socket with unread input resets it, and the client would lose the error response.
+    /// Shuts down the write side, then discards input until the client closes or [`LINGER`] has
+    /// passed. Closing a socket with unread input resets it, and the client would lose the error
+    /// response.
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self {
             inner,

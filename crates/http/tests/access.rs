@@ -1,4 +1,5 @@
-//! Tests the admin port's access control: routes with different tokens, directly and through a proxy.
+//! Tests the admin port's access control: routes with different tokens, directly and through a
+//! proxy.
 
 use std::{
     fs,
@@ -45,7 +46,8 @@ impl Backups for Stub {
     fn record_stored(&self) {}
 }
 
-/// Starts the admin port of a process without a node. A request that passes access control gets 200, 404, 415 or 503.
+/// Starts the admin port of a process without a node. A request that passes access control gets
+/// 200, 404, 415 or 503.
 fn start_admin_port(access: AccessControl) -> (tokio::runtime::Runtime, SocketAddr) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let port = AdminPort::bind(([127, 0, 0, 1], 0).into()).expect("a port");

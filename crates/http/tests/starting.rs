@@ -1,5 +1,5 @@
-//! Tests the ports before the node has started. Opening storage may take minutes, and meanwhile a supervisor must not
-//! kill the process, nor a client give up.
+//! Tests the ports before the node has started. Opening storage may take minutes, and meanwhile a
+//! supervisor must not kill the process, nor a client give up.
 
 use std::{
     future::{Future, ready},
@@ -48,7 +48,8 @@ fn send_request(address: SocketAddr, method: &str, path: &str) -> (u16, String) 
     send_with_headers(address, method, path, "")
 }
 
-/// Sends a request with additional `headers`, each of which ends with CRLF. Returns the status and the body.
+/// Sends a request with additional `headers`, each of which ends with CRLF. Returns the status and
+/// the body.
 fn send_with_headers(
     address: SocketAddr,
     method: &str,

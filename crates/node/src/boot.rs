@@ -1,8 +1,9 @@
 //! Starts a node from an open data directory.
 //!
-//! [`boot`] checks the node's identity, opens the peer port, loads the state and replays the log. It then returns, so
-//! the node can already report its status. In the background, the node bootstraps or joins a cluster and completes the
-//! hello exchange. Only then does it run Raft and start the data plane. See design 12 and 15.
+//! [`boot`] checks the node's identity, opens the peer port, loads the state and replays the log.
+//! It then returns, so the node can already report its status. In the background, the node
+//! bootstraps or joins a cluster and completes the hello exchange. Only then does it run Raft and
+//! start the data plane. See design 12 and 15.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -28,7 +29,8 @@ use crate::{
     peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
 };
 
-/// The storage and settings that a node starts with. Storage is passed as traits, so that tests can keep it in memory.
+/// The storage and settings that a node starts with. Storage is passed as traits, so that tests can
+/// keep it in memory.
 pub struct BootParts<L> {
     /// The node's ID, name, cluster and epoch, as stored on disk.
     pub identity: Arc<dyn Identity>,
@@ -48,8 +50,8 @@ pub struct BootParts<L> {
     pub version: String,
 }
 
-/// Starts a node. Returns once the state is loaded, the log is replayed and the peer port is open. The node then
-/// bootstraps or joins its cluster in the background.
+/// Starts a node. Returns once the state is loaded, the log is replayed and the peer port is open.
+/// The node then bootstraps or joins its cluster in the background.
 pub async fn boot<L>(parts: BootParts<L>) -> Result<Node, BootError>
 where
     L: RaftLogStorage<TypeConfig>,
@@ -93,9 +95,9 @@ where
         peers: Arc::new(GrpcPeers::new(context.peers.clone(), consensus.clone())),
         next_epoch: Arc::new(move || Ok(identity.update(IdentityChange::NextEpoch)?.epoch)),
     };
-    // The data plane increments the epoch on disk, so it must not start before the hello exchange has succeeded.
-    // Otherwise a stale data directory could catch up with the epoch that its peers remember just by being restarted
-    // (design 12.5).
+    // The data plane increments the epoch on disk, so it must not start before the hello exchange
+    // has succeeded. Otherwise a stale data directory could catch up with the epoch that its peers
+    // remember just by being restarted (design 12.5).
     let to_start = data_plane.clone();
     let start_data_plane = move || to_start.start(parts);
     let groups = Groups::new(context.clone(), data_plane.clone());
@@ -115,7 +117,8 @@ where
     Ok(Node::new(data_plane, cluster, groups))
 }
 
-/// Opens the peer port. This precedes the replay of the log, so that a port conflict is reported early.
+/// Opens the peer port. This precedes the replay of the log, so that a port conflict is reported
+/// early.
 async fn open_peer_port(network: &dyn Network, address: SocketAddr) -> Result<Incoming, BootError> {
     let result = network.listen(address).await;
     result.map_err(|source| BootError::Listen { address, source })

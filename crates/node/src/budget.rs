@@ -1,11 +1,13 @@
-//! The node-wide limit on the memory of commands that are submitted and not yet applied (design 11).
+//! The node-wide limit on the memory of commands that are submitted and not yet applied
+//! (design 11).
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
 use trellis_types::limits;
 
-/// Counts the bytes of all unapplied commands. Frontends stop reading their sockets while it is exhausted.
+/// Counts the bytes of all unapplied commands. Frontends stop reading their sockets while it is
+/// exhausted.
 #[derive(Debug)]
 pub(crate) struct Budget {
     max: usize,
@@ -51,7 +53,8 @@ impl Budget {
         self.wait_until(|used| used < self.max).await;
     }
 
-    /// Waits until `bytes` fit within the limit, without charging them. Any size fits into an unused budget.
+    /// Waits until `bytes` fit within the limit, without charging them. Any size fits into an
+    /// unused budget.
     pub(crate) async fn wait_until_fits(&self, bytes: usize) {
         self.wait_until(|used| used == 0 || used.saturating_add(bytes) <= self.max)
             .await;

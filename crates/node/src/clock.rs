@@ -1,33 +1,35 @@
 //! Cluster time: the replicated clock that drives delays, TTRs and timeouts.
 //!
-//! All replicas must fire a timer at the same point in the log, so `apply` cannot read a local clock. Instead, the
-//! leader stamps each entry with a time in milliseconds, and `apply` fires the timers that are due by that time. If a
-//! timer is due and there is nothing else to write, the leader proposes a *tick*, an entry with only a timestamp.
+//! All replicas must fire a timer at the same point in the log, so `apply` cannot read a local
+//! clock. Instead, the leader stamps each entry with a time in milliseconds, and `apply` fires the
+//! timers that are due by that time. If a timer is due and there is nothing else to write, the
+//! leader proposes a *tick*, an entry with only a timestamp.
 //!
-//! The leader cannot use its wall clock for timestamps, because a wrong or stepped clock would shorten or extend the
-//! timers of jobs (promise P8 in design 1). It picks a start time when its term begins and adds the progress of its
-//! monotonic clock ([`LeaderClock`]).
+//! The leader cannot use its wall clock for timestamps, because a wrong or stepped clock would
+//! shorten or extend the timers of jobs (promise P8 in design 1). It picks a start time when its
+//! term begins and adds the progress of its monotonic clock ([`LeaderClock`]).
 //!
-//! The difficulty is that start time. The last timestamp in the log is not enough: an idle cluster writes nothing, so
-//! it may be hours old, and every pending timer would be extended by that much. Each node therefore keeps an estimate
-//! of cluster time ([`ClusterClock`]):
+//! The difficulty is that start time. The last timestamp in the log is not enough: an idle cluster
+//! writes nothing, so it may be hours old, and every pending timer would be extended by that much.
+//! Each node therefore keeps an estimate of cluster time ([`ClusterClock`]):
 //!
-//! 1. Each ping from a leader with a quorum carries the cluster time. The node subtracts its own monotonic time to get
-//!    an offset. It uses the largest of the last 50 offsets, because a delayed ping yields one that is too small. Old
-//!    offsets expire, so drift does not accumulate.
+//! 1. Each ping from a leader with a quorum carries the cluster time. The node subtracts its own
+//!    monotonic time to get an offset. It uses the largest of the last 50 offsets, because a
+//!    delayed ping yields one that is too small. Old offsets expire, so drift does not accumulate.
 //! 2. The estimate is the monotonic time plus that offset, so it keeps running during an election.
-//! 3. Responses to vote requests and hellos (the RPC that a starting node sends to its peers) carry a [`ClockReading`].
-//!    A new leader continues from the estimate that is based on the most recent ping, whether its own or a peer's. This
-//!    is a *warm start*.
-//! 4. If none of those nodes has an estimate, the cluster is new or was down entirely. In this *cold start*, time jumps
-//!    to the lower median of their wall clocks, so that delays elapse during downtime. In an existing cluster, the jump
-//!    is limited to `max_downtime`.
+//! 3. Responses to vote requests and hellos (the RPC that a starting node sends to its peers) carry
+//!    a [`ClockReading`]. A new leader continues from the estimate that is based on the most recent
+//!    ping, whether its own or a peer's. This is a *warm start*.
+//! 4. If none of those nodes has an estimate, the cluster is new or was down entirely. In this
+//!    *cold start*, time jumps to the lower median of their wall clocks, so that delays elapse
+//!    during downtime. In an existing cluster, the jump is limited to `max_downtime`.
 //!
 //! Invariants:
-//! - A leader's clock starts at or after the last timestamp in the log, so timestamps never decrease.
+//! - A leader's clock starts at or after the last timestamp in the log, so timestamps never
+//!   decrease.
 //! - Wall clocks affect cluster time only in a cold start.
-//! - `apply` uses only the timestamps in the log. An estimate differs between nodes, and can step back when an offset
-//!   expires.
+//! - `apply` uses only the timestamps in the log. An estimate differs between nodes, and can step
+//!   back when an offset expires.
 //!
 //! The two mutexes of [`ClusterClock`] are never held together. See design 4.
 
@@ -49,9 +51,11 @@ const SAMPLES_MAX: usize = 50;
 /// A node's clocks, as it reports them in responses to hellos and vote requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClockReading {
-    /// The node's estimate of cluster time, or `None` if it has received no valid ping since it started.
+    /// The node's estimate of cluster time, or `None` if it has received no valid ping since it
+    /// started.
     pub cluster_time: Option<Timestamp>,
-    /// The cluster time of the latest ping that the node received. A higher value means a fresher estimate.
+    /// The cluster time of the latest ping that the node received. A higher value means a fresher
+    /// estimate.
     pub last_ping: Timestamp,
     /// The node's wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
@@ -70,8 +74,8 @@ pub struct ClusterClock {
 
 #[derive(Debug, Default)]
 struct PingSamples {
-    /// For each recent ping, its cluster time minus the milliseconds from [`ClusterClock::base`] to its arrival. The
-    /// oldest is first.
+    /// For each recent ping, its cluster time minus the milliseconds from [`ClusterClock::base`] to
+    /// its arrival. The oldest is first.
     offsets: VecDeque<i64>,
     last_ping: Timestamp,
 }
@@ -119,8 +123,8 @@ impl ClusterClock {
         }
     }
 
-    /// Records a ping that was stamped `ping_time` and arrived at `now`. The caller has checked that its leader has a
-    /// quorum.
+    /// Records a ping that was stamped `ping_time` and arrived at `now`. The caller has checked
+    /// that its leader has a quorum.
     pub(crate) fn on_ping(&self, ping_time: Timestamp, now: Instant) {
         let offset = to_signed(ping_time.0) - to_signed(self.elapsed_ms(now));
         let mut samples = self.samples.lock();
@@ -155,8 +159,9 @@ impl ClusterClock {
         }
     }
 
-    /// Returns the lower median of this node's wall clock and those that its peers have reported, in milliseconds
-    /// since 1970. Among three or more clocks, one that is wrong does not affect the result much.
+    /// Returns the lower median of this node's wall clock and those that its peers have reported,
+    /// in milliseconds since 1970. Among three or more clocks, one that is wrong does not affect
+    /// the result much.
     pub fn median_wall_ms(&self) -> u64 {
         let now = time::now();
         let mut wall_times = vec![self.wall_clock.now_ms()];
@@ -180,7 +185,8 @@ impl ClusterClock {
         self.record_reading_at(node, reading, time::now());
     }
 
-    /// Records a reading that arrived from `node` at `received_at`, unless one that arrived later is already stored.
+    /// Records a reading that arrived from `node` at `received_at`, unless one that arrived later
+    /// is already stored.
     pub(crate) fn record_reading_at(
         &self,
         node: NodeId,
@@ -201,10 +207,12 @@ impl ClusterClock {
         self.peer_readings.lock().retain(|node, _| keep(*node));
     }
 
-    /// Creates the clock of a new leader. `last_timestamp` is the last timestamp in the log, or 0 in a new cluster.
+    /// Creates the clock of a new leader. `last_timestamp` is the last timestamp in the log, or 0
+    /// in a new cluster.
     ///
-    /// The clock continues from the freshest estimate among this node's and its peers'. If there is none, it starts
-    /// from the wall clocks. In both cases it starts no earlier than `last_timestamp`.
+    /// The clock continues from the freshest estimate among this node's and its peers'. If there is
+    /// none, it starts from the wall clocks. In both cases it starts no earlier than
+    /// `last_timestamp`.
     pub(crate) fn start_leader_clock(
         &self,
         last_timestamp: Timestamp,
@@ -274,8 +282,8 @@ impl From<pb::Clock> for ClockReading {
     }
 }
 
-/// Returns the lower median of the wall clocks, but no less than `last_timestamp` and at most `max_downtime` more. A
-/// new cluster has no timestamp yet, and thus no upper limit.
+/// Returns the lower median of the wall clocks, but no less than `last_timestamp` and at most
+/// `max_downtime` more. A new cluster has no timestamp yet, and thus no upper limit.
 fn cold_start_time(
     readings: &mut [ClockReading],
     last_timestamp: Timestamp,
@@ -325,7 +333,8 @@ mod tests {
             clock.estimate_at(after_base(&clock, 500)),
             Some(Timestamp(10_400))
         );
-        // The leader's clock now runs 70 ms behind the first offset. After 50 more pings, that offset has expired.
+        // The leader's clock now runs 70 ms behind the first offset. After 50 more pings, that
+        // offset has expired.
         for step in 1..=50 {
             clock.on_ping(
                 Timestamp(10_200 + step * 100),

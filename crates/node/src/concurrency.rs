@@ -1,18 +1,19 @@
 //! Detects a single sequential client, for which waiting to combine commands is wasted work.
 
-/// After this many consecutive commands that were alone in the pipeline, the load counts as sequential. Concurrent
-/// clients also produce a few such commands.
+/// After this many consecutive commands that were alone in the pipeline, the load counts as
+/// sequential. Concurrent clients also produce a few such commands.
 const LONE_COMMANDS_MIN: u8 = 8;
 
-/// Whether commands have recently overlapped. If so, a sender yields to other tasks before it sends, so that their
-/// commands join the same batch or entry. A yield costs a system call.
+/// Whether commands have recently overlapped. If so, a sender yields to other tasks before it
+/// sends, so that their commands join the same batch or entry. A yield costs a system call.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Concurrency {
     lone_commands: u8,
 }
 
 impl Concurrency {
-    /// Records a send. `load` is the number of commands sent, plus the number of earlier sends still in flight.
+    /// Records a send. `load` is the number of commands sent, plus the number of earlier sends
+    /// still in flight.
     pub(crate) fn observe(&mut self, load: usize) {
         self.lone_commands = match load {
             0 | 1 => self.lone_commands.saturating_add(1),

@@ -3,8 +3,8 @@
 use trellis_rpc::pb;
 use trellis_wire::beanstalk::StatsCounter;
 
-/// The counters of one node's process, or the sum of several. They are not replicated: `stats` collects them from all
-/// nodes (protocol 4.5 and 4.6, design 8).
+/// The counters of one node's process, or the sum of several. They are not replicated: `stats`
+/// collects them from all nodes (protocol 4.5 and 4.6, design 8).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// The number of commands of each kind, indexed by [`StatsCounter::index`].

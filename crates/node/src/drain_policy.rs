@@ -1,9 +1,9 @@
 //! The rules by which a draining node disconnects its clients.
 //!
-//! The node *refuses* reserves: it does not execute them, and it withholds their `TIMED_OUT`, because the client would
-//! only retry. It closes a connection once the client has no reserved job and has been quiet for a while. A client that
-//! has a job, or has pipelined more commands, must be able to continue, so its reserve does get a reply. Plain sessions
-//! and routers share these rules.
+//! The node *refuses* reserves: it does not execute them, and it withholds their `TIMED_OUT`,
+//! because the client would only retry. It closes a connection once the client has no reserved job
+//! and has been quiet for a while. A client that has a job, or has pipelined more commands, must be
+//! able to continue, so its reserve does get a reply. Plain sessions and routers share these rules.
 
 use std::time::{Duration, Instant};
 
@@ -16,15 +16,16 @@ use crate::{SessionReply, SessionRequest};
 /// The interval at which the rules are applied.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a connection must be idle before it is closed. This exceeds the usual gap between `use` and `put`, or
-/// between a `delete` and the next command.
+/// How long a connection must be idle before it is closed. This exceeds the usual gap between `use`
+/// and `put`, or between a `delete` and the next command.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_secs(2);
 
-/// How long a drain waits for a pause of the clients that have no job. A producer that never pauses is disconnected in
-/// the end anyway, so a longer wait would only slow down a rolling upgrade.
+/// How long a drain waits for a pause of the clients that have no job. A producer that never pauses
+/// is disconnected in the end anyway, so a longer wait would only slow down a rolling upgrade.
 const PAUSE_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// The longest delay of the reply to a refused reserve. The delay keeps a client that retries from spinning.
+/// The longest delay of the reply to a refused reserve. The delay keeps a client that retries from
+/// spinning.
 const REPLY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Connections are closed at about this interval, so that they do not all reconnect at once.
@@ -68,7 +69,8 @@ impl ClientDrain {
         Self { started_at, spread }
     }
 
-    /// Returns whether the drain still waits for open connections, if a client last had a job at `last_job_at`.
+    /// Returns whether the drain still waits for open connections, if a client last had a job at
+    /// `last_job_at`.
     pub(crate) fn waits_for_connections(&self, last_job_at: Instant, now: Instant) -> bool {
         now < (self.started_at + PAUSE_WAIT_MAX).max(last_job_at + QUIET_PERIOD)
     }
@@ -96,8 +98,8 @@ impl ClientDrain {
     }
 }
 
-/// Returns the reply to a refused reserve, and its delay. A pull without a timeout gets none, because its caller can
-/// cancel it.
+/// Returns the reply to a refused reserve, and its delay. A pull without a timeout gets none,
+/// because its caller can cancel it.
 fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Duration)> {
     let timed_out = |Seconds(timeout)| {
         let delay = Duration::from_secs(timeout.into()).min(REPLY_DELAY_MAX);
@@ -105,7 +107,8 @@ fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Dura
     };
     match (request, request.as_beanstalk()) {
         (_, Some(Request::ReserveWithTimeout(timeout))) => Some(timed_out(*timeout)),
-        // `reserve` cannot time out. `DEADLINE_SOON` asks the client to finish the jobs that it has.
+        // `reserve` cannot time out. `DEADLINE_SOON` asks the client to finish the jobs that it
+        // has.
         (_, Some(Request::Reserve)) => Some((SessionReply::DeadlineSoon, REPLY_DELAY_MAX)),
         (SessionRequest::Command(command), _) => match &**command {
             Command::Pull(pull) => pull.wait.map(timed_out),
@@ -119,7 +122,8 @@ fn refused_reserve_reply(request: &SessionRequest) -> Option<(SessionReply, Dura
 mod tests {
     use super::*;
 
-    /// Returns the action, `ms` after the drain began, for a connection that has been quiet since then.
+    /// Returns the action, `ms` after the drain began, for a connection that has been quiet since
+    /// then.
     fn action_after(
         reserve: Option<Request>,
         unanswered: usize,

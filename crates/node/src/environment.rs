@@ -9,14 +9,16 @@ use std::{
 use trellis_consensus::{Transport, time};
 use trellis_rpc::{Network, TcpNetwork};
 
-/// A node's access to the outside world, apart from its disk. The default uses the operating system.
+/// A node's access to the outside world, apart from its disk. The default uses the operating
+/// system.
 #[derive(Clone)]
 pub struct Environment {
     /// The network between nodes.
     pub network: Arc<dyn Network>,
     /// The machine's wall clock.
     pub wall_clock: WallClock,
-    /// Wraps Raft's transport, so that tests can intercept its messages. The default returns it unchanged.
+    /// Wraps Raft's transport, so that tests can intercept its messages. The default returns it
+    /// unchanged.
     pub wrap_transport: fn(Arc<dyn Transport>) -> Arc<dyn Transport>,
 }
 
@@ -30,8 +32,8 @@ impl Default for Environment {
     }
 }
 
-/// A machine's wall clock. It affects cluster time only in a cold start of the whole cluster (design 4). Schedules, and
-/// the times in SQS attributes and webhook requests, also use it.
+/// A machine's wall clock. It affects cluster time only in a cold start of the whole cluster
+/// (design 4). Schedules, and the times in SQS attributes and webhook requests, also use it.
 #[derive(Clone)]
 pub struct WallClock(Arc<dyn Fn() -> u64 + Send + Sync>);
 

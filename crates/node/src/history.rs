@@ -15,7 +15,8 @@ use crate::DataPlane;
 
 pub use trellis_rpc::codec::history::{IndexTerm, RecordId};
 
-/// The end of a scan. Records sort by descending message ID and IDs start at 1, so this comes after all of them.
+/// The end of a scan. Records sort by descending message ID and IDs start at 1, so this comes after
+/// all of them.
 const END: RecordId = RecordId::first_of(JobId(0));
 
 /// A reader of the message history of this node's group.
@@ -50,8 +51,8 @@ impl StoredRecord {
 }
 
 impl DataPlane {
-    /// Calls `read` on the state machine between two entries, and returns its result with a reader of the history up to
-    /// that point. Returns `None` if this node is not running.
+    /// Calls `read` on the state machine between two entries, and returns its result with a reader
+    /// of the history up to that point. Returns `None` if this node is not running.
     pub async fn read_with_history<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> R + Send + 'static,
@@ -64,8 +65,9 @@ impl DataPlane {
 }
 
 impl MessageHistory {
-    /// Visits the records of a segment, starting at `from` and in descending order of message ID, until `visit` returns
-    /// false. With `index_term`, it visits only the exit records that are indexed under that term.
+    /// Visits the records of a segment, starting at `from` and in descending order of message ID,
+    /// until `visit` returns false. With `index_term`, it visits only the exit records that are
+    /// indexed under that term.
     pub fn scan(
         &self,
         segment: u64,

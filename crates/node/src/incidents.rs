@@ -1,18 +1,19 @@
-//! Incidents: faults that only one node can observe, such as a pull whose reply was lost. A delivery that an incident
-//! may have affected does not count against its message (ADR 0015). Leaders learn of incidents from the node's replies
-//! to pings and probes.
+//! Incidents: faults that only one node can observe, such as a pull whose reply was lost. A
+//! delivery that an incident may have affected does not count against its message (ADR 0015).
+//! Leaders learn of incidents from the node's replies to pings and probes.
 //!
-//! A node reports its total number of incidents, which is all that earlier releases read. It also numbers the incidents
-//! that concern a single queue, and reports the latest number of each recently affected queue. Each leader compares a
-//! report with the previous one ([`IncidentCursor`]), so the node keeps no state about who reads its reports.
+//! A node reports its total number of incidents, which is all that earlier releases read. It also
+//! numbers the incidents that concern a single queue, and reports the latest number of each
+//! recently affected queue. Each leader compares a report with the previous one
+//! ([`IncidentCursor`]), so the node keeps no state about who reads its reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_rpc::pb;
 use trellis_types::TubeName;
 
-/// The maximum number of queues in a report. If more have incidents between two reports, all queues are treated as
-/// affected.
+/// The maximum number of queues in a report. If more have incidents between two reports, all queues
+/// are treated as affected.
 const RECENT_QUEUES_MAX: usize = 32;
 
 /// The incidents of this node.
@@ -83,8 +84,8 @@ impl IncidentCursor {
             queue_count: queues.count,
         };
         let previous = std::mem::replace(self, current);
-        // All queues are affected by a general incident, by a counter that went back, and by an incident whose queue
-        // was evicted before this cursor saw it.
+        // All queues are affected by a general incident, by a counter that went back, and by an
+        // incident whose queue was evicted before this cursor saw it.
         faults.cluster |= current.cluster_count() != previous.cluster_count()
             || current.queue_count < previous.queue_count
             || queues.last_evicted > previous.queue_count;

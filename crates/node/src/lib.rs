@@ -1,18 +1,18 @@
-//! Layer 5: a node of the cluster. It turns the requests of client sessions into log entries, and applied entries into
-//! replies.
+//! Layer 5: a node of the cluster. It turns the requests of client sessions into log entries, and
+//! applied entries into replies.
 //!
-//! [`boot()`] returns a [`Node`], which has two halves. The [`DataPlane`] serves clients: sessions, batching,
-//! forwarding to the leader, cluster time, leases, reads and statistics. The [`ClusterHandle`], from the [`cluster`]
-//! crate, covers bootstrap, membership, health and maintenance. [`Groups`] uses both to connect the groups of a sharded
-//! cluster.
+//! [`boot()`] returns a [`Node`], which has two halves. The [`DataPlane`] serves clients: sessions,
+//! batching, forwarding to the leader, cluster time, leases, reads and statistics. The
+//! [`ClusterHandle`], from the [`cluster`] crate, covers bootstrap, membership, health and
+//! maintenance. [`Groups`] uses both to connect the groups of a sharded cluster.
 //!
-//! This crate does not parse client protocols, define disk formats or decide what happens to a job; those belong to the
-//! frontends, the store and the state machine. Complex logic is written as state machines without I/O, in `session`,
-//! `leader` and `router`. `tasks` and `groups` drive them and perform the I/O, and `context` holds the state that the
-//! tasks share.
+//! This crate does not parse client protocols, define disk formats or decide what happens to a job;
+//! those belong to the frontends, the store and the state machine. Complex logic is written as
+//! state machines without I/O, in `session`, `leader` and `router`. `tasks` and `groups` drive them
+//! and perform the I/O, and `context` holds the state that the tasks share.
 //!
-//! `session` explains exactly-once submission, `leader::leases` delivery leases, and `clock` cluster time. See design 4
-//! to 9, 11, 14 and 17.
+//! `session` explains exactly-once submission, `leader::leases` delivery leases, and `clock`
+//! cluster time. See design 4 to 9, 11, 14 and 17.
 
 mod boot;
 mod budget;
@@ -84,8 +84,8 @@ pub use worker::Worker;
 // The cluster layer's types are part of a node's interface, so its users need no second dependency.
 pub use trellis_cluster::{self as cluster, BootError, ClusterHandle};
 
-/// Exposes the session table, the proposal batcher and the delivery leases to the model checker. Product builds do not
-/// enable the feature `model`.
+/// Exposes the session table, the proposal batcher and the delivery leases to the model checker.
+/// Product builds do not enable the feature `model`.
 #[cfg(feature = "model")]
 pub mod model {
     pub use crate::{

@@ -151,12 +151,13 @@ impl DataPlane {
     }
 }
 
-/// The result of [`Worker::pull`]. The worker is `None` if the pull was canceled and the cancellation failed.
+/// The result of [`Worker::pull`]. The worker is `None` if the pull was canceled and the
+/// cancellation failed.
 pub type PullOutcome = (Option<Worker>, Result<Vec<DeliveredMessage>, CommandError>);
 
 impl Worker {
-    /// Waits for messages until `cancel` resolves. Messages that are assigned before the cancellation takes effect are
-    /// still returned.
+    /// Waits for messages until `cancel` resolves. Messages that are assigned before the
+    /// cancellation takes effect are still returned.
     pub async fn pull(self, pull: PullCommand, cancel: impl Future<Output = ()>) -> PullOutcome {
         let (worker, reply) = self.submit_cancelable(pull.into_command(), cancel).await;
         (worker, PullCommand::result(reply))

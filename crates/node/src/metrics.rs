@@ -14,12 +14,14 @@ use trellis_queue::{BatchStatus, Event};
 /// The metrics of the data plane. Clones share them.
 #[derive(Clone, Debug)]
 pub struct NodeMetrics {
-    /// For each batch of this node, the time from when its oldest command could first be submitted until this node
-    /// applied it.
+    /// For each batch of this node, the time from when its oldest command could first be submitted
+    /// until this node applied it.
     pub commit_seconds: Histogram,
-    /// The number of client commands, from all nodes, in each applied entry. Entries without any are not counted.
+    /// The number of client commands, from all nodes, in each applied entry. Entries without any
+    /// are not counted.
     pub commands_per_entry: Histogram,
-    /// The number of times that this node has asked the leader, which may be itself, for a read index.
+    /// The number of times that this node has asked the leader, which may be itself, for a read
+    /// index.
     pub read_index_requests: Counter,
 }
 

@@ -24,19 +24,20 @@ impl Node {
         }
     }
 
-    /// Watches whether this node serves clients. The beanstalkd frontend listens only while it does.
+    /// Watches whether this node serves clients. The beanstalkd frontend listens only while it
+    /// does.
     pub fn serving_state(&self) -> watch::Receiver<ServingState> {
         self.data_plane.serving_state()
     }
 
-    /// Records whether the beanstalkd frontend has opened its listeners. The node does not report itself as ready while
-    /// this is false.
+    /// Records whether the beanstalkd frontend has opened its listeners. The node does not report
+    /// itself as ready while this is false.
     pub fn set_listening(&self, is_listening: bool) {
         self.data_plane.set_listening(is_listening);
     }
 
-    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. Fails if the node is not serving
-    /// clients or has reached its connection limit.
+    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. Fails if the node
+    /// is not serving clients or has reached its connection limit.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
         self.data_plane.connect(sink)
     }

@@ -14,7 +14,8 @@ use trellis_rpc::{
 };
 use trellis_types::{NodeId, SessionId};
 
-/// The data plane's RPCs to other nodes. A cluster uses gRPC; tests can call other nodes in-process.
+/// The data plane's RPCs to other nodes. A cluster uses gRPC; tests can call other nodes
+/// in-process.
 pub trait PeerCalls: Send + Sync + 'static {
     /// Opens a forward stream to `leader`, which carries batches up and pings down.
     #[allow(clippy::type_complexity)]
@@ -27,7 +28,8 @@ pub trait PeerCalls: Send + Sync + 'static {
     /// Requests a read index from `leader`.
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>>;
 
-    /// Opens a link to the node of another group at `address`. The sessions of this node's clients share that stream.
+    /// Opens a link to the node of another group at `address`. The sessions of this node's clients
+    /// share that stream.
     #[allow(clippy::type_complexity)]
     fn open_link(
         &self,
@@ -68,8 +70,8 @@ pub trait PeerCalls: Send + Sync + 'static {
 pub struct GrpcPeers {
     peers: Peers,
     consensus: Consensus,
-    /// The channels to nodes of other groups, by address. They are cached, so that all links to one address share a
-    /// channel.
+    /// The channels to nodes of other groups, by address. They are cached, so that all links to one
+    /// address share a channel.
     link_channels: Mutex<HashMap<String, PeerChannel>>,
     read_indexes: Arc<StreamedCalls<pb::ReadIndexRequest, pb::ReadIndexReply>>,
 }

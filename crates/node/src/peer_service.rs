@@ -1,5 +1,5 @@
-//! The gRPC service `Peer`. It passes membership calls to the cluster layer, and forward streams, read index requests
-//! and statistics to the data plane.
+//! The gRPC service `Peer`. It passes membership calls to the cluster layer, and forward streams,
+//! read index requests and statistics to the data plane.
 
 use futures::{StreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -11,8 +11,8 @@ use trellis_rpc::{
 
 use crate::DataPlane;
 
-/// The methods that accept any cluster ID and any target node ID. Nodes use them before they share a cluster, or across
-/// groups, so their handlers check the caller themselves.
+/// The methods that accept any cluster ID and any target node ID. Nodes use them before they share
+/// a cluster, or across groups, so their handlers check the caller themselves.
 pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
     "/trellis.v1.Peer/Hello",
     "/trellis.v1.Peer/Bind",
@@ -27,8 +27,8 @@ pub(crate) const ANY_CLUSTER_METHODS: &[&str] = &[
     "/trellis.v1.Link/BackupStored",
 ];
 
-/// The methods that accept any target node ID, but only from this cluster. Their callers may know only this node's
-/// address.
+/// The methods that accept any target node ID, but only from this cluster. Their callers may know
+/// only this node's address.
 pub(crate) const ANY_TARGET_METHODS: &[&str] =
     &["/trellis.v1.Peer/Join", "/trellis.v1.Peer/Change"];
 
@@ -95,8 +95,8 @@ impl Peer for PeerService {
         &self,
         _: Request<pb::LifelineRequest>,
     ) -> Result<Response<Self::LifelineStream>, Status> {
-        // The stream never yields. Its caller only waits for it to break, which shows that this process has ended
-        // (design 14.2).
+        // The stream never yields. Its caller only waits for it to break, which shows that this
+        // process has ended (design 14.2).
         Ok(Response::new(Box::pin(futures::stream::pending())))
     }
 

@@ -1,12 +1,13 @@
-//! Event totals and latency histograms of the managed queues. Every node applies every entry, so each one measures the
-//! whole group.
+//! Event totals and latency histograms of the managed queues. Every node applies every entry, so
+//! each one measures the whole group.
 
 use std::collections::BTreeMap;
 
 use trellis_queue::{Machine, Timing, TimingKind, TubeId, managed::Totals};
 use trellis_types::Timestamp;
 
-/// The upper bounds of the histogram buckets, in milliseconds. One further bucket holds all larger values.
+/// The upper bounds of the histogram buckets, in milliseconds. One further bucket holds all larger
+/// values.
 pub const BUCKET_BOUNDS_MS: [u64; 16] = [
     10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 60_000, 300_000, 900_000,
     3_600_000, 21_600_000,
@@ -45,7 +46,8 @@ impl Histogram {
         self.buckets.iter().sum()
     }
 
-    /// Estimates a percentile by interpolating within its bucket. Returns `None` if the histogram is empty.
+    /// Estimates a percentile by interpolating within its bucket. Returns `None` if the histogram
+    /// is empty.
     pub fn percentile_ms(&self, percent: u64) -> Option<u64> {
         let mut rank = (self.count() * percent).div_ceil(100).max(1);
         let mut lower = 0;
@@ -92,7 +94,8 @@ struct QueueTimes {
 pub struct QueueMetrics {
     /// The events of all queues, including deleted ones.
     pub totals: Totals,
-    /// The number of failed deliveries that did not count against their message because of a cluster fault (ADR 0015).
+    /// The number of failed deliveries that did not count against their message because of a
+    /// cluster fault (ADR 0015).
     pub excused_deliveries: u64,
     /// The durations of all queues together.
     pub times: Times,

@@ -52,11 +52,13 @@ pub enum SessionReply {
     NotFound,
     /// A limit was reached, or the cluster refuses puts because disk space is low.
     OutOfMemory,
-    /// The command failed, or its outcome is unknown. In the latter case the session is then closed (design 9).
+    /// The command failed, or its outcome is unknown. In the latter case the session is then closed
+    /// (design 9).
     InternalError,
     /// The put had no effect, because the node is in drain mode or found no leader in time.
     Draining,
-    /// The routing table assigns new jobs of this tube to another Raft group, or temporarily to none.
+    /// The routing table assigns new jobs of this tube to another Raft group, or temporarily to
+    /// none.
     WrongGroup,
     /// The reply to `stats-job`.
     JobStats(Box<JobView>),

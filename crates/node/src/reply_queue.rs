@@ -1,11 +1,13 @@
 //! Ordered delivery of a session's replies to its frontend.
 //!
-//! Replies are produced under the session table's lock, but a frontend may write to a socket or submit more requests
-//! when it receives them. They are therefore appended to a [`ReplyQueue`] under that lock, and passed to the
-//! [`ReplySink`] after it is released. Several threads may try to deliver at once. One of them delivers everything,
-//! which preserves the order, and the others return without waiting.
+//! Replies are produced under the session table's lock, but a frontend may write to a socket or
+//! submit more requests when it receives them. They are therefore appended to a [`ReplyQueue`]
+//! under that lock, and passed to the [`ReplySink`] after it is released. Several threads may try
+//! to deliver at once. One of them delivers everything, which preserves the order, and the others
+//! return without waiting.
 //!
-//! Lock order: `delivery_buffer`, then the session table (if the sink submits requests), then `pending`.
+//! Lock order: `delivery_buffer`, then the session table (if the sink submits requests), then
+//! `pending`.
 
 use std::{
     net::IpAddr,
@@ -25,17 +27,19 @@ use crate::{SessionReply, spare_capacity::SpareCapacity as _};
 pub trait ReplySink: Send + Sync {
     /// Takes replies, in request order.
     ///
-    /// This runs on the apply task, or inside calls such as [`Session::submit`](crate::Session::submit), so it must not
-    /// block. It should encode the replies, try one write, and leave the rest to the connection's task.
+    /// This runs on the apply task, or inside calls such as
+    /// [`Session::submit`](crate::Session::submit), so it must not block. It should encode the
+    /// replies, try one write, and leave the rest to the connection's task.
     fn deliver(&self, replies: &mut Vec<SessionReply>);
 
     /// Reports that the node has ended the session. No replies follow.
     fn close(&self, reason: CloseReason);
 
-    /// Returns whether the client has half-closed or disconnected, even if the frontend has not reported it yet.
+    /// Returns whether the client has half-closed or disconnected, even if the frontend has not
+    /// reported it yet.
     ///
-    /// The node checks this before it reports a job to a blocked client. The session table is locked, so this must not
-    /// block.
+    /// The node checks this before it reports a job to a blocked client. The session table is
+    /// locked, so this must not block.
     fn has_hung_up(&self) -> bool {
         false
     }
@@ -55,8 +59,8 @@ pub enum CloseReason {
     HalfClosed,
     /// The outcome of a command is unknown (design 9).
     OutcomeUnknown,
-    /// The node fenced itself (design 7.6), or the session cannot continue because a reservation was revoked or a proxy has
-    /// left it.
+    /// The node fenced itself (design 7.6), or the session cannot continue because a reservation
+    /// was revoked or a proxy has left it.
     Fenced,
     /// The node closed the session gracefully, for example because it is draining.
     Drained,
@@ -66,10 +70,11 @@ pub enum CloseReason {
 pub(crate) struct ReplyQueue {
     sink: Arc<dyn ReplySink>,
     pending: Mutex<PendingReplies>,
-    /// Locked for the duration of a delivery. It is swapped with the pending replies, so that both allocations are
-    /// reused.
+    /// Locked for the duration of a delivery. It is swapped with the pending replies, so that both
+    /// allocations are reused.
     delivery_buffer: Mutex<Vec<SessionReply>>,
-    /// The session has too many unanswered requests, so the frontend must stop reading from its connection.
+    /// The session has too many unanswered requests, so the frontend must stop reading from its
+    /// connection.
     full: AtomicBool,
     not_full: Notify,
 }
@@ -100,7 +105,8 @@ impl ReplyQueue {
         !std::mem::replace(&mut pending.delivery_scheduled, true)
     }
 
-    /// Appends the end of the session. Returns true if the caller must arrange a call of [`Self::deliver`].
+    /// Appends the end of the session. Returns true if the caller must arrange a call of
+    /// [`Self::deliver`].
     pub(crate) fn push_close(&self, reason: CloseReason) -> bool {
         let mut pending = self.pending.lock();
         pending.close_reason.get_or_insert(reason);
@@ -109,7 +115,8 @@ impl ReplyQueue {
 
     /// Passes the pending replies to the sink. The session table must not be locked.
     ///
-    /// If a delivery is already in progress, this returns at once, and that delivery picks up the new replies.
+    /// If a delivery is already in progress, this returns at once, and that delivery picks up the
+    /// new replies.
     pub(crate) fn deliver(&self) {
         while let Some(mut buffer) = self.delivery_buffer.try_lock() {
             let close_reason = {

@@ -4,23 +4,27 @@ use trellis_queue::{Command, managed::SendCommand};
 use trellis_types::{Seconds, SessionKey, TubeName, WriteNumber};
 use trellis_wire::beanstalk::{ProtocolError, Request, StatsCounter};
 
-/// A request from a client. The requests of one session take effect, and are answered, in the order of submission
-/// (protocol 5).
+/// A request from a client. The requests of one session take effect, and are answered, in the order
+/// of submission (protocol 5).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionRequest {
     /// A beanstalkd command. The session supplies the used and watched tubes.
     Beanstalk(Request),
-    /// A state machine command that the beanstalkd protocol lacks, such as a command for a managed queue.
+    /// A state machine command that the beanstalkd protocol lacks, such as a command for a managed
+    /// queue.
     Command(Box<Command>),
-    /// A beanstalkd command from a router, which tracks the client's tubes itself in a sharded cluster.
+    /// A beanstalkd command from a router, which tracks the client's tubes itself in a sharded
+    /// cluster.
     Routed(Box<RoutedRequest>),
     /// A router's client starts or stops using or watching a tube. Success is reported as
     /// [`SessionReply::Using`](crate::SessionReply::Using).
     TubeRef(Box<TubeRefChange>),
-    /// A write of a session that `trellis proxy` can resume. Sessions and routers unwrap it when they queue it.
+    /// A write of a session that `trellis proxy` can resume. Sessions and routers unwrap it when
+    /// they queue it.
     Numbered(Box<WriteTag>, Box<SessionRequest>),
     /// Input that is not a valid command. It passes through the session so that its reply,
-    /// [`SessionReply::Invalid`](crate::SessionReply::Invalid), keeps its position among the others.
+    /// [`SessionReply::Invalid`](crate::SessionReply::Invalid), keeps its position among the
+    /// others.
     Invalid {
         error: ProtocolError,
         /// The command counter to increment despite the error (protocol 4.5).
@@ -180,7 +184,8 @@ impl SessionRequest {
                 marks_worker: false,
             },
             Self::Numbered(_, request) => request.stats(),
-            // These are not beanstalkd commands, or the client's router counts them on its own node.
+            // These are not beanstalkd commands, or the client's router counts them on its own
+            // node.
             Self::Command(_) | Self::Routed(_) | Self::TubeRef(_) => RequestStats::default(),
         }
     }

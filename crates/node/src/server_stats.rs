@@ -4,8 +4,8 @@ use trellis_queue::ServerView;
 
 use crate::Counters;
 
-/// The reply to `stats` (protocol 7.2). The frontend adds the values that describe its process, such as the PID,
-/// version, CPU time and host name.
+/// The reply to `stats` (protocol 7.2). The frontend adds the values that describe its process,
+/// such as the PID, version, CPU time and host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerStats {
     /// The values that come from the state machine.

@@ -12,7 +12,8 @@ pub enum ServingState {
         /// The incarnation that owns the sessions.
         incarnation: IncarnationId,
     },
-    /// The frontends should close their listeners. All sessions have been closed or are being closed.
+    /// The frontends should close their listeners. All sessions have been closed or are being
+    /// closed.
     Closed {
         /// An explanation for clients and operators.
         reason: &'static str,

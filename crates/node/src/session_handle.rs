@@ -17,8 +17,8 @@ use crate::{
     session::SessionKind,
 };
 
-/// A frontend's handle to one session. Dropping it ends the session, including its blocked reserve and its
-/// reservations.
+/// A frontend's handle to one session. Dropping it ends the session, including its blocked reserve
+/// and its reservations.
 ///
 /// The methods may be called from any task. Replies arrive at the session's [`ReplySink`].
 pub struct Session {
@@ -27,10 +27,11 @@ pub struct Session {
     context: Arc<NodeContext>,
     /// In a sharded cluster, the channel to the client's router, which then receives all requests.
     routing: Option<RouterHandle>,
-    /// Whether dropping the handle means that the client has disconnected. That counts as a failed delivery of the
-    /// messages that it has reserved.
+    /// Whether dropping the handle means that the client has disconnected. That counts as a failed
+    /// delivery of the messages that it has reserved.
     pub(crate) drop_is_disconnect: bool,
-    /// The client is a proxy that has not ended its input, so it may resume the session after the handle is dropped.
+    /// The client is a proxy that has not ended its input, so it may resume the session after the
+    /// handle is dropped.
     may_be_resumed: AtomicBool,
 }
 
@@ -99,8 +100,8 @@ impl Session {
             .with_sessions(|table| table.submit(self.id, requests, now));
     }
 
-    /// Records that the client is `trellis proxy`. Unless [`Self::on_input_ended`] is called, dropping the handle then
-    /// keeps the reservations for a short time (ADR 0022).
+    /// Records that the client is `trellis proxy`. Unless [`Self::on_input_ended`] is called,
+    /// dropping the handle then keeps the reservations for a short time (ADR 0022).
     pub fn make_resumable(&self) {
         self.may_be_resumed.store(true, Ordering::Relaxed);
         self.context
@@ -117,13 +118,14 @@ impl Session {
         SessionRequest::Command(Box::new(Command::Resume(Box::new(resume))))
     }
 
-    /// Returns whether the frontend may read more requests. That requires capacity both in the session's pipeline and
-    /// in the node's budget (design 11).
+    /// Returns whether the frontend may read more requests. That requires capacity both in the
+    /// session's pipeline and in the node's budget (design 11).
     pub fn may_read(&self) -> bool {
         !self.reply_queue.is_full() && self.context.budget.has_capacity()
     }
 
-    /// Waits until [`Self::may_read`] is true. The caller should watch the socket for a hang-up meanwhile.
+    /// Waits until [`Self::may_read`] is true. The caller should watch the socket for a hang-up
+    /// meanwhile.
     pub async fn wait_readable(&self) {
         while !self.may_read() {
             if self.reply_queue.is_full() {
@@ -136,15 +138,16 @@ impl Session {
 
     /// Waits until the node's budget has capacity for a body of `bytes`.
     ///
-    /// Nothing is reserved, so that a client that announces a large body and sends nothing blocks nobody.
+    /// Nothing is reserved, so that a client that announces a large body and sends nothing blocks
+    /// nobody.
     pub async fn wait_for_capacity(&self, bytes: usize) {
         // A body that needed the whole budget would be starved by smaller ones.
         let bytes = bytes.min(self.context.budget.max() / 2);
         self.context.budget.wait_until_fits(bytes).await;
     }
 
-    /// Reports that the client has half-closed, although some of its input is still unread. A blocked reserve is
-    /// canceled, and later reserves do not block.
+    /// Reports that the client has half-closed, although some of its input is still unread. A
+    /// blocked reserve is canceled, and later reserves do not block.
     pub fn on_hang_up(&self) {
         if let Some(routing) = &self.routing {
             return routing.send(RouterInput::HungUp);
@@ -154,8 +157,8 @@ impl Session {
             .with_sessions(|table| table.on_hang_up(self.id, now));
     }
 
-    /// Reports that the client has half-closed and that all its requests are submitted. They are executed without
-    /// blocking, and then the sink is closed. Later requests are dropped.
+    /// Reports that the client has half-closed and that all its requests are submitted. They are
+    /// executed without blocking, and then the sink is closed. Later requests are dropped.
     pub fn on_input_ended(&self) {
         self.may_be_resumed.store(false, Ordering::Relaxed);
         if let Some(routing) = &self.routing {

@@ -10,8 +10,8 @@ const READY_WITHIN_MAX: Duration = Duration::from_secs(5);
 /// The settings of a node's data plane. They are local, so `apply` never reads them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeSettings {
-    /// How long a node may be unreachable before the leader ends its sessions (design 7). It should be the same on all
-    /// nodes.
+    /// How long a node may be unreachable before the leader ends its sessions (design 7). It should
+    /// be the same on all nodes.
     pub node_lease: Duration,
     /// How long reservations last after their client's node has failed.
     pub keep_reservations: KeepReservations,
@@ -19,7 +19,8 @@ pub struct NodeSettings {
     pub commit_timeout: Duration,
     /// The consistency of reads (design 8).
     pub reads: ReadConsistency,
-    /// The maximum size of a job body. The frontends enforce it; the data plane only reports it in `stats`.
+    /// The maximum size of a job body. The frontends enforce it; the data plane only reports it in
+    /// `stats`.
     pub body_bytes_max: u32,
     /// The maximum number of beanstalkd connections on this node.
     pub connections_max: usize,
@@ -29,7 +30,8 @@ pub struct NodeSettings {
     pub max_downtime: Duration,
     /// How long `stats` waits for the other nodes' counters.
     pub stats_timeout: Duration,
-    /// The longest election timeout. A leader that no majority has acknowledged for longer has lost its quorum.
+    /// The longest election timeout. A leader that no majority has acknowledged for longer has lost
+    /// its quorum.
     pub election_timeout_max: Duration,
 }
 
@@ -49,8 +51,8 @@ pub enum ReadConsistency {
     /// A read reflects every write that completed, on any node, before the read began.
     #[default]
     Linearizable,
-    /// A read uses this node's state without contacting the leader. It still reflects every reply that this node has
-    /// sent.
+    /// A read uses this node's state without contacting the leader. It still reflects every reply
+    /// that this node has sent.
     Local,
 }
 
@@ -72,16 +74,18 @@ impl Default for NodeSettings {
 }
 
 impl NodeSettings {
-    /// How long a node may be without contact to a leader before it fences itself. This is less than the node lease, so
-    /// that it disconnects its clients before the leader releases their reservations (design 7.6).
+    /// How long a node may be without contact to a leader before it fences itself. This is less
+    /// than the node lease, so that it disconnects its clients before the leader releases their
+    /// reservations (design 7.6).
     pub fn fence_after(&self) -> Duration {
         self.node_lease.mul_f64(0.8)
     }
 
     /// How long a node stays ready without contact to a leader (design 9).
     ///
-    /// This is 5 s, or `commit_timeout` if that is shorter, because clients get errors from then on. It is at least two
-    /// election timeouts, so that an election does not make the node unready.
+    /// This is 5 s, or `commit_timeout` if that is shorter, because clients get errors from then
+    /// on. It is at least two election timeouts, so that an election does not make the node
+    /// unready.
     pub fn ready_within(&self) -> Duration {
         let limit = self.commit_timeout.min(READY_WITHIN_MAX);
         limit.max(self.election_timeout_max * 2)

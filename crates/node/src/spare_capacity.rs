@@ -1,14 +1,17 @@
-//! Frees what a burst of pipelined commands has added to a connection's buffers. No budget counts unused capacity,
-//! so thousands of connections that each had one burst could otherwise exhaust the node's memory.
+//! Frees what a burst of pipelined commands has added to a connection's buffers. No budget counts
+//! unused capacity, so thousands of connections that each had one burst could otherwise exhaust the
+//! node's memory.
 
 use std::collections::VecDeque;
 
-/// The entries that a buffer always keeps, so that a connection without a pipeline never reallocates.
+/// The entries that a buffer always keeps, so that a connection without a pipeline never
+/// reallocates.
 const CAPACITY_MIN: usize = 8;
 
 /// A buffer that can return unused capacity.
 pub(crate) trait SpareCapacity {
-    /// Shrinks the buffer if it is less than a quarter full. The amortized cost per removed entry is constant.
+    /// Shrinks the buffer if it is less than a quarter full. The amortized cost per removed entry
+    /// is constant.
     fn release_spare(&mut self);
 }
 

@@ -1,8 +1,9 @@
 //! Keeps the cumulative counters of `stats` from decreasing when a node restarts or is unreachable.
 //!
-//! Counting in the log would cost an entry for each read. Instead, every node stores the highest totals that it has
-//! received for each node, and nodes exchange these tables. A restarted node continues from the totals that the others
-//! have stored for it, so a crash loses only the counts since the last exchange.
+//! Counting in the log would cost an entry for each read. Instead, every node stores the highest
+//! totals that it has received for each node, and nodes exchange these tables. A restarted node
+//! continues from the totals that the others have stored for it, so a crash loses only the counts
+//! since the last exchange.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use trellis_wire::beanstalk::StatsCounter;
 
 use crate::Counters;
 
-/// One node's totals: the commands, indexed by [`StatsCounter::index`], followed by the accepted connections.
+/// One node's totals: the commands, indexed by [`StatsCounter::index`], followed by the accepted
+/// connections.
 type Row = [u64; StatsCounter::ALL.len() + 1];
 
 #[derive(Debug, Default)]

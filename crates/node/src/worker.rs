@@ -1,4 +1,5 @@
-//! Long-lived sessions for workers that do not use the beanstalkd protocol, such as WebSocket workers and webhooks.
+//! Long-lived sessions for workers that do not use the beanstalkd protocol, such as WebSocket
+//! workers and webhooks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,8 +15,8 @@ use crate::{
 
 /// A session that executes one command at a time and can reserve messages.
 ///
-/// If the worker is dropped or this node fails, its messages return to their queues without a failure being counted.
-/// [`Self::disconnect`] counts one.
+/// If the worker is dropped or this node fails, its messages return to their queues without a
+/// failure being counted. [`Self::disconnect`] counts one.
 pub struct Worker {
     session: Session,
     replies: mpsc::UnboundedReceiver<SinkEvent>,
@@ -23,7 +24,8 @@ pub struct Worker {
 }
 
 impl DataPlane {
-    /// Opens a worker session. Fails if the node is not serving clients or has reached its limit of API sessions.
+    /// Opens a worker session. Fails if the node is not serving clients or has reached its limit of
+    /// API sessions.
     pub fn worker(&self) -> Result<Worker, OpenSessionError> {
         let (sender, replies) = mpsc::unbounded_channel();
         // Sending fails only if the worker has been dropped.
@@ -39,15 +41,16 @@ impl DataPlane {
 }
 
 impl Worker {
-    /// Ends the session because its client's connection broke. Its reserved messages count as failed.
+    /// Ends the session because its client's connection broke. Its reserved messages count as
+    /// failed.
     pub fn disconnect(mut self) {
         self.session.drop_is_disconnect = true;
     }
 
     /// Executes one command and returns its reply. The worker should be discarded after an error.
     ///
-    /// If the future is dropped before the reply arrives, the worker must be dropped too. Otherwise the next command
-    /// would receive that reply.
+    /// If the future is dropped before the reply arrives, the worker must be dropped too. Otherwise
+    /// the next command would receive that reply.
     pub async fn submit(&mut self, command: Command) -> Result<SessionReply, SubmitError> {
         let wait = match &command {
             // This pull has no timeout. It waits for a message or for the end of the session.
@@ -68,21 +71,24 @@ impl Worker {
             }
         };
         if !matches!(event, Some(Ok(_))) {
-            // The session has ended, so a further command must fail at once instead of waiting for its timeout.
+            // The session has ended, so a further command must fail at once instead of waiting for
+            // its timeout.
             self.replies.close();
         }
         to_submit_result(event)
     }
 
-    /// Executes a pull, and cancels it when `cancel` resolves. Messages that are assigned before the cancellation takes
-    /// effect are still returned. Also returns the worker, unless the cancellation failed.
+    /// Executes a pull, and cancels it when `cancel` resolves. Messages that are assigned before
+    /// the cancellation takes effect are still returned. Also returns the worker, unless the
+    /// cancellation failed.
     pub(crate) async fn submit_cancelable(
         mut self,
         pull: Command,
         cancel: impl Future<Output = ()>,
     ) -> (Option<Self>, Result<SessionReply, SubmitError>) {
         let result = tokio::select! {
-            // Poll `submit` first, so that the pull is submitted even if `cancel` has already resolved.
+            // Poll `submit` first, so that the pull is submitted even if `cancel` has already
+            // resolved.
             biased;
             reply = self.submit(pull) => Some(reply),
             () = cancel => None,
@@ -96,8 +102,8 @@ impl Worker {
         }
     }
 
-    /// Cancels the blocked pull of an abandoned [`Self::submit`] and returns its reply, which may still contain
-    /// messages.
+    /// Cancels the blocked pull of an abandoned [`Self::submit`] and returns its reply, which may
+    /// still contain messages.
     async fn end_wait(mut self) -> Result<(SessionReply, Self), SubmitError> {
         self.session.on_hang_up();
         let event = tokio::time::timeout(LATE_REPLY_TIMEOUT, self.replies.recv()).await;

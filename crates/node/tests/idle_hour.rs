@@ -1,5 +1,6 @@
-//! Tests that timers stay accurate when a restarted node becomes the leader after an hour without log entries. The last
-//! timestamp in the log is then an hour old, so the leader must use the estimates of cluster time.
+//! Tests that timers stay accurate when a restarted node becomes the leader after an hour without
+//! log entries. The last timestamp in the log is then an hour old, so the leader must use the
+//! estimates of cluster time.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use trellis_harness::{
 };
 use trellis_types::NodeId;
 
-/// The idle time. It is an hour in optimized builds (`make soak`), and less in debug builds, where that would take a
-/// minute of real time.
+/// The idle time. It is an hour in optimized builds (`make soak`), and less in debug builds, where
+/// that would take a minute of real time.
 const IDLE: Duration = if cfg!(debug_assertions) {
     Duration::from_secs(180)
 } else {
@@ -21,8 +22,8 @@ const IDLE: Duration = if cfg!(debug_assertions) {
 /// How late a timer may fire. On tokio's paused clock, only sleeps and timeouts take time.
 const LATENESS_MAX: Duration = Duration::from_millis(200);
 
-/// A cluster that has been idle for [`IDLE`]. Job 1 is reserved and job 2 is delayed, both for about another half
-/// minute.
+/// A cluster that has been idle for [`IDLE`]. Job 1 is reserved and job 2 is delayed, both for
+/// about another half minute.
 struct IdleCluster {
     cluster: Cluster,
     /// A client of the leader that has reserved job 1.
@@ -30,7 +31,8 @@ struct IdleCluster {
     leader: u64,
     /// A follower that has no client.
     follower: u64,
-    /// The earliest time, on the test's clock, at which job 1 may become ready. The next field is the same for job 2.
+    /// The earliest time, on the test's clock, at which job 1 may become ready. The next field is
+    /// the same for job 2.
     ttr_ends_at: Instant,
     delay_ends_at: Instant,
 }
@@ -111,7 +113,8 @@ impl IdleCluster {
         ] {
             assert_eq!(worker.call(RESERVE).await, expected);
             let now = Instant::now();
-            // Cluster time has whole milliseconds, so each change of leader may add a rounding error.
+            // Cluster time has whole milliseconds, so each change of leader may add a rounding
+            // error.
             let early = due_at.saturating_duration_since(now);
             assert!(
                 early < Duration::from_millis(50),
@@ -139,8 +142,8 @@ async fn timers_stay_on_time_when_a_restarted_node_leads_after_an_idle_hour() {
     idle.assert_timers_fire_on_time().await;
 }
 
-/// The hardest case: the new leader has received no ping since it started, and the last entry in the log is an hour
-/// old.
+/// The hardest case: the new leader has received no ping since it started, and the last entry in
+/// the log is an hour old.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_has_received_no_ping_uses_the_estimates_of_its_voters() {
     let mut idle = idle_for_an_hour().await;
@@ -160,8 +163,8 @@ async fn a_leader_that_has_received_no_ping_uses_the_estimates_of_its_voters() {
         }
     })
     .await;
-    // Slow syncs delay the start of the term after the votes have arrived. The leader must add that delay to the clock
-    // readings in the votes.
+    // Slow syncs delay the start of the term after the votes have arrived. The leader must add that
+    // delay to the clock readings in the votes.
     let delay_syncs = |time| {
         idle.cluster
             .nodes

@@ -1,5 +1,5 @@
-//! The task of one client. It moves bytes between the sockets and the [`Session`], and finds a node whenever the session
-//! asks for one.
+//! The task of one client. It moves bytes between the sockets and the [`Session`], and finds a node
+//! whenever the session asks for one.
 
 use std::{future::poll_fn, io, pin::Pin, task::Poll, time::Duration};
 
@@ -21,7 +21,8 @@ use crate::{
     session::{Failure, MoveReason, Session, Step},
 };
 
-/// A read has room for the first number of bytes, or for the second if the previous read had too little.
+/// A read has room for the first number of bytes, or for the second if the previous read had too
+/// little.
 const READ_BYTES: (usize, usize) = (1024, 64 * 1024);
 
 /// How long a client may take to read its last replies.
@@ -76,8 +77,8 @@ struct Connection<'a> {
     session: Session,
     /// The connection that the session uses.
     link: Link,
-    /// The earlier connections. Closing one would start its node's grace period, so they stay open until the session has
-    /// been resumed.
+    /// The earlier connections. Closing one would start its node's grace period, so they stay open
+    /// until the session has been resumed.
     previous: Vec<Link>,
     search: Search<'a>,
     client_input: ReadBuffer,
@@ -194,7 +195,8 @@ impl<'a> Connection<'a> {
                 }
                 Err(_) => session.on_client_lost(),
             },
-            // Unread input hides the end of the stream, but a blocked reserve must end when its client goes away.
+            // Unread input hides the end of the stream, but a blocked reserve must end when its
+            // client goes away.
             is_broken = client.wait_hung_up(), if !wants_input && !has_hung_up => match is_broken {
                 Ok(false) => session.on_hang_up(),
                 Ok(true) | Err(_) => session.on_client_lost(),

@@ -1,7 +1,7 @@
 //! Finds a node that accepts a session.
 //!
-//! The nodes are tried in order. If one has not responded after [`NEXT_ATTEMPT_DELAY`], the next is tried as well, so that
-//! a frozen node or an unreachable machine costs little time.
+//! The nodes are tried in order. If one has not responded after [`NEXT_ATTEMPT_DELAY`], the next is
+//! tried as well, so that a frozen node or an unreachable machine costs little time.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -61,8 +61,8 @@ impl<'a> Dialer<'a> {
         }
     }
 
-    /// Tries the nodes until one accepts. With `cluster`, it accepts only a node that can resume a session of that
-    /// cluster.
+    /// Tries the nodes until one accepts. With `cluster`, it accepts only a node that can resume a
+    /// session of that cluster.
     pub(crate) async fn dial(&self, cluster: Option<String>) -> Dialed {
         self.errors.lock().clear();
         let nodes = &self.context.nodes;
@@ -72,7 +72,8 @@ impl<'a> Dialer<'a> {
         let mut backoff = BACKOFF.0;
         loop {
             let candidates = nodes.candidates(Instant::now());
-            // A single address may be a load balancer, through which another attempt reaches another node.
+            // A single address may be a load balancer, through which another attempt reaches
+            // another node.
             let attempts_per_node = if candidates.len() == 1 {
                 BALANCER_ATTEMPTS_MAX
             } else {

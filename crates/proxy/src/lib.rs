@@ -1,11 +1,13 @@
-//! Layer 9: `trellis proxy`, which runs beside an application and hides the failure of a node from its clients.
+//! Layer 9: `trellis proxy`, which runs beside an application and hides the failure of a node from
+//! its clients.
 //!
-//! Each client gets one connection to a node. When that node fails or drains, the proxy resumes the client's session on
-//! another one, and the client sees only a pause. ADR 0022 specifies the protocol.
+//! Each client gets one connection to a node. When that node fails or drains, the proxy resumes the
+//! client's session on another one, and the client sees only a pause. ADR 0022 specifies the
+//! protocol.
 //!
-//! `session` makes the decisions for one client, without I/O or a clock, and `connection` performs its I/O. `nodes`
-//! decides which node to try, and `dial` connects to it. The network is a parameter, so that the simulation runs the same
-//! code as `tcp`.
+//! `session` makes the decisions for one client, without I/O or a clock, and `connection` performs
+//! its I/O. `nodes` decides which node to try, and `dial` connects to it. The network is a
+//! parameter, so that the simulation runs the same code as `tcp`.
 
 mod connection;
 mod context;

@@ -30,7 +30,8 @@ pub struct ProxyMetrics {
 impl Default for ProxyMetrics {
     fn default() -> Self {
         let failed_sessions = Family::<Labels, Counter>::default();
-        // An alert on an increase would miss the first failure of a series that did not exist before.
+        // An alert on an increase would miss the first failure of a series that did not exist
+        // before.
         for reason in Failure::LABELS {
             drop(failed_sessions.get_or_create(&[("reason", reason)]));
         }

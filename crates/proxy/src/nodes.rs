@@ -43,7 +43,8 @@ pub(crate) struct Node {
 pub(crate) struct NodeUse(Arc<Node>);
 
 impl Nodes {
-    /// Replaces the list. Addresses that stay in it keep their state, and existing connections are not affected.
+    /// Replaces the list. Addresses that stay in it keep their state, and existing connections are
+    /// not affected.
     pub(crate) fn set(&self, addresses: Vec<NodeAddress>) {
         let mut nodes = self.nodes.lock();
         let previous = std::mem::take(&mut *nodes);
@@ -62,7 +63,8 @@ impl Nodes {
         }
     }
 
-    /// Returns all nodes: first those that have not failed recently, and among equals those with the fewest connections.
+    /// Returns all nodes: first those that have not failed recently, and among equals those with
+    /// the fewest connections.
     pub(crate) fn candidates(&self, now: Instant) -> Vec<Arc<Node>> {
         let mut nodes = self.nodes.lock().clone();
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);

@@ -113,8 +113,8 @@ impl Proxy {
         ))
     }
 
-    /// Disconnects the clients as they finish their jobs, and returns when none is left. New clients are still served
-    /// until they reserve.
+    /// Disconnects the clients as they finish their jobs, and returns when none is left. New
+    /// clients are still served until they reserve.
     pub async fn drain(&self) {
         self.context.stopping.cancel();
         self.connections.close();

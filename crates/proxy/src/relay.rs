@@ -38,7 +38,8 @@ pub(crate) async fn relay(client: &Socket, node: Box<dyn NodeStream>) -> io::Res
     }
 }
 
-/// Appends the client's next bytes to `buffer`, up to its capacity. Returns 0 at the end of the input.
+/// Appends the client's next bytes to `buffer`, up to its capacity. Returns 0 at the end of the
+/// input.
 pub(crate) async fn read(client: &Socket, buffer: &mut BytesMut) -> io::Result<usize> {
     loop {
         match client.try_read_buf(buffer) {

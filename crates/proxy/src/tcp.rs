@@ -11,7 +11,8 @@ use trellis_tls::{ClientTls, RateLimitedLog};
 
 use crate::{Connector, NodeAddress, NodeStream, Proxy};
 
-/// The names are resolved again after the first of these intervals if a node has failed, and otherwise after the second.
+/// The names are resolved again after the first of these intervals if a node has failed, and
+/// otherwise after the second.
 const RESOLVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
 const DEFAULT_PORT: u16 = 11300;
@@ -71,8 +72,9 @@ pub fn tcp_connector(tls: Option<ClientTls>) -> Connector {
     })
 }
 
-/// Keeps the proxy's list of nodes equal to the addresses of `targets`. A name that cannot be resolved keeps its last
-/// addresses. `tls_name` replaces the host name as the name to verify. Never returns.
+/// Keeps the proxy's list of nodes equal to the addresses of `targets`. A name that cannot be
+/// resolved keeps its last addresses. `tls_name` replaces the host name as the name to verify.
+/// Never returns.
 pub async fn follow_dns(proxy: &Proxy, targets: &[Target], tls_name: Option<&str>) {
     let log = &RateLimitedLog::new("cannot resolve a name in --to");
     let addresses = &parking_lot::Mutex::new(vec![Vec::new(); targets.len()]);

@@ -1,5 +1,5 @@
-//! A queue's annotations: JSON that is stored with its policy and is opaque to the state machine. They hold the queue's
-//! consumer and its SQS settings.
+//! A queue's annotations: JSON that is stored with its policy and is opaque to the state machine.
+//! They hold the queue's consumer and its SQS settings.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,16 @@ const OUTAGE_GRACE_DEFAULT_S: u32 = 24 * 3_600;
 pub struct Annotations {
     /// The queue's consumer, or `None` if any worker may pull or reserve its messages.
     ///
-    /// This must be serialized before `sqs`, because the state machine assumes that annotations that start with `sqs`
-    /// have no consumer.
+    /// This must be serialized before `sqs`, because the state machine assumes that annotations
+    /// that start with `sqs` have no consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer: Option<Consumer>,
-    /// Whether the queue was created for a schedule with a URL. It is then deleted once it is empty and no schedule
-    /// uses it.
+    /// Whether the queue was created for a schedule with a URL. It is then deleted once it is empty
+    /// and no schedule uses it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_schedule: bool,
-    /// The settings that apply only to SQS requests. This field, `tags` and `allowed_sources` require feature level 3.
+    /// The settings that apply only to SQS requests. This field, `tags` and `allowed_sources`
+    /// require feature level 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sqs: Option<Value>,
     /// The tags that SQS clients have set.
@@ -55,8 +56,8 @@ pub struct Consumer {
     /// If set, the reason why webhooks are stopped. Setting the consumer again clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
-    /// A random number that changes when the webhook is set again. A circuit breaker and the responses to requests
-    /// apply only to the version that they started with.
+    /// A random number that changes when the webhook is set again. A circuit breaker and the
+    /// responses to requests apply only to the version that they started with.
     #[serde(default, skip_serializing_if = "crate::schedule::is_none")]
     pub version: u32,
     /// The configured grace period for outages; see [`Self::outage_grace`].
@@ -65,14 +66,16 @@ pub struct Consumer {
     /// Custom headers that are sent with every webhook. They require feature level 3.
     #[serde(default, skip_serializing_if = "Headers::is_empty")]
     pub headers: Headers,
-    /// The text that precedes the message ID in the `webhook-id` header. It requires feature level 3.
+    /// The text that precedes the message ID in the `webhook-id` header. It requires feature
+    /// level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id_prefix: String,
-    /// Whether the queue had no concurrency limit and got the default one when this webhook was set. Removing the
-    /// webhook then removes that limit.
+    /// Whether the queue had no concurrency limit and got the default one when this webhook was
+    /// set. Removing the webhook then removes that limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub added_concurrency: bool,
-    /// The stored name of a [`DeliveryKind::Unknown`], which must survive a change of the other annotations.
+    /// The stored name of a [`DeliveryKind::Unknown`], which must survive a change of the other
+    /// annotations.
     #[serde(skip)]
     unknown_kind: Option<String>,
     /// Fields that a newer release wrote.
@@ -96,8 +99,8 @@ pub enum DeliveryKind {
 }
 
 impl Consumer {
-    /// Returns the number of seconds for which failures during an outage of the receiver do not use up retries. A
-    /// `ServerError` still uses one while the circuit breaker is closed.
+    /// Returns the number of seconds for which failures during an outage of the receiver do not use
+    /// up retries. A `ServerError` still uses one while the circuit breaker is closed.
     pub fn outage_grace(&self) -> u32 {
         self.outage_grace_s.unwrap_or(OUTAGE_GRACE_DEFAULT_S)
     }
@@ -133,7 +136,8 @@ impl Annotations {
         parsed
     }
 
-    /// Replaces the SQS settings that this release knows, and keeps those that a newer release wrote.
+    /// Replaces the SQS settings that this release knows, and keeps those that a newer release
+    /// wrote.
     pub fn set_sqs(&mut self, sqs: &SqsAnnotations) {
         match (&mut self.sqs, serde_json::to_value(sqs).ok()) {
             (Some(Value::Object(stored)), Some(Value::Object(known))) => stored.extend(known),
@@ -141,7 +145,8 @@ impl Annotations {
         }
     }
 
-    /// Parses only the kind of the consumer. This is faster than [`Self::read`], because it skips the other fields.
+    /// Parses only the kind of the consumer. This is faster than [`Self::read`], because it skips
+    /// the other fields.
     pub fn consumer_kind(annotations: &[u8]) -> DeliveryKind {
         #[derive(Deserialize)]
         struct OnlyKind {

@@ -1,9 +1,9 @@
-//! Layer 6: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages to a queue at set
-//! times.
+//! Layer 6: webhooks, which deliver a queue's messages to a URL, and schedules, which send messages
+//! to a queue at set times.
 //!
-//! This crate uses the node as a frontend does, and writes only client commands to the log. Apart from the RPCs between
-//! nodes, it is the only source of outbound HTTP in a node, and connects only to allowed addresses, whatever DNS
-//! returns.
+//! This crate uses the node as a frontend does, and writes only client commands to the log. Apart
+//! from the RPCs between nodes, it is the only source of outbound HTTP in a node, and connects only
+//! to allowed addresses, whatever DNS returns.
 
 mod annotations;
 mod metrics;
@@ -119,8 +119,8 @@ impl Push {
         }))
     }
 
-    /// Stops pulling messages and running schedules, and waits up to `limit` for the deliveries in flight to be
-    /// settled.
+    /// Stops pulling messages and running schedules, and waits up to `limit` for the deliveries in
+    /// flight to be settled.
     pub async fn shutdown(&self, limit: Duration) {
         self.0.stop.send_replace(true);
         self.0.tasks.close();
@@ -139,8 +139,8 @@ impl Push {
         &self.0.settings.default_zone
     }
 
-    /// Checks that the URL policy allows `url` and the addresses that its host currently resolves to. Each connection
-    /// is checked again when it is made.
+    /// Checks that the URL policy allows `url` and the addresses that its host currently resolves
+    /// to. Each connection is checked again when it is made.
     pub async fn check_url(&self, url: &str) -> Result<(), UrlPolicyError> {
         let url = self.0.settings.url_policy.check(url)?;
         let resolver = PolicyResolver {
@@ -150,24 +150,28 @@ impl Push {
         };
         let resolving = resolver.resolve_checked(url.host_str().unwrap_or_default().to_owned());
         match tokio::time::timeout(DNS_LOOKUP_TIMEOUT, resolving).await {
-            // A name that does not resolve now is accepted, because it may resolve by the time a message is sent.
+            // A name that does not resolve now is accepted, because it may resolve by the time a
+            // message is sent.
             Ok(Ok(_)) | Ok(Err(ResolveError::Lookup(_))) | Err(_) => Ok(()),
             Ok(Err(ResolveError::Refused(refused))) => Err(refused),
         }
     }
 
-    /// Returns how much longer this node's circuit breaker blocks the webhooks of a queue, or `None` if it does not.
+    /// Returns how much longer this node's circuit breaker blocks the webhooks of a queue, or
+    /// `None` if it does not.
     pub fn breaker_pause_remaining(&self, queue: &TubeName) -> Option<Duration> {
         self.0.dispatcher.as_ref()?.blocked_for(queue)
     }
 
-    /// Returns the latest webhook error of a queue on this node, unless a delivery from this node has succeeded since.
+    /// Returns the latest webhook error of a queue on this node, unless a delivery from this node
+    /// has succeeded since.
     pub fn last_error(&self, queue: &TubeName) -> Option<String> {
         self.0.dispatcher.as_ref()?.last_error(queue)
     }
 
-    /// As [`Self::last_error`], but returns `None` if the queue has finished more messages since the error and this
-    /// node's circuit breaker does not block deliveries. `done` is the queue's current count of finished messages.
+    /// As [`Self::last_error`], but returns `None` if the queue has finished more messages since
+    /// the error and this node's circuit breaker does not block deliveries. `done` is the queue's
+    /// current count of finished messages.
     pub fn current_error(&self, queue: &TubeName, done: u64) -> Option<String> {
         let dispatcher = self.0.dispatcher.as_ref()?;
         let error = dispatcher.last_error(queue)?;
@@ -188,14 +192,14 @@ impl Push {
 
     /// Records this cluster's ID as the one that may send, unless an ID is already recorded.
     ///
-    /// Call this before creating a webhook or schedule. A cluster that is later restored from a backup has another ID,
-    /// and therefore sends nothing until an operator resumes it.
+    /// Call this before creating a webhook or schedule. A cluster that is later restored from a
+    /// backup has another ID, and therefore sends nothing until an operator resumes it.
     pub async fn init_outgoing(&self) -> Result<(), CommandError> {
         outgoing::set_paused(&self.0.node, false, true).await
     }
 
-    /// Sends the message of a schedule now, without changing its next run time. It fails with a conflict unless the
-    /// schedule's document still has `version`.
+    /// Sends the message of a schedule now, without changing its next run time. It fails with a
+    /// conflict unless the schedule's document still has `version`.
     pub async fn run_schedule(
         &self,
         name: &str,

@@ -1,8 +1,8 @@
 //! The replicated switch that enables or pauses all webhooks and schedules.
 //!
-//! Its document records the ID of the cluster that may send. A cluster that was restored from a backup, or recovered,
-//! has a new ID, and so sends nothing until an operator resumes it. This keeps a restore drill from sending webhooks to
-//! real receivers.
+//! Its document records the ID of the cluster that may send. A cluster that was restored from a
+//! backup, or recovered, has a new ID, and so sends nothing until an operator resumes it. This
+//! keeps a restore drill from sending webhooks to real receivers.
 
 use serde::{Deserialize, Serialize};
 use trellis_node::{CommandError, ManagedCommand as _, Node};
@@ -64,8 +64,8 @@ pub(crate) fn mode(machine: &Machine, cluster_id: &str) -> OutgoingMode {
     }
 }
 
-/// Pauses or resumes webhooks and schedules, and records this cluster's ID. With `only_if_unset`, an existing document
-/// is left unchanged.
+/// Pauses or resumes webhooks and schedules, and records this cluster's ID. With `only_if_unset`,
+/// an existing document is left unchanged.
 pub(crate) async fn set_paused(
     node: &Node,
     paused: bool,

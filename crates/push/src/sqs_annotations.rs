@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The SQS attributes of a queue that its policy cannot express. The field names are a stored format.
+/// The SQS attributes of a queue that its policy cannot express. The field names are a stored
+/// format.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SqsAnnotations {
@@ -24,12 +25,13 @@ pub struct SqsAnnotations {
     pub dedup_per_group: bool,
     /// Whether `FifoThroughputLimit` is `perMessageGroupId`.
     pub throughput_per_group: bool,
-    /// The ARN of the dead-letter queue as the client spelled it, because Terraform polls until it reads back what it
-    /// wrote.
+    /// The ARN of the dead-letter queue as the client spelled it, because Terraform polls until it
+    /// reads back what it wrote.
     pub dead_letter_arn: Option<String>,
     /// The SQS attribute `RedriveAllowPolicy`, with its ARNs as the client spelled them.
     pub allow_policy: Option<String>,
-    /// The encryption that a client has asked for. Only the operator's encrypted volumes provide it.
+    /// The encryption that a client has asked for. Only the operator's encrypted volumes provide
+    /// it.
     pub encryption: SqsEncryption,
 }
 

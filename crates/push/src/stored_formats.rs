@@ -1,8 +1,9 @@
-//! Pins the JSON that is stored in the replicated state. It derives from Rust field and variant names, so renaming
-//! one would break existing data. Unless a test says otherwise, the literals are what release 1f0abf3 writes.
+//! Pins the JSON that is stored in the replicated state. It derives from Rust field and variant
+//! names, so renaming one would break existing data. Unless a test says otherwise, the literals are
+//! what release 1f0abf3 writes.
 //!
-//! Each literal is compared with a value built in code. A round trip alone would miss a renamed field, because
-//! unknown fields are preserved.
+//! Each literal is compared with a value built in code. A round trip alone would miss a renamed
+//! field, because unknown fields are preserved.
 
 use trellis_types::TubeName;
 

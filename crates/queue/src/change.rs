@@ -8,8 +8,8 @@ use crate::{
     managed::{DocumentId, MessageGroupId, Resolution, SegmentRecord},
 };
 
-/// One effect of `apply` on the state. The store and other consumers follow the state through these changes (design
-/// 3.6).
+/// One effect of `apply` on the state. The store and other consumers follow the state through these
+/// changes (design 3.6).
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// The body of a new job. A [`Self::Row`] change in the same outcome names the job's metadata.
@@ -18,16 +18,16 @@ pub enum Change {
         /// A copy, so that it does not keep the entry's buffer alive.
         body: Bytes,
     },
-    /// The row with this key may have changed. [`Machine::row`](crate::Machine::row) returns its new value, or `None`
-    /// if it was deleted.
+    /// The row with this key may have changed. [`Machine::row`](crate::Machine::row) returns its
+    /// new value, or `None` if it was deleted.
     Row(Key),
-    /// A record of message history. It is deleted together with the row of its segment. If the record keeps a body, the
-    /// store copies the job's body into it.
+    /// A record of message history. It is deleted together with the row of its segment. If the
+    /// record keeps a body, the store copies the job's body into it.
     HistoryRecord(Box<SegmentRecord>),
 }
 
-/// The key of one [`Row`](crate::Row) of the replicated state. Every put creates several keys, so a test keeps this
-/// type small.
+/// The key of one [`Row`](crate::Row) of the replicated state. Every put creates several keys, so a
+/// test keeps this type small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Key {
     /// The single row with the cluster time, global counters and settings.

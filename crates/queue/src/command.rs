@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// A state change that a session or its node submits in a batch (design 3, protocol 5). Reads are not commands, because
-/// they never enter the log.
+/// A state change that a session or its node submits in a batch (design 3, protocol 5). Reads are
+/// not commands, because they never enter the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Creates a job (protocol 5.1).
@@ -65,8 +65,8 @@ pub enum Command {
     },
     /// One chunk of a `kick` that is too large for one entry.
     ///
-    /// It names the kind of job to kick. Otherwise, a chunk that follows the last buried job would go on to kick
-    /// delayed jobs.
+    /// It names the kind of job to kick. Otherwise, a chunk that follows the last buried job would
+    /// go on to kick delayed jobs.
     KickChunk {
         tube: TubeName,
         /// The maximum number of jobs to kick in this chunk.
@@ -82,33 +82,35 @@ pub enum Command {
         /// The length of the pause. 0 ends a running pause.
         delay: Seconds,
     },
-    /// Completes the session's blocked reserve, if it has one, with `TIMED_OUT`. The node submits this when a client
-    /// half-closes its connection. It is never skipped.
+    /// Completes the session's blocked reserve, if it has one, with `TIMED_OUT`. The node submits
+    /// this when a client half-closes its connection. It is never skipped.
     CancelReserve,
-    /// Ends the session: removes its blocked reserve, and then releases its jobs in the order in which they were
-    /// reserved. It is never skipped.
+    /// Ends the session: removes its blocked reserve, and then releases its jobs in the order in
+    /// which they were reserved. It is never skipped.
     CloseSession {
         /// The reservations that the client never received.
         undelivered: UndeliveredJobs,
-        /// The connection ended without `quit` while its node was healthy. In a managed queue, this counts as a failure
-        /// of the messages that the client held.
+        /// The connection ended without `quit` while its node was healthy. In a managed queue, this
+        /// counts as a failure of the messages that the client held.
         lost: bool,
-        /// If the cluster closed the connection, the reservations that the client received are orphaned for at most
-        /// this many milliseconds. 0 releases them, and ends a resumable session for good. Ignored below feature level 4.
+        /// If the cluster closed the connection, the reservations that the client received are
+        /// orphaned for at most this many milliseconds. 0 releases them, and ends a resumable
+        /// session for good. Ignored below feature level 4.
         keep_ms: u64,
     },
-    /// Wraps a `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch`, which first takes over the job's reservation if it
-    /// is orphaned or its node is suspended. Requires feature level 4.
+    /// Wraps a `ReserveJob`, `Delete`, `Release`, `Bury` or `Touch`, which first takes over the
+    /// job's reservation if it is orphaned or its node is suspended. Requires feature level 4.
     ///
     /// If a session of another active node holds the job, the reply is
-    /// [`CommandReply::ReservedBy`](crate::CommandReply::ReservedBy), and the claiming session's later commands in the
-    /// batch are skipped.
+    /// [`CommandReply::ReservedBy`](crate::CommandReply::ReservedBy), and the claiming session's
+    /// later commands in the batch are skipped.
     Claim(Box<Command>),
-    /// Keeps a paused tube until its pause ends, even without references. The node submits this on its own behalf.
-    /// Requires feature level 4.
+    /// Keeps a paused tube until its pause ends, even without references. The node submits this on
+    /// its own behalf. Requires feature level 4.
     KeepPause(TubeName),
-    /// Records whether any session of the node uses or watches `tube`, which keeps the tube in existence (design 7.8).
-    /// The node submits this on its own behalf. It is idempotent and never skipped.
+    /// Records whether any session of the node uses or watches `tube`, which keeps the tube in
+    /// existence (design 7.8). The node submits this on its own behalf. It is idempotent and never
+    /// skipped.
     TubeRef {
         tube: TubeName,
         /// `true` adds the node's reference, and `false` removes it.
@@ -116,8 +118,8 @@ pub enum Command {
     },
     /// Creates a managed queue, converts a tube into one, or changes a queue's policy.
     SetQueue(Box<SetQueue>),
-    /// Deletes a managed queue, leaving a plain tube. The queue must be empty unless the command also purges its
-    /// messages.
+    /// Deletes a managed queue, leaving a plain tube. The queue must be empty unless the command
+    /// also purges its messages.
     DropQueue(Box<DropQueue>),
     /// Adds messages to a managed queue.
     Send(Box<SendCommand>),
@@ -131,13 +133,13 @@ pub enum Command {
     ReplaceDocument(Box<ReplaceDocument>),
     /// Describes the session's worker until the session is closed. Requires feature level 3.
     Identify(Arc<WorkerInfo>),
-    /// Executes a write of a resumable session and records its reply, unless another session has resumed it (ADR 0022).
-    /// Requires feature level 4.
+    /// Executes a write of a resumable session and records its reply, unless another session has
+    /// resumed it (ADR 0022). Requires feature level 4.
     Numbered(Box<NumberedCommand>),
     /// Makes this session the owner of a resumable session. Requires feature level 4.
     Resume(Box<ResumeCommand>),
-    /// Stands for a command in a valid batch that could not be decoded. Every node rejects it in the same way, with
-    /// [`CommandReply::Undecodable`](crate::CommandReply::Undecodable).
+    /// Stands for a command in a valid batch that could not be decoded. Every node rejects it in
+    /// the same way, with [`CommandReply::Undecodable`](crate::CommandReply::Undecodable).
     Undecodable,
 }
 
@@ -146,8 +148,8 @@ pub enum Command {
     clippy::match_wildcard_for_single_variants
 )]
 impl Command {
-    /// Returns the feature level that the command requires. It must not enter the log before the state machine has
-    /// reached that level.
+    /// Returns the feature level that the command requires. It must not enter the log before the
+    /// state machine has reached that level.
     pub fn level(&self) -> u32 {
         match self {
             Self::Send(send) => {
@@ -308,8 +310,9 @@ pub struct ResumeCommand {
     pub worker: Arc<WorkerInfo>,
 }
 
-/// The reservations of a closing session that its client never received, for example because they were made after it
-/// disconnected (design 7.9). They do not count as attempts. Ignored below feature level 2.
+/// The reservations of a closing session that its client never received, for example because they
+/// were made after it disconnected (design 7.9). They do not count as attempts. Ignored below
+/// feature level 2.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UndeliveredJobs {
     /// Selects the reservations with this sequence number or a higher one; see
@@ -321,51 +324,56 @@ pub struct UndeliveredJobs {
 
 /// A command that the leader proposes itself, outside any batch (design 3, 6, 7, 11, 12).
 ///
-/// A command that suspends, resumes, revokes or ends an incarnation is ignored unless that exact incarnation is open. A
-/// late command therefore cannot affect the node's next incarnation.
+/// A command that suspends, resumes, revokes or ends an incarnation is ignored unless that exact
+/// incarnation is open. A late command therefore cannot affect the node's next incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaderCommand {
-    /// Allows a new incarnation to submit batches, and ends the node's previous one. Ignored if the node is retired or
-    /// has already opened this epoch or a higher one.
+    /// Allows a new incarnation to submit batches, and ends the node's previous one. Ignored if the
+    /// node is retired or has already opened this epoch or a higher one.
     OpenIncarnation(IncarnationId),
-    /// Marks the node as unreachable. Its blocked reserves receive no jobs until it is resumed (design 6.3).
+    /// Marks the node as unreachable. Its blocked reserves receive no jobs until it is resumed
+    /// (design 6.3).
     SuspendIncarnation(IncarnationId),
     /// Ends a suspension, and assigns ready jobs to the node's blocked reserves in the same entry.
     ResumeIncarnation(IncarnationId),
-    /// Ends an incarnation, typically because its node lease has expired. Removes its blocked reserves, and then
-    /// releases its jobs.
+    /// Ends an incarnation, typically because its node lease has expired. Removes its blocked
+    /// reserves, and then releases its jobs.
     ExpireIncarnation(IncarnationId),
-    /// Like [`Self::ExpireIncarnation`], but orphans the reservations of beanstalkd clients instead of releasing them.
-    /// Requires feature level 4.
+    /// Like [`Self::ExpireIncarnation`], but orphans the reservations of beanstalkd clients instead
+    /// of releasing them. Requires feature level 4.
     OrphanReservations {
         incarnation: IncarnationId,
         /// The latest time at which the orphaned reservations end.
         until: Timestamp,
     },
-    /// Releases the jobs that were reserved for an incarnation after its delivery lease expired. No client has received
-    /// those reservations (design 7.9). Requires feature level 2.
+    /// Releases the jobs that were reserved for an incarnation after its delivery lease expired. No
+    /// client has received those reservations (design 7.9). Requires feature level 2.
     RevokeReservations {
         incarnation: IncarnationId,
         /// The expiry of the delivery lease.
         after: Timestamp,
     },
-    /// Does nothing. The entry's timestamp advances cluster time, which fires the timers that are due.
+    /// Does nothing. The entry's timestamp advances cluster time, which fires the timers that are
+    /// due.
     Tick,
     Set(Setting),
     /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another.
     RetireNode(NodeId),
-    /// Gives this cluster a group number, which becomes part of its job IDs. Ignored if the cluster has ever had a job,
-    /// has skipped IDs, or already has a nonzero group number. Requires feature level 2.
+    /// Gives this cluster a group number, which becomes part of its job IDs. Ignored if the cluster
+    /// has ever had a job, has skipped IDs, or already has a nonzero group number. Requires feature
+    /// level 2.
     JoinGroups(GroupId),
-    /// Replaces the routing table. Ignored unless the new version is higher. Requires feature level 2.
+    /// Replaces the routing table. Ignored unless the new version is higher. Requires feature
+    /// level 2.
     SetRouting(Box<RoutingTable>),
-    /// Records a cluster fault. A delivery that is in progress now does not count as failed if it times out or loses
-    /// its connection. Requires feature level 3.
+    /// Records a cluster fault. A delivery that is in progress now does not count as failed if it
+    /// times out or loses its connection. Requires feature level 3.
     RecordFault,
-    /// Confirms that every fault up to this time is in the log, so that deliveries whose deadline had passed by then
-    /// may time out. Requires feature level 3.
+    /// Confirms that every fault up to this time is in the log, so that deliveries whose deadline
+    /// had passed by then may time out. Requires feature level 3.
     ConfirmHealth(Timestamp),
-    /// Like [`Self::RecordFault`], but only for the deliveries of one queue. Requires feature level 4.
+    /// Like [`Self::RecordFault`], but only for the deliveries of one queue. Requires feature
+    /// level 4.
     RecordQueueFault(TubeName),
     /// See [`MetaRow::skip_ids`](crate::MetaRow::skip_ids). Requires feature level 4.
     SkipIds(u64),
@@ -376,8 +384,8 @@ pub enum LeaderCommand {
 /// A replicated setting and its new value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Setting {
-    /// While this is set, puts get `OUT_OF_MEMORY`. The leader sets it when the cluster is low on disk space (design
-    /// 11.5).
+    /// While this is set, puts get `OUT_OF_MEMORY`. The leader sets it when the cluster is low on
+    /// disk space (design 11.5).
     PutsRefused(bool),
     /// The maximum number of jobs in the cluster.
     JobsMax(u64),
@@ -389,12 +397,15 @@ pub enum Setting {
     WatchNamesMax(u32),
     /// Raises the feature level, which all members must support. A lower value is ignored.
     FeatureLevel(u32),
-    /// The maximum total size of the message history of all queues. 0 suspends recording. Requires feature level 3.
+    /// The maximum total size of the message history of all queues. 0 suspends recording. Requires
+    /// feature level 3.
     HistoryBytesMax(u64),
-    /// Identifies the cluster that records the message history. The value changes after a restore or recovery, and the
-    /// history is then marked as incomplete up to that time. Requires feature level 3.
+    /// Identifies the cluster that records the message history. The value changes after a restore
+    /// or recovery, and the history is then marked as incomplete up to that time. Requires feature
+    /// level 3.
     HistoryClusterId(u64),
     /// The maximum number of jobs in each plain tube, and in each queue that has no
-    /// [`messages_max`](crate::managed::Policy::messages_max). 0 is unlimited. Requires feature level 4.
+    /// [`messages_max`](crate::managed::Policy::messages_max). 0 is unlimited. Requires feature
+    /// level 4.
     DefaultMessagesMax(u64),
 }

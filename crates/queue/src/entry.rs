@@ -20,7 +20,8 @@ pub enum EntryContent {
     Leader(Vec<LeaderCommand>),
 }
 
-/// The commands that one incarnation submits together. A batch is applied completely and once, or not at all.
+/// The commands that one incarnation submits together. A batch is applied completely and once, or
+/// not at all.
 ///
 /// Once any leader has received a batch, its sequence number and bytes never change (design 5).
 #[derive(Clone, Debug, PartialEq)]

@@ -1,14 +1,15 @@
 //! Feature levels, which keep the replicas identical during a rolling upgrade (design 13).
 //!
-//! The level is part of the replicated state, and is raised only when all members support the new one. Until then, a
-//! newer binary behaves exactly like the older release.
+//! The level is part of the replicated state, and is raised only when all members support the new
+//! one. Until then, a newer binary behaves exactly like the older release.
 
 /// The highest feature level that this binary supports.
 ///
-/// A level belongs to a release, not to a feature: all changes to rows, commands or the behavior of `apply` within one
-/// release share it. At a lower [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the
-/// outcomes, rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and behaves like
-/// level 1.
+/// A level belongs to a release, not to a feature: all changes to rows, commands or the behavior of
+/// `apply` within one release share it. At a lower
+/// [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the outcomes,
+/// rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and
+/// behaves like level 1.
 pub const FEATURE_LEVEL: u32 = 5;
 
 macro_rules! features {

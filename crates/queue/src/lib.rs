@@ -1,9 +1,9 @@
-//! Layer 1: the replicated state machine. [`Machine::apply`] takes a committed [`Entry`] and returns an [`Outcome`].
-//! Every node applies the same entries and therefore has the same state.
+//! Layer 1: the replicated state machine. [`Machine::apply`] takes a committed [`Entry`] and
+//! returns an [`Outcome`]. Every node applies the same entries and therefore has the same state.
 //!
-//! The code must be deterministic: it uses no clock (each entry has a timestamp), randomness, I/O, floating point or
-//! unordered maps. `apply` returns a rejection as a reply, not as an error, and must not panic on any input. See design
-//! 3 to 7.
+//! The code must be deterministic: it uses no clock (each entry has a timestamp), randomness, I/O,
+//! floating point or unordered maps. `apply` returns a rejection as a reply, not as an error, and
+//! must not panic on any input. See design 3 to 7.
 
 #![deny(
     clippy::arithmetic_side_effects,

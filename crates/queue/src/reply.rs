@@ -10,22 +10,23 @@ use crate::{
 /// The result of applying one entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// The events in the order in which they happened. A batch's event precedes the deferred replies that the batch
-    /// caused.
+    /// The events in the order in which they happened. A batch's event precedes the deferred
+    /// replies that the batch caused.
     pub events: Vec<Event>,
-    /// The rows that may have changed, the bodies of new jobs, and new history records. After [`Self::append`], a key
-    /// may occur more than once.
+    /// The rows that may have changed, the bodies of new jobs, and new history records. After
+    /// [`Self::append`], a key may occur more than once.
     pub changes: Vec<Change>,
     /// Messages that a queue's policy discarded, for the node's log.
     pub discarded: Vec<(TubeName, JobId, DiscardReason)>,
-    /// The tubes that have become paused plain tubes. A node keeps no idle reference to them (design 7.8).
+    /// The tubes that have become paused plain tubes. A node keeps no idle reference to them
+    /// (design 7.8).
     pub paused: Vec<TubeName>,
     /// The wait and run times of messages, for metrics.
     pub timings: Vec<Timing>,
     /// The increments of the totals of all queues, for metrics.
     pub totals: Totals,
-    /// The number of deliveries that a cluster fault may have ended, and that therefore cost no attempt. It is used for
-    /// metrics.
+    /// The number of deliveries that a cluster fault may have ended, and that therefore cost no
+    /// attempt. It is used for metrics.
     pub excused_deliveries: u64,
 }
 
@@ -65,7 +66,8 @@ pub struct Timing {
 pub enum TimingKind {
     /// From the time a message is due until its first delivery.
     Wait,
-    /// From a delivery until the worker acknowledges, fails, rejects or buries the message, or it times out.
+    /// From a delivery until the worker acknowledges, fails, rejects or buries the message, or it
+    /// times out.
     Run,
 }
 
@@ -80,7 +82,8 @@ pub enum DiscardReason {
     Expired,
 }
 
-/// A result of `apply` that a node must act on. Every node sees all events, and picks those that concern it.
+/// A result of `apply` that a node must act on. Every node sees all events, and picks those that
+/// concern it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
     /// A batch was applied, skipped or rejected.
@@ -95,15 +98,15 @@ pub enum Event {
         /// `Reserved`, `TimedOut` or `DeadlineSoon` for a reserve, and `Managed` for a pull.
         reply: CommandReply,
     },
-    /// The leader has revoked a reservation that the client has not received. The node must not report it, and
-    /// resubmits the request instead.
+    /// The leader has revoked a reservation that the client has not received. The node must not
+    /// report it, and resubmits the request instead.
     Revoked {
         /// The former holder.
         session: SessionId,
         job: JobId,
     },
-    /// Another session has taken over a reservation of a suspended node. If the client has not received the reservation
-    /// yet, the node handles this like [`Self::Revoked`].
+    /// Another session has taken over a reservation of a suspended node. If the client has not
+    /// received the reservation yet, the node handles this like [`Self::Revoked`].
     TakenOver {
         /// The former holder.
         session: SessionId,
@@ -126,7 +129,8 @@ pub enum BatchStatus {
     Applied(Vec<CommandStatus>),
     /// The batch was skipped, because its sequence number had already been applied.
     Duplicate,
-    /// The batch was rejected, because an earlier one is missing. The node must resend from `last_seq + 1`.
+    /// The batch was rejected, because an earlier one is missing. The node must resend from
+    /// `last_seq + 1`.
     Gap {
         /// The sequence number of the last applied batch.
         last_seq: u64,
@@ -140,17 +144,19 @@ pub enum BatchStatus {
 pub enum CommandStatus {
     /// The command completed with this reply.
     Reply(CommandReply),
-    /// A reserve or pull is blocked. An [`Event::DeferredReply`] will complete it, unless the session ends first.
+    /// A reserve or pull is blocked. An [`Event::DeferredReply`] will complete it, unless the
+    /// session ends first.
     Blocked,
     /// The command was not executed, because an earlier command of its session blocked, got
-    /// [`CommandReply::ReservedBy`] or closed the session. If the session is still open, the node resubmits it later
-    /// (design 5.7).
+    /// [`CommandReply::ReservedBy`] or closed the session. If the session is still open, the node
+    /// resubmits it later (design 5.7).
     Skipped,
     /// The command was executed and has no reply, like `CancelReserve` and `CloseSession`.
     NoReply,
 }
 
-/// The state machine's reply to a command. It contains no job bodies; the node reads those from the store.
+/// The state machine's reply to a command. It contains no job bodies; the node reads those from the
+/// store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandReply {
     /// `put` created this job.
@@ -158,14 +164,17 @@ pub enum CommandReply {
     /// The session has reserved a job.
     Reserved {
         job: JobId,
-        /// The number of times that the job has been reserved, including this one. It serves as a fencing token.
+        /// The number of times that the job has been reserved, including this one. It serves as a
+        /// fencing token.
         attempt: u32,
         /// The length of the stored body, including the trailer.
         body_bytes: u32,
-        /// The length of the trailer: metadata at the end of the stored body that is not delivered as part of it.
+        /// The length of the trailer: metadata at the end of the stored body that is not delivered
+        /// as part of it.
         trailer_bytes: u32,
     },
-    /// The reserve got no job, and a reservation of the session is within the safety margin before its deadline.
+    /// The reserve got no job, and a reservation of the session is within the safety margin before
+    /// its deadline.
     DeadlineSoon,
     /// The reserve ended without a job.
     TimedOut,
@@ -187,12 +196,14 @@ pub enum CommandReply {
     Paused,
     /// The job or tube does not exist, or the job's state or holder does not allow the command.
     NotFound,
-    /// A claim had no effect, because this session of another node holds the job. If that session still exists, the
-    /// client gets `NOT_FOUND`. Otherwise, the node resubmits the claim once the reservation can be taken over.
+    /// A claim had no effect, because this session of another node holds the job. If that session
+    /// still exists, the client gets `NOT_FOUND`. Otherwise, the node resubmits the claim once the
+    /// reservation can be taken over.
     ReservedBy(SessionId),
     /// A cluster limit is reached, or puts are refused for lack of disk space.
     OutOfMemory,
-    /// This group does not accept puts to the tube: another group owns it, or its owner is being changed.
+    /// This group does not accept puts to the tube: another group owns it, or its owner is being
+    /// changed.
     WrongGroup,
     /// The tube reference was added or removed.
     TubeRefUpdated,
@@ -202,8 +213,8 @@ pub enum CommandReply {
     Resumed(Box<Resumed>),
     /// The session was not resumed, and nothing has changed.
     NotResumed(ResumeRefusal),
-    /// A numbered write had no effect, because its session is not the owner or the write is too old. The node must close
-    /// the session.
+    /// A numbered write had no effect, because its session is not the owner or the write is too
+    /// old. The node must close the session.
     Fenced,
     /// The command could not be decoded.
     Undecodable,
@@ -212,14 +223,16 @@ pub enum CommandReply {
 /// The result of a successful [`Command::Resume`](crate::Command::Resume).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resumed {
-    /// The replies to the first unanswered writes, in order. The remaining writes were not executed, and never will be.
+    /// The replies to the first unanswered writes, in order. The remaining writes were not
+    /// executed, and never will be.
     pub replies: Vec<CommandReply>,
     /// The jobs that the session has reserved.
     pub jobs: Vec<JobId>,
 }
 
 impl WriteReply {
-    /// Returns `None` for a reply that is not recorded, because its command had no effect and will be repeated.
+    /// Returns `None` for a reply that is not recorded, because its command had no effect and will
+    /// be repeated.
     #[deny(
         clippy::wildcard_enum_match_arm,
         clippy::match_wildcard_for_single_variants
@@ -237,7 +250,8 @@ impl WriteReply {
             CommandReply::Touched => Self::Touched,
             CommandReply::KickedJob => Self::KickedJob,
             CommandReply::Paused => Self::Paused,
-            // The node replies `NOT_FOUND` before it submits a later write, unless it repeats the claim.
+            // The node replies `NOT_FOUND` before it submits a later write, unless it repeats the
+            // claim.
             CommandReply::NotFound | CommandReply::ReservedBy(_) => Self::NotFound,
             CommandReply::OutOfMemory => Self::OutOfMemory,
             CommandReply::Reserved { .. }

@@ -8,7 +8,8 @@ use trellis_types::{JobId, SessionId, SessionKey, Timestamp};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResumableRow {
     pub key: SessionKey,
-    /// The generation of the latest [`Command::Resume`](crate::Command::Resume), or 0 if the session has never been resumed.
+    /// The generation of the latest [`Command::Resume`](crate::Command::Resume), or 0 if the
+    /// session has never been resumed.
     pub generation: u64,
     /// The owner's reservations with a lower sequence number than this came from an earlier owner.
     pub first_own_sequence: u64,
@@ -34,8 +35,8 @@ pub struct DetachedSession {
     pub expires_at: Timestamp,
     /// When the orphaned reservations end at the latest.
     pub kept_until: Timestamp,
-    /// The proxy's connection broke while the node was healthy. If the session is not resumed, that counts as a failure
-    /// of its messages, as it does for a direct client.
+    /// The proxy's connection broke while the node was healthy. If the session is not resumed, that
+    /// counts as a failure of its messages, as it does for a direct client.
     pub is_lost: bool,
     /// The owner's reservations when it ended.
     pub reservations: Vec<KeptReservation>,
@@ -51,8 +52,8 @@ impl DetachedSession {
     }
 }
 
-/// Identifies a reservation. A later reservation of the job has another sequence number and, if a `touch` has taken this
-/// one over, another deadline.
+/// Identifies a reservation. A later reservation of the job has another sequence number and, if a
+/// `touch` has taken this one over, another deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeptReservation {
     pub job: JobId,
@@ -64,7 +65,8 @@ pub struct KeptReservation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LatestReserve {
     pub number: u64,
-    /// A reservation of the session with this sequence number or a higher one is the reserve's result.
+    /// A reservation of the session with this sequence number or a higher one is the reserve's
+    /// result.
     pub from_sequence: u64,
 }
 
@@ -86,8 +88,8 @@ pub enum WriteReply {
 }
 
 impl WriteReply {
-    /// Returns the kind and the argument that stand for this reply in stored rows and in the digest. The numbers must
-    /// never change.
+    /// Returns the kind and the argument that stand for this reply in stored rows and in the
+    /// digest. The numbers must never change.
     pub fn to_numbers(self) -> (u32, u64) {
         match self {
             Self::Inserted(job) => (1, job.0),

@@ -1,19 +1,19 @@
 //! The routing table, which assigns each tube to one group of a sharded cluster (design 17).
 //!
-//! A rule matches an exact tube name or a prefix. An exact name wins over a prefix, and a longer prefix over a shorter
-//! one. A tube without a matching rule belongs to group 0.
+//! A rule matches an exact tube name or a prefix. An exact name wins over a prefix, and a longer
+//! prefix over a shorter one. A tube without a matching rule belongs to group 0.
 //!
-//! A change of owner takes two versions of the table. In the first, the rule is *pending*: it has a `from` list, the
-//! old owner keeps the tube, and no group accepts puts to it. Once all groups have that version and the old owner has
-//! no jobs in the tube, a second version completes the change. Two groups therefore never accept puts to one tube at
-//! the same time.
+//! A change of owner takes two versions of the table. In the first, the rule is *pending*: it has a
+//! `from` list, the old owner keeps the tube, and no group accepts puts to it. Once all groups have
+//! that version and the old owner has no jobs in the tube, a second version completes the change.
+//! Two groups therefore never accept puts to one tube at the same time.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use trellis_types::{GroupId, TubeName};
 
-/// The groups of a sharded cluster, and the rules that assign tubes to them. Group 0 creates each new version, and
-/// every group replicates it.
+/// The groups of a sharded cluster, and the rules that assign tubes to them. Group 0 creates each
+/// new version, and every group replicates it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutingTable {
     /// Increases with every change.
@@ -35,7 +35,8 @@ pub struct GroupEntry {
     pub addresses: Vec<String>,
 }
 
-/// A cluster that was once a group, until a restored or recovered copy replaced it. An unsharded cluster is group 0.
+/// A cluster that was once a group, until a restored or recovered copy replaced it. An unsharded
+/// cluster is group 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplacedCluster {
     pub group: GroupId,
@@ -48,11 +49,12 @@ pub struct ReplacedCluster {
 pub struct RoutingRule {
     /// An exact tube name, or a prefix followed by `*`.
     pub pattern: String,
-    /// The owners. If there are several, a hash of each tube's name selects one. The list is empty while the rule is
-    /// being removed, and the next matching rule then decides.
+    /// The owners. If there are several, a hash of each tube's name selects one. The list is empty
+    /// while the rule is being removed, and the next matching rule then decides.
     pub to: Vec<GroupId>,
-    /// Set while the rule is pending: the owners until every group has this version of the table. No group accepts puts
-    /// to the tubes meanwhile. If the list is empty, the next matching rule decides.
+    /// Set while the rule is pending: the owners until every group has this version of the table.
+    /// No group accepts puts to the tubes meanwhile. If the list is empty, the next matching rule
+    /// decides.
     pub from: Option<Vec<GroupId>>,
 }
 
@@ -112,8 +114,8 @@ impl RoutingTable {
         owner.unwrap_or_default()
     }
 
-    /// Returns the rules that match the tube in order of precedence: the exact name, and then the prefixes from longest
-    /// to shortest.
+    /// Returns the rules that match the tube in order of precedence: the exact name, and then the
+    /// prefixes from longest to shortest.
     fn matching_rules<'a>(&'a self, tube: &'a TubeName) -> impl Iterator<Item = &'a RoutingRule> {
         let name = tube.as_str();
         let mut end = Bound::Included(name);
@@ -126,8 +128,8 @@ impl RoutingTable {
                     end = Bound::Excluded(prefix.as_str());
                     return Some(rule);
                 }
-                // This prefix does not match. Any remaining match must be a prefix of the part that it shares with the
-                // name.
+                // This prefix does not match. Any remaining match must be a prefix of the part that
+                // it shares with the name.
                 end = Bound::Included(name.get(..common_len)?);
             }
         });
@@ -136,12 +138,12 @@ impl RoutingTable {
 }
 
 impl RoutingRule {
-    /// Selects the tube's owner among `groups` by rendezvous hashing, so that a new group takes over only its share of
-    /// the tubes.
+    /// Selects the tube's owner among `groups` by rendezvous hashing, so that a new group takes
+    /// over only its share of the tubes.
     ///
-    /// Only the part of the name from the end of the prefix to the next dot is hashed, which keeps `acme.mail` and
-    /// `acme.mail-dead` together. The result must never change, or workers would look for existing jobs in the wrong
-    /// group.
+    /// Only the part of the name from the end of the prefix to the next dot is hashed, which keeps
+    /// `acme.mail` and `acme.mail-dead` together. The result must never change, or workers would
+    /// look for existing jobs in the wrong group.
     fn pick(&self, groups: &[GroupId], tube: &TubeName) -> Option<GroupId> {
         let prefix = self.pattern.strip_suffix('*').unwrap_or_default();
         let rest = tube.as_str().strip_prefix(prefix).unwrap_or_default();
@@ -240,7 +242,8 @@ mod tests {
         assert_eq!(table.next_owner(&tube), GroupId(1));
     }
 
-    /// Jobs stay in the group where they were put, so these owners must be the same in every release.
+    /// Jobs stay in the group where they were put, so these owners must be the same in every
+    /// release.
     #[test]
     fn hashing_tubes_to_groups_is_stable() {
         let table = |to: &[u16]| RoutingTable::new(1, Vec::new(), [rule("t.*", to, None)]);

@@ -1,4 +1,5 @@
-//! The rows of the replicated state: the form in which it is stored, hashed into the digest, and loaded.
+//! The rows of the replicated state: the form in which it is stored, hashed into the digest, and
+//! loaded.
 
 use std::sync::Arc;
 
@@ -17,8 +18,8 @@ use crate::{
 
 /// One row of the replicated state. [`Key`] describes each kind.
 ///
-/// The rows contain the whole state except job bodies and history records. [`Machine::load`](crate::Machine::load)
-/// rebuilds an equal machine from them.
+/// The rows contain the whole state except job bodies and history records.
+/// [`Machine::load`](crate::Machine::load) rebuilds an equal machine from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Row {
     Meta(MetaRow),
@@ -39,8 +40,8 @@ pub enum Row {
     Resumable(Box<ResumableRow>),
 }
 
-/// The single row with the cluster time, global counters and replicated settings. [`Setting`](crate::Setting) describes
-/// the settings.
+/// The single row with the cluster time, global counters and replicated settings.
+/// [`Setting`](crate::Setting) describes the settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaRow {
     /// The cluster time of the last applied entry.
@@ -49,8 +50,9 @@ pub struct MetaRow {
     pub next_job: u64,
     /// The ID of the next tube.
     pub next_tube: u64,
-    /// The next sequence number. One counter orders reservations, blocked reserves and buried jobs. It also supplies
-    /// the versions of queues and documents, and the IDs of message groups and history segments.
+    /// The next sequence number. One counter orders reservations, blocked reserves and buried jobs.
+    /// It also supplies the versions of queues and documents, and the IDs of message groups and
+    /// history segments.
     pub next_sequence: u64,
     /// The number of jobs created since the cluster was bootstrapped.
     pub total_jobs: u64,
@@ -64,10 +66,11 @@ pub struct MetaRow {
     pub feature_level: u32,
     /// The IDs of removed nodes, in ascending order. They can never open an incarnation again.
     pub retired: Vec<NodeId>,
-    /// Reservations with a lower sequence number were in progress during a cluster fault. It is 0 below feature
-    /// level 3.
+    /// Reservations with a lower sequence number were in progress during a cluster fault. It is 0
+    /// below feature level 3.
     pub fault_sequence: u64,
-    /// See [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth). It is 0 below feature level 3.
+    /// See [`LeaderCommand::ConfirmHealth`](crate::LeaderCommand::ConfirmHealth). It is 0 below
+    /// feature level 3.
     pub health_confirmed: Timestamp,
     /// The value of `next_job` when the cluster reached feature level 3, or 0 below that level.
     pub first_level_3_job: u64,
@@ -75,13 +78,13 @@ pub struct MetaRow {
     pub history_bytes_max: Option<u64>,
     /// 0 until the leader sets it.
     pub history_cluster_id: u64,
-    /// The periods that do not count toward retention, oldest first. Each restore from a backup adds one. Empty below
-    /// feature level 4.
+    /// The periods that do not count toward retention, oldest first. Each restore from a backup
+    /// adds one. Empty below feature level 4.
     pub retention_pauses: Vec<RetentionPause>,
     /// 0 if there is no such limit, and below feature level 4.
     pub default_messages_max: u64,
-    /// The clusters that this one descends from, and those that were replaced as other groups, oldest first. Empty
-    /// below feature level 4.
+    /// The clusters that this one descends from, and those that were replaced as other groups,
+    /// oldest first. Empty below feature level 4.
     pub replaced_clusters: Vec<ReplacedCluster>,
 }
 
@@ -90,13 +93,14 @@ pub struct MetaRow {
 pub struct RetentionPause {
     /// When the backup was taken.
     pub from: Timestamp,
-    /// The time of the restored cluster's first entry. It equals `from` until that entry is applied.
+    /// The time of the restored cluster's first entry. It equals `from` until that entry is
+    /// applied.
     pub until: Timestamp,
 }
 
 impl MetaRow {
-    /// Raises the feature level. A lower value is ignored, because the log may already contain entries that need the
-    /// current level.
+    /// Raises the feature level. A lower value is ignored, because the log may already contain
+    /// entries that need the current level.
     ///
     /// Only this row changes, so a restore can apply it directly to the rows of a backup.
     pub fn raise_level(&mut self, level: u32) {
@@ -113,12 +117,13 @@ impl MetaRow {
         self.feature_level = before.max(level);
     }
 
-    /// Skips job IDs and sequence numbers that a lost cluster may have assigned, after a restore or recovery. Clients
-    /// remember both: they see sequence numbers as the versions of queues and documents, and as the bounds of
-    /// selections.
+    /// Skips job IDs and sequence numbers that a lost cluster may have assigned, after a restore or
+    /// recovery. Clients remember both: they see sequence numbers as the versions of queues and
+    /// documents, and as the bounds of selections.
     pub fn skip_ids(&mut self, count: u64) {
         self.next_job = self.next_job.saturating_add(count);
-        // Cap this gap, so that sequence numbers stay within the 53 bits of a JSON number after repeated restores.
+        // Cap this gap, so that sequence numbers stay within the 53 bits of a JSON number after
+        // repeated restores.
         self.next_sequence = self.next_sequence.saturating_add(count.min(1 << 40));
     }
 
@@ -150,7 +155,8 @@ impl MetaRow {
         open.map(|pause| pause.until = now).is_some()
     }
 
-    /// Returns the end of a retention period that began at `since`, extended by the pauses that overlap it.
+    /// Returns the end of a retention period that began at `since`, extended by the pauses that
+    /// overlap it.
     pub(crate) fn retention_end(&self, since: Timestamp, retention: Seconds) -> Timestamp {
         let extend = |end: Timestamp, pause: &RetentionPause| {
             if pause.from < end {
@@ -170,13 +176,14 @@ impl MetaRow {
 pub struct TubeRow {
     pub id: TubeId,
     pub name: TubeName,
-    /// The incarnations whose sessions use or watch the tube, in ascending order. From feature level 4, this may
-    /// include the all-zero incarnation, which keeps a paused tube until its pause ends.
+    /// The incarnations whose sessions use or watch the tube, in ascending order. From feature
+    /// level 4, this may include the all-zero incarnation, which keeps a paused tube until its
+    /// pause ends.
     pub references: Vec<IncarnationId>,
     /// The length of the current pause, or 0 if the tube is not paused.
     pub pause: Seconds,
-    /// When the current pause ends. If the tube is not paused, it is when the last pause ended, or 0 if that is not
-    /// recorded, as below feature level 4.
+    /// When the current pause ends. If the tube is not paused, it is when the last pause ended, or
+    /// 0 if that is not recorded, as below feature level 4.
     pub pause_until: Timestamp,
     /// The number of jobs put into the tube since it was created.
     pub total_jobs: u64,
@@ -197,12 +204,13 @@ pub struct JobRow {
     pub priority: Priority,
     /// The delay that was last requested.
     pub delay: Seconds,
-    /// The time to run. From feature level 3, 0 means that a message uses its queue's processing timeout.
+    /// The time to run. From feature level 3, 0 means that a message uses its queue's processing
+    /// timeout.
     pub ttr: Seconds,
     pub created: Timestamp,
     pub state: JobState,
-    /// When a ready job became ready. 0 in other states, if it has been ready since it was created, and below feature
-    /// level 4.
+    /// When a ready job became ready. 0 in other states, if it has been ready since it was created,
+    /// and below feature level 4.
     pub ready_since: Timestamp,
     /// The number of reservations so far. It is also the fencing token of the current one.
     pub reserves: u32,
@@ -219,7 +227,8 @@ pub struct JobRow {
     pub body_crc: u32,
     /// See [`Message::trailer_bytes`](crate::managed::Message::trailer_bytes).
     pub trailer_bytes: u32,
-    /// The worker that has pulled the message, or whose reservation of it is orphaned. Recorded from feature level 3.
+    /// The worker that has pulled the message, or whose reservation of it is orphaned. Recorded
+    /// from feature level 3.
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
@@ -232,8 +241,8 @@ pub enum JobState {
         until: Timestamp,
     },
     Reserved {
-        /// The session that holds the job. It is [`SessionId::ORPHAN`] for an orphaned reservation, and the default ID
-        /// for a message lease, which has no session.
+        /// The session that holds the job. It is [`SessionId::ORPHAN`] for an orphaned reservation,
+        /// and the default ID for a message lease, which has no session.
         holder: SessionId,
         /// The TTR expires once cluster time is past this deadline.
         deadline: Timestamp,
@@ -241,7 +250,8 @@ pub enum JobState {
         sequence: u64,
         /// 0 if the reservation was made below feature level 2, or if a `touch` took it over.
         reserved_at: Timestamp,
-        /// The TTR that was granted when the reservation began. It is 0 in a plain tube and below feature level 3.
+        /// The TTR that was granted when the reservation began. It is 0 in a plain tube and below
+        /// feature level 3.
         initial_ttr: Seconds,
     },
     Buried {
@@ -250,8 +260,8 @@ pub enum JobState {
     },
 }
 
-/// The stored form of a node's latest incarnation. The row remains after the incarnation ends, so that its epoch cannot
-/// be opened again.
+/// The stored form of a node's latest incarnation. The row remains after the incarnation ends, so
+/// that its epoch cannot be opened again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IncarnationRow {
     pub node: NodeId,

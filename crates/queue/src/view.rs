@@ -1,4 +1,5 @@
-//! Read-only views of the state, which queries such as `stats`, `stats-job` and `stats-tube` return.
+//! Read-only views of the state, which queries such as `stats`, `stats-job` and `stats-tube`
+//! return.
 
 use trellis_types::{Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, SessionId, TubeName};
 
@@ -80,8 +81,8 @@ pub struct ServerView {
     pub feature_level: u32,
 }
 
-/// A tube that a pending routing rule assigns to another group, but that cannot move because it has jobs or is a
-/// managed queue.
+/// A tube that a pending routing rule assigns to another group, but that cannot move because it has
+/// jobs or is a managed queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MisplacedTube {
     pub name: TubeName,
@@ -105,10 +106,12 @@ pub struct IncarnationView {
     pub suspended: bool,
 }
 
-/// The position at which a listing of messages continues. The meaning of the sort keys depends on the listing.
+/// The position at which a listing of messages continues. The meaning of the sort keys depends on
+/// the listing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageCursor {
-    /// The message group's ID, or 0 for messages without a key and in listings that are not grouped by key.
+    /// The message group's ID, or 0 for messages without a key and in listings that are not grouped
+    /// by key.
     pub message_group: u64,
     /// The first sort key: a priority, a due time or a burial sequence number.
     pub primary: u64,

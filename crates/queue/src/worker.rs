@@ -39,7 +39,8 @@ pub enum Protocol {
     Sqs = 5,
 }
 
-/// The stored form of the worker that a session has described with [`Command::Identify`](crate::Command::Identify).
+/// The stored form of the worker that a session has described with
+/// [`Command::Identify`](crate::Command::Identify).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkerRow {
     pub session: SessionId,

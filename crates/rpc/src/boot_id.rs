@@ -1,11 +1,13 @@
 //! Boot IDs, which distinguish two processes that use the same node ID.
 //!
-//! If a data directory is copied, two processes can claim to be one node, and the cluster must not count the votes or
-//! acknowledgements of both. Each process therefore generates a random [`BootId`] and sends it with its requests. A
-//! receiver accepts the first boot ID that it sees for a node, and rejects requests with any other.
+//! If a data directory is copied, two processes can claim to be one node, and the cluster must not
+//! count the votes or acknowledgements of both. Each process therefore generates a random
+//! [`BootId`] and sends it with its requests. A receiver accepts the first boot ID that it sees for
+//! a node, and rejects requests with any other.
 //!
-//! A restart changes the boot ID too. A rejection therefore marks the node as a *suspect*. A membership task then
-//! checks which process runs at the node's address, and accepts that one. See ADR 0010.
+//! A restart changes the boot ID too. A rejection therefore marks the node as a *suspect*. A
+//! membership task then checks which process runs at the node's address, and accepts that one. See
+//! ADR 0010.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -48,8 +50,8 @@ pub(crate) enum BootIdError {
     WrongReceiver,
 }
 
-/// The boot ID that this process accepts for each node: the first that it has seen, until [`Self::accept`] replaces it.
-/// Clones share their state.
+/// The boot ID that this process accepts for each node: the first that it has seen, until
+/// [`Self::accept`] replaces it. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct PeerBootIds(Arc<Inner>);
 
@@ -57,8 +59,8 @@ pub struct PeerBootIds(Arc<Inner>);
 struct Inner {
     own: BootId,
     accepted: Mutex<BTreeMap<NodeId, BootId>>,
-    /// The nodes whose requests were rejected, and whose addresses should be checked. The flag is set if one of the
-    /// rejections was a [`BootIdError::WrongSender`].
+    /// The nodes whose requests were rejected, and whose addresses should be checked. The flag is
+    /// set if one of the rejections was a [`BootIdError::WrongSender`].
     suspects: Mutex<BTreeMap<NodeId, bool>>,
     suspect_added: Notify,
 }
@@ -82,14 +84,14 @@ impl PeerBootIds {
         accepted.get(&node).copied().unwrap_or_default()
     }
 
-    /// Makes `boot_id` the accepted boot ID of `node`. After [`BootId::UNKNOWN`], the next boot ID that the node sends
-    /// is accepted.
+    /// Makes `boot_id` the accepted boot ID of `node`. After [`BootId::UNKNOWN`], the next boot ID
+    /// that the node sends is accepted.
     pub fn accept(&self, node: NodeId, boot_id: BootId) {
         self.0.accepted.lock().insert(node, boot_id);
     }
 
-    /// Checks a request from node `from`. `boot_id` is the sender's, and `expected` is the one that the sender believes
-    /// this process to have.
+    /// Checks a request from node `from`. `boot_id` is the sender's, and `expected` is the one that
+    /// the sender believes this process to have.
     ///
     /// If the check fails, `from` becomes a suspect.
     pub(crate) fn check(
@@ -117,8 +119,8 @@ impl PeerBootIds {
         Err(error)
     }
 
-    /// Waits until there are suspects, then removes and returns them. Each has a flag that is set if a request came
-    /// from a process other than the accepted one.
+    /// Waits until there are suspects, then removes and returns them. Each has a flag that is set
+    /// if a request came from a process other than the accepted one.
     pub async fn wait_for_suspects(&self) -> BTreeMap<NodeId, bool> {
         loop {
             let suspects = std::mem::take(&mut *self.0.suspects.lock());

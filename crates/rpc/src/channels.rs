@@ -1,7 +1,7 @@
 //! gRPC channels to other nodes.
 //!
-//! [`Peers`] keeps a separate HTTP/2 connection for each node and [`ChannelKind`], so that bulk transfers such as
-//! snapshots cannot delay heartbeats.
+//! [`Peers`] keeps a separate HTTP/2 connection for each node and [`ChannelKind`], so that bulk
+//! transfers such as snapshots cannot delay heartbeats.
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
@@ -21,12 +21,13 @@ use crate::{
 
 /// Both the HTTP/2 keepalive interval and the time allowed for its acknowledgement.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// The HTTP/2 flow control window of a stream. It holds several full log entries, so replication rarely waits for
-/// window updates.
+/// The HTTP/2 flow control window of a stream. It holds several full log entries, so replication
+/// rarely waits for window updates.
 const STREAM_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 32 * 1024 * 1024;
-/// The flow control windows of [`ChannelKind::Clients`]. Unread data counts against both. The connection's window is
-/// the largest that HTTP/2 allows, and covers [`API_CONNECTIONS_MAX`] stalled streams.
+/// The flow control windows of [`ChannelKind::Clients`]. Unread data counts against both. The
+/// connection's window is the largest that HTTP/2 allows, and covers [`API_CONNECTIONS_MAX`]
+/// stalled streams.
 const CLIENT_STREAM_WINDOW_BYTES: u32 = 128 * 1024;
 const CLIENT_CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
 const _: () = assert!(
@@ -34,8 +35,8 @@ const _: () = assert!(
         < CLIENT_CONNECTION_WINDOW_BYTES as usize
 );
 
-/// The kind of traffic on a connection. Each kind has its own connection, so that bulk traffic cannot delay urgent
-/// messages.
+/// The kind of traffic on a connection. Each kind has its own connection, so that bulk traffic
+/// cannot delay urgent messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChannelKind {
     /// Log entries.
@@ -46,7 +47,8 @@ pub enum ChannelKind {
     Snapshot,
     /// The forward stream: a node's batches to the leader, and the leader's pings.
     Forward,
-    /// Requests and workers that are forwarded to another group. Each stream is read as slowly as its client reads.
+    /// Requests and workers that are forwarded to another group. Each stream is read as slowly as
+    /// its client reads.
     Clients,
     /// All other calls, such as read index requests, hellos and membership changes.
     Control,
@@ -59,7 +61,8 @@ pub enum Reachability {
     Connected,
     /// The host is up, but no process listens on the port.
     Refused,
-    /// Any other failure: the name does not resolve, the host is down, or the network is partitioned.
+    /// Any other failure: the name does not resolve, the host is down, or the network is
+    /// partitioned.
     Unreachable,
 }
 
@@ -68,7 +71,8 @@ pub type PeerChannel = InterceptedService<Channel, IdentityInterceptor>;
 
 /// This node's connections to other nodes, one per node and [`ChannelKind`].
 ///
-/// A connection is opened on first use. After it breaks, the next request resolves the name again and reconnects.
+/// A connection is opened on first use. After it breaks, the next request resolves the name again
+/// and reconnects.
 #[derive(Clone)]
 pub struct Peers {
     identity: SharedIdentity,
@@ -103,11 +107,11 @@ impl Peers {
         &self.identity
     }
 
-    /// Returns the channel of this kind to `node` at `address` (host:port). A cached channel to another address is
-    /// replaced.
+    /// Returns the channel of this kind to `node` at `address` (host:port). A cached channel to
+    /// another address is replaced.
     ///
-    /// `NodeId(0)` addresses whichever node listens there. Such a channel is not cached, and works only for methods
-    /// that are exempt from the check of the receiver's ID.
+    /// `NodeId(0)` addresses whichever node listens there. Such a channel is not cached, and works
+    /// only for methods that are exempt from the check of the receiver's ID.
     ///
     /// # Errors
     ///
@@ -138,7 +142,8 @@ impl Peers {
         Ok(InterceptedService::new(channel, interceptor))
     }
 
-    /// Returns a client for the node's `Raft` service. The arguments and errors are those of [`Self::channel`].
+    /// Returns a client for the node's `Raft` service. The arguments and errors are those of
+    /// [`Self::channel`].
     pub fn raft_client(
         &self,
         node: NodeId,
@@ -150,7 +155,8 @@ impl Peers {
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// Returns a client for the node's `Peer` service. The arguments and errors are those of [`Self::channel`].
+    /// Returns a client for the node's `Peer` service. The arguments and errors are those of
+    /// [`Self::channel`].
     pub fn peer_client(
         &self,
         node: NodeId,
@@ -184,20 +190,21 @@ impl Peers {
         )
     }
 
-    /// Drops the cached channels to `node`, which close once they are unused. Also forgets its boot ID, so that the
-    /// next process with its node ID is accepted.
+    /// Drops the cached channels to `node`, which close once they are unused. Also forgets its boot
+    /// ID, so that the next process with its node ID is accepted.
     pub fn forget(&self, node: NodeId) {
         self.identity.boot_ids().accept(node, BootId::UNKNOWN);
         self.channels.lock().retain(|(id, _), _| *id != node);
     }
 
-    /// Whether the host at `address` is up but refuses connections, which indicates that the process has exited (design
-    /// 14). Returns false for a host that does not respond.
+    /// Whether the host at `address` is up but refuses connections, which indicates that the
+    /// process has exited (design 14). Returns false for a host that does not respond.
     pub async fn is_connection_refused(&self, address: &str) -> bool {
         self.probe(address).await == Reachability::Refused
     }
 
-    /// Tests whether `address` accepts a new connection. Over TCP this takes at most one second after name resolution.
+    /// Tests whether `address` accepts a new connection. Over TCP this takes at most one second
+    /// after name resolution.
     pub async fn probe(&self, address: &str) -> Reachability {
         match self.network.probe(address).await {
             Ok(_) => Reachability::Connected,
@@ -222,12 +229,13 @@ impl Interceptor for IdentityInterceptor {
     }
 }
 
-/// Returns a gRPC server builder with the keepalive and default window settings that [`Peers`] uses.
+/// Returns a gRPC server builder with the keepalive and default window settings that [`Peers`]
+/// uses.
 pub fn server_builder() -> Server {
     Server::builder()
         .tcp_nodelay(true)
-        // A process that resumes after a pause finds many requests that were canceled meanwhile. The default limit
-        // would close the connection.
+        // A process that resumes after a pause finds many requests that were canceled meanwhile.
+        // The default limit would close the connection.
         .http2_max_pending_accept_reset_streams(Some(4_096))
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))

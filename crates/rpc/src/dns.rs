@@ -1,7 +1,7 @@
 //! Resolves the host names of peers, and falls back to cached addresses when DNS is slow or fails.
 //!
-//! Every call starts a lookup, or joins the one in progress, so a changed address is noticed. A lookup runs in its own
-//! task and fills the cache even if its callers have timed out.
+//! Every call starts a lookup, or joins the one in progress, so a changed address is noticed. A
+//! lookup runs in its own task and fills the cache even if its callers have timed out.
 
 use std::{collections::HashMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -9,17 +9,18 @@ use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{net::lookup_host, sync::watch, time::timeout};
 
-/// How long a caller waits for a lookup if the name has cached addresses. A resolver tries its second server only after
-/// several seconds (resolv.conf(5)), which is too long for a cluster that has lost its leader.
+/// How long a caller waits for a lookup if the name has cached addresses. A resolver tries its
+/// second server only after several seconds (resolv.conf(5)), which is too long for a cluster that
+/// has lost its leader.
 const CACHED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long a caller waits for a name without cached addresses. It is below the one-second timeout of short peer
-/// requests, so that their error can name DNS as the cause. The lookup continues, and a later connection attempt uses
-/// its result.
+/// How long a caller waits for a name without cached addresses. It is below the one-second timeout
+/// of short peer requests, so that their error can name DNS as the cause. The lookup continues, and
+/// a later connection attempt uses its result.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// At this size the cache is cleared, except for lookups in progress. It exceeds the number of current and former
-/// members of any cluster.
+/// At this size the cache is cleared, except for lookups in progress. It exceeds the number of
+/// current and former members of any cluster.
 const ENTRIES_MAX: usize = 1_000;
 
 /// The addresses of a name, or the resolver's error message.
@@ -38,7 +39,8 @@ pub(crate) struct DnsCache {
 struct DnsEntry {
     /// The result of the latest successful lookup; empty if there was none.
     cached: Vec<SocketAddr>,
-    /// The lookup in progress. All callers share it, because each lookup blocks a thread until it completes.
+    /// The lookup in progress. All callers share it, because each lookup blocks a thread until it
+    /// completes.
     lookup: Option<watch::Receiver<Option<LookupResult>>>,
 }
 
@@ -67,8 +69,8 @@ impl DnsCache {
         }
     }
 
-    /// Resolves `address` (host:port) to at least one socket address. If the lookup is slow or fails, returns the
-    /// cached addresses.
+    /// Resolves `address` (host:port) to at least one socket address. If the lookup is slow or
+    /// fails, returns the cached addresses.
     ///
     /// # Errors
     ///
@@ -97,7 +99,8 @@ impl DnsCache {
         Ok(cached)
     }
 
-    /// Starts a lookup unless one is in progress. Returns the cached addresses and a receiver for the lookup's result.
+    /// Starts a lookup unless one is in progress. Returns the cached addresses and a receiver for
+    /// the lookup's result.
     fn start_lookup(
         &self,
         address: &str,
@@ -179,8 +182,8 @@ mod tests {
         assert_eq!(lookup_count, 2, "callers share the lookup in progress");
     }
 
-    /// If the resolver needs 5 s to fall back to its second server, bootstrap is delayed by that time but still
-    /// succeeds.
+    /// If the resolver needs 5 s to fall back to its second server, bootstrap is delayed by that
+    /// time but still succeeds.
     #[tokio::test(start_paused = true)]
     async fn a_lookup_that_outlasts_its_caller_serves_a_later_one() {
         let cache = DnsCache::with_resolver(|_| {

@@ -1,9 +1,10 @@
 //! Identifies the sender and the intended receiver of requests between nodes.
 //!
-//! An address does not identify a node: a replacement, a node of another cluster or a process with a copied data
-//! directory can take it over. None of them may vote or acknowledge entries on the node's behalf. The client therefore
-//! writes its cluster ID, both node IDs and both [`BootId`]s, as far as it knows them, into the gRPC metadata. On the
-//! server, [`IdentityGuard`] checks them before any service sees the request. See design 12.2 and ADR 0010.
+//! An address does not identify a node: a replacement, a node of another cluster or a process with
+//! a copied data directory can take it over. None of them may vote or acknowledge entries on the
+//! node's behalf. The client therefore writes its cluster ID, both node IDs and both [`BootId`]s,
+//! as far as it knows them, into the gRPC metadata. On the server, [`IdentityGuard`] checks them
+//! before any service sees the request. See design 12.2 and ADR 0010.
 
 use std::{
     fmt,
@@ -82,8 +83,8 @@ pub struct Identity {
     pub node: NodeId,
 }
 
-/// This process's [`Identity`] and the boot IDs that it accepts from other nodes. Clones share their state, because the
-/// cluster ID can be set after startup.
+/// This process's [`Identity`] and the boot IDs that it accepts from other nodes. Clones share
+/// their state, because the cluster ID can be set after startup.
 #[derive(Clone, Debug)]
 pub struct SharedIdentity {
     identity: Arc<RwLock<Identity>>,
@@ -110,13 +111,14 @@ impl SharedIdentity {
         *self.identity.read()
     }
 
-    /// Sets the cluster ID after the node has durably bound itself to `cluster`. [`ClusterId::NONE`] unbinds it.
+    /// Sets the cluster ID after the node has durably bound itself to `cluster`.
+    /// [`ClusterId::NONE`] unbinds it.
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.identity.write().cluster = cluster;
     }
 
-    /// Whether [`IdentityGuard`] has rejected a request because of its cluster ID. This suggests that another cluster
-    /// has a member at this node's address.
+    /// Whether [`IdentityGuard`] has rejected a request because of its cluster ID. This suggests
+    /// that another cluster has a member at this node's address.
     pub fn saw_foreign_request(&self) -> bool {
         self.saw_foreign_request.load(Ordering::Relaxed)
     }
@@ -125,8 +127,8 @@ impl SharedIdentity {
         &self.boot_ids
     }
 
-    /// Adds the IDs of this node and of the receiver `to` to a request. With `NodeId(0)`, the request names no
-    /// receiver.
+    /// Adds the IDs of this node and of the receiver `to` to a request. With `NodeId(0)`, the
+    /// request names no receiver.
     pub(crate) fn write_metadata(
         &self,
         metadata: &mut MetadataMap,
@@ -163,7 +165,8 @@ pub fn sender_node(metadata: &MetadataMap) -> Option<NodeId> {
     parse_node_id(metadata.get(FROM_KEY)?.to_str().ok()?)
 }
 
-/// Returns the cluster ID of a request's sender, or `None` if the sender is unbound or sent no valid ID.
+/// Returns the cluster ID of a request's sender, or `None` if the sender is unbound or sent no
+/// valid ID.
 pub fn sender_cluster(metadata: &MetadataMap) -> Option<ClusterId> {
     let cluster = ClusterId::parse(metadata.get(CLUSTER_KEY)?.to_str().ok()?)?;
     (cluster != ClusterId::NONE).then_some(cluster)
@@ -192,7 +195,8 @@ type RemovedPredicate = dyn Fn(NodeId) -> bool + Send + Sync;
 /// It checks these conditions in order:
 ///
 /// - The sender was removed from the cluster: `PERMISSION_DENIED` (see [`is_sender_removed`]).
-/// - The cluster ID is wrong or missing, or this node is unbound: `FAILED_PRECONDITION`, with both IDs in the message.
+/// - The cluster ID is wrong or missing, or this node is unbound: `FAILED_PRECONDITION`, with both
+///   IDs in the message.
 /// - The receiver's node ID is wrong or missing: `NOT_FOUND`.
 /// - Another process is accepted as the sending node: `FAILED_PRECONDITION`.
 /// - The request is addressed to another process of this node: `ABORTED`.
@@ -209,9 +213,10 @@ pub struct IdentityGuard {
 impl IdentityGuard {
     /// Creates a guard for the local `identity`.
     ///
-    /// Methods in `any_target_paths`, such as `/trellis.v1.Peer/Join`, skip the check of the receiver's node ID. Those
-    /// in `any_cluster_paths` also skip the cluster and boot ID checks, so their handlers must validate the caller.
-    /// `removed` returns whether a node has been permanently removed.
+    /// Methods in `any_target_paths`, such as `/trellis.v1.Peer/Join`, skip the check of the
+    /// receiver's node ID. Those in `any_cluster_paths` also skip the cluster and boot ID checks,
+    /// so their handlers must validate the caller. `removed` returns whether a node has been
+    /// permanently removed.
     pub fn new(
         identity: SharedIdentity,
         any_target_paths: &'static [&'static str],
@@ -234,8 +239,8 @@ impl IdentityGuard {
             .and_then(ClusterId::parse)
             .unwrap_or(ClusterId::NONE);
         let from = header(FROM_KEY).and_then(parse_node_id);
-        // A cluster that replaced another has removed all nodes of the old one, which may still be running. Their
-        // requests must not be rejected as coming from removed nodes.
+        // A cluster that replaced another has removed all nodes of the old one, which may still be
+        // running. Their requests must not be rejected as coming from removed nodes.
         let is_same_or_unbound =
             sender_cluster_id == cluster || sender_cluster_id == ClusterId::NONE;
         if is_same_or_unbound && from.is_some_and(|from| (self.is_removed)(from)) {
@@ -408,7 +413,8 @@ mod tests {
         assert!(guard().check("/Bind", &headers_for(6, 666, 1)).is_ok());
     }
 
-    /// Returns the headers that node 2, with `boot_id`, sends to node 1, whose boot ID it believes to be `to`.
+    /// Returns the headers that node 2, with `boot_id`, sends to node 1, whose boot ID it believes
+    /// to be `to`.
     fn headers_with_boot_ids(boot_id: u64, to: u64) -> http::HeaderMap {
         let identity = Identity {
             node: NodeId(2),

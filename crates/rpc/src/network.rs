@@ -31,18 +31,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stream of accepted connections.
 pub type Incoming = BoxStream<'static, io::Result<PeerStream>>;
 
-/// Opens and accepts connections between nodes. Production uses TCP or TLS, and the simulation has its own
-/// implementation.
+/// Opens and accepts connections between nodes. Production uses TCP or TLS, and the simulation has
+/// its own implementation.
 pub trait Network: Send + Sync + 'static {
     /// Resolves `address` (host:port) and connects to it.
     ///
-    /// The error is [`io::ErrorKind::ConnectionRefused`] if the host is up but no process listens, and
-    /// [`io::ErrorKind::NotFound`] if the name cannot be resolved. If the host does not respond, the call fails with
-    /// another error within about two seconds.
+    /// The error is [`io::ErrorKind::ConnectionRefused`] if the host is up but no process listens,
+    /// and [`io::ErrorKind::NotFound`] if the name cannot be resolved. If the host does not
+    /// respond, the call fails with another error within about two seconds.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>>;
 
-    /// Tests whether `address` accepts connections, without sending any data. The errors are those of
-    /// [`Self::connect`].
+    /// Tests whether `address` accepts connections, without sending any data. The errors are those
+    /// of [`Self::connect`].
     fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
         self.connect(address).map_ok(drop).boxed()
     }
@@ -50,7 +50,8 @@ pub trait Network: Send + Sync + 'static {
     /// Listens on `address`. Fails if the port cannot be bound.
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>>;
 
-    /// Returns the TLS mode and the addresses for which it fell back to plaintext. The default reports that TLS is off.
+    /// Returns the TLS mode and the addresses for which it fell back to plaintext. The default
+    /// reports that TLS is off.
     fn tls_status(&self) -> TlsStatus {
         TlsStatus::default()
     }
@@ -61,7 +62,8 @@ pub trait Network: Send + Sync + 'static {
 pub struct TlsStatus {
     /// This node's `peer_tls` setting.
     pub mode: TlsMode,
-    /// For each address that is reached in plaintext although it seems to support TLS, why the handshake failed.
+    /// For each address that is reached in plaintext although it seems to support TLS, why the
+    /// handshake failed.
     pub fallback_reasons: BTreeMap<String, String>,
 }
 
@@ -73,7 +75,8 @@ pub struct TcpNetwork {
 }
 
 impl TcpNetwork {
-    /// Accepts connections only from the addresses in `allow`. Others are closed before any data is read.
+    /// Accepts connections only from the addresses in `allow`. Others are closed before any data is
+    /// read.
     pub fn with_allow_list(allow: AllowList) -> Self {
         Self {
             dns: DnsCache::default(),
@@ -135,8 +138,8 @@ fn is_allowed(allow: &AllowList, stream: &TcpStream, refusal_log: &RateLimitedLo
     allowed
 }
 
-/// Tries all addresses at once and returns the first connection. An unresponsive address, which is common with IPv6,
-/// then cannot use up the timeout of the others.
+/// Tries all addresses at once and returns the first connection. An unresponsive address, which is
+/// common with IPv6, then cannot use up the timeout of the others.
 async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempts = addresses
         .into_iter()

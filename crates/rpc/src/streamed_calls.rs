@@ -1,8 +1,8 @@
 //! Makes frequent unary calls over reusable streams.
 //!
-//! A unary gRPC call costs headers, trailers and a task on each side. A request on an open stream costs one write. Each
-//! stream carries one call at a time, and is discarded if that call fails or is canceled, so a reply can never be
-//! mistaken for that of a later request.
+//! A unary gRPC call costs headers, trailers and a task on each side. A request on an open stream
+//! costs one write. Each stream carries one call at a time, and is discarded if that call fails or
+//! is canceled, so a reply can never be mistaken for that of a later request.
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -12,14 +12,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 use trellis_types::NodeId;
 
-/// No stream is reused after this time. The receiver checks the sender's identity only when a stream opens, and the
-/// receiver's address may have changed.
+/// No stream is reused after this time. The receiver checks the sender's identity only when a
+/// stream opens, and the receiver's address may have changed.
 const STREAM_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The number of streams per node that are kept for reuse.
 const IDLE_STREAMS_MAX: usize = 4;
 
-/// How long a node that lacks the streaming method gets unary calls before the method is tried again.
+/// How long a node that lacks the streaming method gets unary calls before the method is tried
+/// again.
 const UNARY_PERIOD: Duration = Duration::from_secs(10);
 
 /// The reusable streams of one method whose calls are safe to repeat.
@@ -44,8 +45,8 @@ impl<Request, Reply> Default for StreamedCalls<Request, Reply> {
 }
 
 impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
-    /// Sends `request` to `node` on an idle stream, or else on one that `open` creates. If the node does not implement
-    /// the streaming method, this uses `unary` instead.
+    /// Sends `request` to `node` on an idle stream, or else on one that `open` creates. If the node
+    /// does not implement the streaming method, this uses `unary` instead.
     pub async fn call<Open, Unary>(
         &self,
         node: NodeId,
@@ -60,7 +61,8 @@ impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
         if self.is_unary(node) {
             return Ok(unary(request).await?.into_inner());
         }
-        // An idle stream may have broken, for example in a restart of the node. The call is then repeated on a new one.
+        // An idle stream may have broken, for example in a restart of the node. The call is then
+        // repeated on a new one.
         if let Some(stream) = self.take(node)
             && stream.requests.try_send(request.clone()).is_ok()
             && let Ok(reply) = self.receive(node, stream).await
@@ -101,7 +103,8 @@ impl<Request: Clone, Reply> StreamedCalls<Request, Reply> {
         streams.pop()
     }
 
-    /// Waits for the reply to the request that was sent on `stream`, and then keeps the stream for reuse.
+    /// Waits for the reply to the request that was sent on `stream`, and then keeps the stream for
+    /// reuse.
     async fn receive(
         &self,
         node: NodeId,

@@ -1,8 +1,8 @@
 //! Mutual TLS for connections between nodes.
 //!
-//! With `peer_tls = "required"`, all connections use TLS. With `"both"`, which allows a rolling migration, the listener
-//! accepts TLS and plaintext on the same port, and an outgoing connection falls back to plaintext if the handshake
-//! fails, but not if it times out.
+//! With `peer_tls = "required"`, all connections use TLS. With `"both"`, which allows a rolling
+//! migration, the listener accepts TLS and plaintext on the same port, and an outgoing connection
+//! falls back to plaintext if the handshake fails, but not if it times out.
 
 use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -18,11 +18,12 @@ use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_
 
 use crate::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 
-/// The timeout for a TLS handshake. It is generous because on busy machines both sides wait for the CPU.
+/// The timeout for a TLS handshake. It is generous because on busy machines both sides wait for the
+/// CPU.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The maximum number of concurrent incoming handshakes. It exceeds the number of connections that the members of a
-/// large cluster open to one node.
+/// The maximum number of concurrent incoming handshakes. It exceeds the number of connections that
+/// the members of a large cluster open to one node.
 const HANDSHAKES_MAX: usize = 64;
 
 /// A [`Network`] that adds TLS to TCP. Clones share their state.
@@ -37,13 +38,14 @@ struct Inner {
     /// See [`TlsStatus::fallback_reasons`].
     fallback_reasons: Mutex<BTreeMap<String, String>>,
     outgoing_log: RateLimitedLog,
-    /// A separate log, because the frequent retries of outgoing connections would hide the rarer incoming refusals.
+    /// A separate log, because the frequent retries of outgoing connections would hide the rarer
+    /// incoming refusals.
     incoming_log: RateLimitedLog,
 }
 
 impl TlsNetwork {
-    /// Unless TLS is `required`, plaintext connections are accepted, and an outgoing connection falls back to plaintext
-    /// if its handshake fails.
+    /// Unless TLS is `required`, plaintext connections are accepted, and an outgoing connection
+    /// falls back to plaintext if its handshake fails.
     pub fn new(tcp: TcpNetwork, tls: PeerTls, required: bool) -> Self {
         Self(Arc::new(Inner {
             tcp,
@@ -71,7 +73,8 @@ impl Network for TlsNetwork {
                     return Ok(PeerStream::new(stream));
                 }
                 Ok(Err(error)) => error,
-                // A peer that does not respond to the handshake would not respond to plaintext either.
+                // A peer that does not respond to the handshake would not respond to plaintext
+                // either.
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
             };
             if this.0.required {
@@ -83,8 +86,8 @@ impl Network for TlsNetwork {
                     format!("cannot establish TLS: {error}"),
                 ));
             }
-            // A peer that has not enabled TLS yet is expected, and its own reports show that. Record only the other
-            // failures.
+            // A peer that has not enabled TLS yet is expected, and its own reports show that.
+            // Record only the other failures.
             if !error.peer_is_plaintext {
                 this.0
                     .outgoing_log
@@ -158,8 +161,8 @@ impl Network for TlsNetwork {
 }
 
 impl TlsNetwork {
-    /// Detects whether an incoming connection uses TLS, and if so performs the handshake. Returns `None` if the
-    /// connection is closed or rejected.
+    /// Detects whether an incoming connection uses TLS, and if so performs the handshake. Returns
+    /// `None` if the connection is closed or rejected.
     async fn accept(&self, stream: TcpStream) -> Option<PeerStream> {
         let from = stream.peer_addr().ok()?.ip();
         let log_refusal = |reason: &dyn fmt::Display| {

@@ -25,8 +25,8 @@ const TEXT_CHARS_MAX: usize = 1_000;
 /// The limit for the description of a change, which fits all message IDs that a request may have.
 const CHANGE_CHARS_MAX: usize = 8_000;
 
-/// One line of the audit log. It is written when this is dropped, because a change can take effect even if its client
-/// disconnects before the response.
+/// One line of the audit log. It is written when this is dropped, because a change can take effect
+/// even if its client disconnects before the response.
 pub struct AuditEntry<'a> {
     caller: &'a Caller,
     operation: String,
@@ -53,8 +53,8 @@ impl<'a> AuditEntry<'a> {
         self.change = Some(one_line(&change.to_string(), CHANGE_CHARS_MAX));
     }
 
-    /// Writes the line of a request that lacks a permission. Requests without a valid token are logged elsewhere at a
-    /// limited rate, because anyone can send them.
+    /// Writes the line of a request that lacks a permission. Requests without a valid token are
+    /// logged elsewhere at a limited rate, because anyone can send them.
     pub fn refuse(mut self) {
         self.result = self.caller.has_token().then(|| Code::NotAllowed.name());
     }
@@ -91,7 +91,8 @@ impl<'a> AuditEntry<'a> {
         Some(entry)
     }
 
-    /// Starts an entry from a request's method and path. Returns `None` unless it is an administrative change.
+    /// Starts an entry from a request's method and path. Returns `None` unless it is an
+    /// administrative change.
     pub(crate) fn for_head(
         caller: &'a Caller,
         raw: &RawRequest,
@@ -108,7 +109,8 @@ impl<'a> AuditEntry<'a> {
         if route.access != Access::Admin || is_read {
             return None;
         }
-        // A client may pass a whole token instead of its ID, so the secret part is removed from the path.
+        // A client may pass a whole token instead of its ID, so the secret part is removed from the
+        // path.
         let path = raw.path();
         let logged_path = match id {
             OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
@@ -130,9 +132,11 @@ impl<'a> AuditEntry<'a> {
             self.describe(&json!({ "copy": copy.id }));
         }
         match problem_of(response) {
-            // A request for a schedule is tried in one group after another. Groups without the schedule log nothing.
+            // A request for a schedule is tried in one group after another. Groups without the
+            // schedule log nothing.
             Some(problem) if problem.code() == Code::ScheduleNotFound => self.result = None,
-            // The error carries a selection if the queue's deletion has started and outlasts this request.
+            // The error carries a selection if the queue's deletion has started and outlasts this
+            // request.
             Some(problem) if problem.selection().is_some() => self.finish("accepted", messages),
             Some(problem) => self.finish_with(Err(&problem)),
             None => self.finish(
@@ -169,8 +173,8 @@ fn one_line(text: &str, chars_max: usize) -> String {
 
 /// Returns the part of a request body that describes the change, as JSON.
 ///
-/// Only known fields are logged. Consumers and schedules also contain secrets, URLs and message bodies, and an unknown
-/// field may be a misplaced secret.
+/// Only known fields are logged. Consumers and schedules also contain secrets, URLs and message
+/// bodies, and an unknown field may be a misplaced secret.
 fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
     let fields: &[&str] = match id {
         OperationId::PutQueue | OperationId::PatchQueue => {

@@ -1,4 +1,5 @@
-//! Limits on the memory and connections that clients can occupy, in proportion to the node's memory (ADR 0018).
+//! Limits on the memory and connections that clients can occupy, in proportion to the node's memory
+//! (ADR 0018).
 
 use std::{
     collections::HashMap,
@@ -19,14 +20,15 @@ const MIB: u64 = 1024 * KIB;
 /// The memory that building a typical page of results takes.
 const PAGE_BYTES: usize = 256 * 1024;
 
-/// A request or response up to this size is not charged to a budget. The limit on connections bounds the total.
+/// A request or response up to this size is not charged to a budget. The limit on connections
+/// bounds the total.
 pub const UNBUDGETED_BYTES: usize = 4 * 1024;
 
 /// The resource limits of one port.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
-    /// One owner's share of a memory budget. The owner of a request body is its client, and that of a response is
-    /// usually its queue.
+    /// One owner's share of a memory budget. The owner of a request body is its client, and that of
+    /// a response is usually its queue.
     pub share_bytes: usize,
     /// The maximum number of long polls and subscriptions of one client.
     pub waits: usize,
@@ -35,14 +37,14 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// The number of reads and scans that one client may have in progress. They are limited by count, because each
-    /// builds its page of results before the size is known.
+    /// The number of reads and scans that one client may have in progress. They are limited by
+    /// count, because each builds its page of results before the size is known.
     pub fn reads(&self) -> usize {
         (self.share_bytes / PAGE_BYTES).max(1)
     }
 
-    /// Returns the limits for a node with this much memory. The share is small, because a request is copied several
-    /// times on its way into the log.
+    /// Returns the limits for a node with this much memory. The share is small, because a request
+    /// is copied several times on its way into the log.
     pub fn for_memory(bytes: u64) -> Self {
         let scaled = |unit: u64, min: u64, max: u64| {
             usize::try_from((bytes / unit).clamp(min, max)).unwrap_or(usize::MAX)
@@ -51,7 +53,8 @@ impl Capacity {
         Self {
             share_bytes: scaled(128, 2 * MIB, 64 * MIB),
             waits: scaled(128 * KIB, 256, connections_max),
-            // A busy connection holds about 45 KiB outside the budgets, and jobs may use most of the memory.
+            // A busy connection holds about 45 KiB outside the budgets, and jobs may use most of
+            // the memory.
             connections: scaled(512 * KIB, 256, connections_max),
         }
     }
@@ -64,8 +67,8 @@ impl Default for Capacity {
     }
 }
 
-/// A pool of units, such as bytes or connections. Each owner may hold at most half of it, its *share*, so that no
-/// single owner can exhaust it.
+/// A pool of units, such as bytes or connections. Each owner may hold at most half of it, its
+/// *share*, so that no single owner can exhaust it.
 #[derive(Debug)]
 pub struct Budget {
     share: u32,
@@ -89,7 +92,8 @@ impl Budget {
         }
     }
 
-    /// Reserves units if they are free now. A request for more than a share reserves exactly one share.
+    /// Reserves units if they are free now. A request for more than a share reserves exactly one
+    /// share.
     pub fn try_reserve(&self, owner: &str, units: usize) -> Option<Permit> {
         let units = self.clamp_to_share(units);
         let owner_permit = self.share_of(owner).try_acquire_many_owned(units).ok()?;
@@ -100,8 +104,8 @@ impl Budget {
     /// As [`Self::try_reserve`], but waits up to `limit`.
     pub async fn reserve(&self, owner: &str, units: usize, limit: Duration) -> Option<Permit> {
         let (units, share) = (self.clamp_to_share(units), self.share_of(owner));
-        // Acquire the owner's share first. An owner that exceeds its share then waits there, and does not queue ahead
-        // of other owners for the pool.
+        // Acquire the owner's share first. An owner that exceeds its share then waits there, and
+        // does not queue ahead of other owners for the pool.
         let reserved = async {
             let owner_permit = share.acquire_many_owned(units).await.ok()?;
             let pool_permit = Arc::clone(&self.pool)
@@ -124,7 +128,8 @@ impl Budget {
         }
         if owners.len() == owners.capacity() {
             owners.retain(|_, share| share.strong_count() > 0);
-            // Leaving as many free slots as there are live owners keeps the amortized cost of this sweep constant.
+            // Leaving as many free slots as there are live owners keeps the amortized cost of this
+            // sweep constant.
             let active = owners.len();
             owners.reserve(active);
         }

@@ -6,9 +6,9 @@ use trellis_types::Timestamp;
 
 /// Converts cluster time to wall-clock time.
 ///
-/// The cluster clock is set from wall clocks only in a cold start, so the current offset between them is added. The
-/// offset is truncated to whole seconds, so that small differences between readings rarely change how a timestamp is
-/// formatted.
+/// The cluster clock is set from wall clocks only in a cold start, so the current offset between
+/// them is added. The offset is truncated to whole seconds, so that small differences between
+/// readings rarely change how a timestamp is formatted.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
     offset_ms: i128,
@@ -34,8 +34,8 @@ impl Calendar {
         u64::try_from(i128::from(at.0) + self.offset_ms).unwrap_or_default()
     }
 
-    /// Formats a timestamp, such as `2027-01-04T10:00:00.120Z`. The fixed width aligns columns and lets timestamps
-    /// sort as text.
+    /// Formats a timestamp, such as `2027-01-04T10:00:00.120Z`. The fixed width aligns columns and
+    /// lets timestamps sort as text.
     pub(crate) fn format(self, at: Timestamp) -> String {
         let at = jiff::Timestamp::from_nanosecond((i128::from(at.0) + self.offset_ms) * 1_000_000);
         format!("{:.3}", at.unwrap_or_default())

@@ -20,8 +20,8 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Sends the same request, without its body, to all other groups. Does nothing for a request that was itself
-    /// forwarded.
+    /// Sends the same request, without its body, to all other groups. Does nothing for a request
+    /// that was itself forwarded.
     pub(crate) async fn query_each_group<T: DeserializeOwned>(
         &self,
         timeout: Duration,
@@ -34,7 +34,8 @@ impl Context<'_> {
         }
     }
 
-    /// As [`Self::query_each_group`], but returns the responses separately from the groups that failed to respond.
+    /// As [`Self::query_each_group`], but returns the responses separately from the groups that
+    /// failed to respond.
     pub(crate) async fn query_other_groups<T: DeserializeOwned>(
         &self,
         timeout: Duration,
@@ -83,8 +84,8 @@ impl<T: Serialize> Reply<T> {
         }
     }
 
-    /// Attaches the leases that the response grants, so that a node that forwarded the request can release them if it
-    /// cannot pass the response on.
+    /// Attaches the leases that the response grants, so that a node that forwarded the request can
+    /// release them if it cannot pass the response on.
     pub(crate) fn with_leases(self, leases: NewLeases) -> Self {
         Self {
             leases: Some(leases),

@@ -1,4 +1,5 @@
-//! Hashes of idempotency keys. They are stored in the replicated state, so the way they are computed must not change.
+//! Hashes of idempotency keys. They are stored in the replicated state, so the way they are
+//! computed must not change.
 
 use trellis_api::{IDEMPOTENCY_KEY, Problem};
 use trellis_queue::{Feature, managed};
@@ -7,8 +8,8 @@ use trellis_types::limits;
 
 use crate::context::Context;
 
-/// Identifies a request by its caller and `Idempotency-Key`, within the namespace `kind`. A retry must have the same
-/// `content`. Returns `None` without the header.
+/// Identifies a request by its caller and `Idempotency-Key`, within the namespace `kind`. A retry
+/// must have the same `content`. Returns `None` without the header.
 pub(crate) fn request_id(
     cx: &Context<'_>,
     kind: &str,
@@ -35,7 +36,8 @@ pub(crate) fn request_id(
     }))
 }
 
-/// Parses the key. It may be bare, or the quoted string of RFC 8941 that the header's specification requires.
+/// Parses the key. It may be bare, or the quoted string of RFC 8941 that the header's specification
+/// requires.
 fn parse_key(header: &[u8]) -> Option<Vec<u8>> {
     let bare = || {
         header
@@ -64,8 +66,8 @@ fn unquote(header: &[u8]) -> Option<Vec<u8>> {
 
 /// As [`request_id`], for routes on which earlier releases ignored the key.
 ///
-/// Existing clients may send an invalid key, or reuse a key for different requests, so nothing is refused. A request
-/// counts as a retry only if its key, resource and body are all the same.
+/// Existing clients may send an invalid key, or reuse a key for different requests, so nothing is
+/// refused. A request counts as a retry only if its key, resource and body are all the same.
 pub(crate) fn lenient_request_id(
     cx: &Context<'_>,
     kind: &str,
@@ -77,7 +79,8 @@ pub(crate) fn lenient_request_id(
         .get(IDEMPOTENCY_KEY)
         .filter(|key| !key.is_empty())?;
     let identity = [key.as_bytes(), resource.as_bytes(), &raw.body].join(&0);
-    // The key is scoped to its caller only from feature level 4, because an older node would not recognize the retry.
+    // The key is scoped to its caller only from feature level 4, because an older node would not
+    // recognize the retry.
     let caller = if cx.local.has(Feature::ScopedActionKeys) {
         cx.caller.identity()
     } else {

@@ -1,8 +1,9 @@
 //! Layer 7: the operations on managed queues, independent of any client protocol.
 //!
-//! A frontend identifies its client with an [`Authenticator`] and passes each request to [`QueueService`]. The service
-//! authorizes the request, chooses the Raft group that is responsible for it, and executes it locally or forwards it to
-//! that group (ADR 0014). [`LocalQueues`] gives access to this node's own group, without authorization or routing.
+//! A frontend identifies its client with an [`Authenticator`] and passes each request to
+//! [`QueueService`]. The service authorizes the request, chooses the Raft group that is responsible
+//! for it, and executes it locally or forwards it to that group (ADR 0014). [`LocalQueues`] gives
+//! access to this node's own group, without authorization or routing.
 
 mod audit;
 mod auth;

@@ -33,11 +33,12 @@ use crate::{
     overload::Overload,
 };
 
-/// How long a request waits for response memory, or for its turn to read the message history, before it is refused.
+/// How long a request waits for response memory, or for its turn to read the message history,
+/// before it is refused.
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
-/// The maximum number of concurrent reads of the message history. Each blocks a thread and competes with jobs for the
-/// disk.
+/// The maximum number of concurrent reads of the message history. Each blocks a thread and competes
+/// with jobs for the disk.
 const HISTORY_READS_MAX: usize = 4;
 
 /// The queues of this group, without authorization or routing. Clones share one response budget.
@@ -47,8 +48,8 @@ pub struct LocalQueues(Arc<Shared>);
 struct Shared {
     node: Arc<OnceLock<Node>>,
     push: Arc<OnceLock<Push>>,
-    /// The highest feature level that a command has required and the cluster has reached. The cluster's level never
-    /// decreases, so this can be cached.
+    /// The highest feature level that a command has required and the cluster has reached. The
+    /// cluster's level never decreases, so this can be cached.
     level: AtomicU32,
     capacity: Capacity,
     responses: Budget,
@@ -94,7 +95,8 @@ impl LocalQueues {
             capacity,
             responses: Budget::new(capacity.share_bytes),
             waits: Budget::new(capacity.waits),
-            // A client's share is 7/8 of the connections, because all workers often use the same token.
+            // A client's share is 7/8 of the connections, because all workers often use the same
+            // token.
             connections: Budget::new(capacity.connections - capacity.connections / 8),
             history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
             last_catch_up: Mutex::default(),
@@ -133,7 +135,8 @@ impl LocalQueues {
         C::result(node.data_plane().submit(command).await).map_err(command_problem)
     }
 
-    /// Opens a session on which `pull` can run. Dropping the session returns its reserved messages to their queues.
+    /// Opens a session on which `pull` can run. Dropping the session returns its reserved messages
+    /// to their queues.
     pub async fn open_worker(&self, pull: &PullCommand) -> Result<Worker, Problem> {
         let node = self.node()?;
         self.require_level(node, &pull.clone().into_command())
@@ -143,7 +146,8 @@ impl LocalQueues {
             .map_err(|refused| command_problem(SubmitError::from(refused)))
     }
 
-    /// Whether this node is serving clients. It stops some time after it loses contact with a majority of its group.
+    /// Whether this node is serving clients. It stops some time after it loses contact with a
+    /// majority of its group.
     pub(crate) fn is_serving(&self) -> bool {
         let is_open =
             |node: &Node| matches!(*node.serving_state().borrow(), ServingState::Open { .. });
@@ -185,7 +189,8 @@ impl LocalQueues {
         Ok((view.filter(|_| !is_unused), now))
     }
 
-    /// Reads a queue or plain tube with a linearizable read. Fails if `read` finds nothing or the tube is unused.
+    /// Reads a queue or plain tube with a linearizable read. Fails if `read` finds nothing or the
+    /// tube is unused.
     pub(crate) async fn read_queue<R: Send + 'static>(
         &self,
         name: &TubeName,
@@ -197,7 +202,8 @@ impl LocalQueues {
         }
     }
 
-    /// Returns whether only idle references keep the tube, so that it must be treated as absent (design 7.8).
+    /// Returns whether only idle references keep the tube, so that it must be treated as absent
+    /// (design 7.8).
     async fn is_unused(&self, name: &TubeName) -> Result<bool, Problem> {
         let unused = self.node()?.data_plane().unused_tubes(Some(name)).await;
         self.read_local(|replica| unused.hides(replica.machine, name))
@@ -212,8 +218,8 @@ impl LocalQueues {
             .map_err(command_problem)
     }
 
-    /// Replaces a document, or removes it if `value` is `None`, provided that it still has `version`. Version 0 means
-    /// that the document must not exist.
+    /// Replaces a document, or removes it if `value` is `None`, provided that it still has
+    /// `version`. Version 0 means that the document must not exist.
     pub async fn replace_document(
         &self,
         kind: DocumentKind,
@@ -239,8 +245,8 @@ impl LocalQueues {
         self.read_after(self.catch_up().await?, read).await
     }
 
-    /// Reads the state without catching up again. `at` is the cluster time that the request's earlier
-    /// [`Self::catch_up`] returned.
+    /// Reads the state without catching up again. `at` is the cluster time that the request's
+    /// earlier [`Self::catch_up`] returned.
     pub(crate) async fn read_after<R: Send + 'static>(
         &self,
         at: Timestamp,
@@ -263,8 +269,8 @@ impl LocalQueues {
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
     }
 
-    /// Runs `read_state` as a linearizable read, then passes its result to `read`, together with the message history up
-    /// to that state. `read` runs on a thread that may block.
+    /// Runs `read_state` as a linearizable read, then passes its result to `read`, together with
+    /// the message history up to that state. `read` runs on a thread that may block.
     pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
         &self,
         read_state: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
@@ -299,8 +305,8 @@ impl LocalQueues {
         })
     }
 
-    /// As [`Self::catch_up`], but concurrent callers share one round trip. This bounds the load from unauthenticated
-    /// requests, whose token lookups end up here.
+    /// As [`Self::catch_up`], but concurrent callers share one round trip. This bounds the load
+    /// from unauthenticated requests, whose token lookups end up here.
     pub(crate) async fn catch_up_shared(&self) -> Result<(), Problem> {
         let requested = Instant::now();
         let mut last = self.0.last_catch_up.lock().await;
@@ -313,7 +319,8 @@ impl LocalQueues {
         Ok(())
     }
 
-    /// Reads this node's state, which may be stale. `read` must be quick, because it blocks `apply`.
+    /// Reads this node's state, which may be stale. `read` must be quick, because it blocks
+    /// `apply`.
     pub fn read_local<R>(&self, read: impl FnOnce(&StateView<'_>) -> R) -> Result<R, Problem> {
         let data_plane = self.node()?.data_plane();
         let clock = data_plane.cluster_time().unwrap_or_default();
@@ -328,7 +335,8 @@ impl LocalQueues {
         result.ok_or_else(|| Problem::new(Code::NotServing, "the node is starting"))
     }
 
-    /// The number of messages in all states of a queue or plain tube, as this node has applied them.
+    /// The number of messages in all states of a queue or plain tube, as this node has applied
+    /// them.
     pub fn backlog(&self, name: &TubeName) -> Option<u64> {
         let view = self
             .read_local(|replica| replica.machine.tube(name, replica.now))
@@ -363,8 +371,9 @@ impl LocalQueues {
         Err(Problem::new(Code::UpgradeUnfinished, detail))
     }
 
-    /// Reports that this node may have kept a message of `queue` from its worker, or a worker from settling one. From
-    /// feature level 3, the affected deliveries then do not count as failures when they time out (ADR 0015).
+    /// Reports that this node may have kept a message of `queue` from its worker, or a worker from
+    /// settling one. From feature level 3, the affected deliveries then do not count as failures
+    /// when they time out (ADR 0015).
     pub(crate) fn report_incident(&self, queue: &TubeName) {
         if let Ok(node) = self.node() {
             node.data_plane().report_queue_incident(queue);
@@ -380,8 +389,8 @@ impl LocalQueues {
         permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
     }
 
-    /// As [`Self::reserve_memory`], for messages that are being delivered. Their processing timeout keeps running
-    /// during a wait, so a wait is reported as an incident (ADR 0015).
+    /// As [`Self::reserve_memory`], for messages that are being delivered. Their processing timeout
+    /// keeps running during a wait, so a wait is reported as an incident (ADR 0015).
     pub async fn reserve_delivery_memory(
         &self,
         queue: &TubeName,
@@ -401,8 +410,8 @@ impl LocalQueues {
         }
     }
 
-    /// The limit on the total size of the bodies in one pull. Several pulls must fit into a queue's share of the
-    /// response budget.
+    /// The limit on the total size of the bodies in one pull. Several pulls must fit into a queue's
+    /// share of the response budget.
     pub fn pulled_bytes_max(&self) -> u64 {
         limits::PULLED_BYTES_MAX.min(self.0.capacity.share_bytes as u64 / 4)
     }
@@ -416,7 +425,8 @@ impl LocalQueues {
         permit.ok_or_else(|| Overload::Waits.refuse(&caller.address()))
     }
 
-    /// Reserves the caller's connection for a long poll or a WebSocket, which may hold it indefinitely.
+    /// Reserves the caller's connection for a long poll or a WebSocket, which may hold it
+    /// indefinitely.
     pub fn reserve_connection(&self, caller: &Caller) -> Result<Permit, Problem> {
         let permit = self.0.connections.try_reserve(&caller.budget_owner(), 1);
         (permit.filter(|_| caller.may_wait()))
@@ -425,9 +435,10 @@ impl LocalQueues {
 
     /// Ensures that the cluster is at the feature level that `command` requires.
     ///
-    /// The level is raised for commands that can be the first to need it, such as creating a queue. Any other command
-    /// fails as if its queue did not exist, because there are no managed queues below feature level 2. To get a better
-    /// error for a higher level, the caller must check that level first.
+    /// The level is raised for commands that can be the first to need it, such as creating a queue.
+    /// Any other command fails as if its queue did not exist, because there are no managed queues
+    /// below feature level 2. To get a better error for a higher level, the caller must check that
+    /// level first.
     async fn require_level(&self, node: &Node, command: &Command) -> Result<(), Problem> {
         let level = command.level();
         let is_reached = || node.data_plane().with_machine(Machine::feature_level) >= Some(level);

@@ -40,8 +40,8 @@ pub(crate) async fn resume(
     combine_groups(cx).await
 }
 
-/// Repeats the request in the other groups. The combined state is `On` only if it is `On` in every group that
-/// responded.
+/// Repeats the request in the other groups. The combined state is `On` only if it is `On` in every
+/// group that responded.
 async fn combine_groups(cx: &Context<'_>) -> Result<Outgoing, Problem> {
     let state = match cx.local.push()?.outgoing() {
         trellis_push::OutgoingMode::On => OutgoingState::On,

@@ -16,8 +16,8 @@ static COUNTS: [AtomicU64; Overload::ALL.len()] =
 static LOG: LazyLock<RateLimitedLog> =
     LazyLock::new(|| RateLimitedLog::new("refused requests because of overload"));
 
-/// The prefix that identifies an overload error. It has no code of its own, because released clients already retry on
-/// `not_serving`.
+/// The prefix that identifies an overload error. It has no code of its own, because released
+/// clients already retry on `not_serving`.
 const OVERLOADED: &str = "this node is overloaded";
 
 /// The resource whose limit caused a request to be refused.
@@ -70,7 +70,8 @@ impl Overload {
         problem.code() == Code::NotServing && problem.detail().starts_with(OVERLOADED)
     }
 
-    /// Counts and logs a refusal, and returns its error. The code makes clients of all releases retry, on any node.
+    /// Counts and logs a refusal, and returns its error. The code makes clients of all releases
+    /// retry, on any node.
     pub fn refuse(self, owner: &dyn fmt::Display) -> Problem {
         let reason = match self {
             Self::Connections => "too many open connections",

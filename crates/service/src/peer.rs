@@ -1,4 +1,5 @@
-//! Serves the requests and workers that other groups forward, whether or not this node has an API port.
+//! Serves the requests and workers that other groups forward, whether or not this node has an API
+//! port.
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;

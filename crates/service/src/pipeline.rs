@@ -33,7 +33,8 @@ use crate::{
     worker::{auth::WorkerAuth, session::WorkerSession, transport::WorkerTransport},
 };
 
-/// The managed queues of all groups. Each instance has its own response budget, which its clones share.
+/// The managed queues of all groups. Each instance has its own response budget, which its clones
+/// share.
 #[derive(Clone)]
 pub struct QueueService {
     local: LocalQueues,
@@ -66,7 +67,8 @@ impl QueueService {
         parse_response(&self.call_raw(caller, &request.encode()).await)
     }
 
-    /// Checks the route's permission, so that a frontend need not read the body of a request that it must refuse.
+    /// Checks the route's permission, so that a frontend need not read the body of a request that
+    /// it must refuse.
     pub fn authorize(&self, caller: &Caller, head: &RawRequest) -> Result<(), Problem> {
         match routes::find(head) {
             Some((id, route, params)) => {
@@ -76,8 +78,9 @@ impl QueueService {
         }
     }
 
-    /// As [`Self::call_raw`], but verifies the caller's token again if it may have been revoked while the body arrived
-    /// or a pull waited. `raw` must have the headers from which `authenticator` identified the caller.
+    /// As [`Self::call_raw`], but verifies the caller's token again if it may have been revoked
+    /// while the body arrived or a pull waited. `raw` must have the headers from which
+    /// `authenticator` identified the caller.
     pub async fn call_client(
         &self,
         authenticator: &Authenticator,
@@ -129,7 +132,8 @@ impl QueueService {
             let PulledMessages {
                 messages, replayed, ..
             } = pulled;
-            // Replayed leases are not released, because an earlier response may have delivered them to the worker.
+            // Replayed leases are not released, because an earlier response may have delivered them
+            // to the worker.
             let leases = messages
                 .into_iter()
                 .filter_map(|message| message.lease_id)
@@ -139,8 +143,8 @@ impl QueueService {
         problem.into()
     }
 
-    /// Releases leases that no client will receive, in whichever group owns the queue. If that fails, it reports an
-    /// incident so that their expiry does not count as a failure.
+    /// Releases leases that no client will receive, in whichever group owns the queue. If that
+    /// fails, it reports an incident so that their expiry does not count as a failure.
     pub async fn release(&self, queue: TubeName, leases: Vec<Lease>) {
         if leases.is_empty() {
             return;
@@ -151,8 +155,8 @@ impl QueueService {
         }
     }
 
-    /// Authorizes a request and executes it in the responsible group. Its body is forwarded unchanged. Dropping the
-    /// future cancels a waiting pull.
+    /// Authorizes a request and executes it in the responsible group. Its body is forwarded
+    /// unchanged. Dropping the future cancels a waiting pull.
     pub async fn call_raw(&self, caller: &Caller, raw: &RawRequest) -> RawResponse {
         let Some((id, route, params)) = routes::find(raw) else {
             return Problem::no_route(raw.path()).into();
@@ -201,8 +205,8 @@ impl QueueService {
         }
     }
 
-    /// Returns the group that assigned the message ID in the path, or `None` if the ID is invalid or that group is not
-    /// in the cluster.
+    /// Returns the group that assigned the message ID in the path, or `None` if the ID is invalid
+    /// or that group is not in the cluster.
     fn group_of_message(&self, call: &AuthorizedRequest<'_>) -> Option<GroupId> {
         let group = parse_id("id", &call.params.get("id").ok()?).ok()?.group();
         let (_, table) = self.local.routing()?;

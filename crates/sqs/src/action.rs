@@ -5,7 +5,8 @@ use trellis_types::limits;
 
 pub(crate) const TARGET_HEADER: HeaderName = HeaderName::from_static("x-amz-target");
 const TARGET_PREFIX: &str = "AmazonSQS.";
-/// The size limit of a send request. It is generous because escapes can multiply the size of a message.
+/// The size limit of a send request. It is generous because escapes can multiply the size of a
+/// message.
 pub(crate) const SEND_REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 macro_rules! actions {
@@ -88,7 +89,8 @@ impl Action {
         }
     }
 
-    /// Whether the action scans the state or builds a large result, and so counts against the budget for reads.
+    /// Whether the action scans the state or builds a large result, and so counts against the
+    /// budget for reads.
     pub fn is_read(self) -> bool {
         matches!(
             self,
@@ -103,7 +105,8 @@ impl Action {
 
 /// Whether a request comes from an SQS client, in any version of the protocol.
 ///
-/// Some SDKs send to the queue URL that the application has configured, so a request that names SQS counts on any path.
+/// Some SDKs send to the queue URL that the application has configured, so a request that names SQS
+/// counts on any path.
 pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let text = |name| {
         headers
@@ -122,7 +125,8 @@ pub fn is_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     if path.starts_with("/v1/") {
         return false;
     }
-    // A presigned URL of the JSON protocol has no `Action`. It must still get an SQS error, and not the dashboard page.
+    // A presigned URL of the JSON protocol has no `Action`. It must still get an SQS error, and not
+    // the dashboard page.
     let has_sqs_query = (uri.query().unwrap_or_default().split('&')).any(|parameter| {
         parameter.starts_with("Action=") || parameter.starts_with("X-Amz-Algorithm=")
     });

@@ -9,8 +9,8 @@ use trellis_types::TubeName;
 
 use crate::{action::Action, endpoint::Endpoint, error::Result, json::Empty};
 
-/// The path prefix of an SQS request that is forwarded between groups. It is served only to other groups, not to
-/// clients.
+/// The path prefix of an SQS request that is forwarded between groups. It is served only to other
+/// groups, not to clients.
 pub(crate) const FORWARDED_PREFIX: &str = "/sqs/";
 
 /// An authenticated request.
@@ -19,7 +19,8 @@ pub(crate) struct Context<'a> {
     pub(crate) caller: &'a Caller,
     pub(crate) action: Action,
     pub(crate) endpoint: Endpoint,
-    /// The setting `sqs_encrypted_volumes` of this node. It is not forwarded, because each group has its own volumes.
+    /// The setting `sqs_encrypted_volumes` of this node. It is not forwarded, because each group
+    /// has its own volumes.
     pub(crate) encrypted_volumes: bool,
     /// The `X-Amzn-Trace-Id` header.
     pub(crate) trace: Option<String>,
@@ -73,8 +74,8 @@ impl<'a> Context<'a> {
         Ok(result?)
     }
 
-    /// Whether the caller has any permission on the queue. That suffices to look it up, because frameworks do so before
-    /// they send or receive.
+    /// Whether the caller has any permission on the queue. That suffices to look it up, because
+    /// frameworks do so before they send or receive.
     pub(crate) fn may_look_up(&self, queue: &TubeName) -> bool {
         let mut kinds = [Access::Read, Access::Produce, Access::Consume].into_iter();
         kinds.any(|access| self.caller.may(Permission::Queue(access, queue.as_str())))
@@ -88,7 +89,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Parses a queue URL and checks the caller's permission on that queue. For `Read`, any permission suffices.
+    /// Parses a queue URL and checks the caller's permission on that queue. For `Read`, any
+    /// permission suffices.
     pub(crate) fn queue_name(&self, url: &str, access: Access) -> Result<TubeName> {
         let name = self.endpoint.parse_url(url)?;
         match access {
@@ -98,8 +100,8 @@ impl<'a> Context<'a> {
         Ok(name)
     }
 
-    /// Makes an administrative change and writes it to the audit log. `change` returns the number of affected messages,
-    /// if applicable.
+    /// Makes an administrative change and writes it to the audit log. `change` returns the number
+    /// of affected messages, if applicable.
     pub(crate) async fn audit(
         &self,
         subject: impl Display,

@@ -17,8 +17,8 @@ use crate::{
     moves, queues, response,
 };
 
-/// Executes a request in the group that owns its queue. An error in the response may still be an untranslated
-/// `Problem`.
+/// Executes a request in the group that owns its queue. An error in the response may still be an
+/// untranslated `Problem`.
 pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     let Some(queue) = cx.local.has_groups().then(|| queue_of(cx, body)).flatten() else {
         return execute(cx, body).await;
@@ -42,8 +42,8 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     Box::pin(forwarding.at_owner(&queue, || execute(cx, body))).await
 }
 
-/// Returns the queue that a request names, or `None` if the action has no queue or the request is invalid. Such a
-/// request is executed in this group, which reports any error.
+/// Returns the queue that a request names, or `None` if the action has no queue or the request is
+/// invalid. Such a request is executed in this group, which reports any error.
 pub(crate) fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
@@ -67,7 +67,8 @@ pub(crate) fn queue_of(cx: &Context<'_>, body: &[u8]) -> Option<TubeName> {
     }
 }
 
-/// Executes a request in this group. An error in the response may still be an untranslated `Problem`.
+/// Executes a request in this group. An error in the response may still be an untranslated
+/// `Problem`.
 pub(crate) async fn execute(cx: &Context<'_>, body: &[u8]) -> RawResponse {
     start(cx, body)
         .await

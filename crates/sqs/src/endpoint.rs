@@ -7,8 +7,8 @@ use trellis_types::TubeName;
 
 use crate::error::{Kind, Result, invalid};
 
-/// The characters that are percent-encoded in a queue URL. Queues that were not created over SQS can have characters
-/// such as `/` in their names.
+/// The characters that are percent-encoded in a queue URL. Queues that were not created over SQS
+/// can have characters such as `/` in their names.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 /// The length limit of an ARN. It is needed because ARNs are stored as the client spelled them.
 const ARN_BYTES_MAX: usize = 1_024;
@@ -37,7 +37,8 @@ impl Default for SqsSettings {
     }
 }
 
-/// The base URL, region and account that apply to one request. They are forwarded with it to other groups.
+/// The base URL, region and account that apply to one request. They are forwarded with it to other
+/// groups.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Endpoint {
     pub(crate) base: String,
@@ -59,8 +60,8 @@ impl Endpoint {
         format!("arn:aws:sqs:{}:{}:{queue}", self.region, self.account)
     }
 
-    /// Extracts the queue from a URL on any host, or from a bare name. The path is `/ACCOUNT/NAME`, `/NAME`, or
-    /// `/queue/NAME` as in ElasticMQ.
+    /// Extracts the queue from a URL on any host, or from a bare name. The path is `/ACCOUNT/NAME`,
+    /// `/NAME`, or `/queue/NAME` as in ElasticMQ.
     pub(crate) fn parse_url(&self, url: &str) -> Result<TubeName> {
         let path = match url.split_once("://") {
             Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
@@ -81,8 +82,8 @@ impl Endpoint {
         }
     }
 
-    /// Parses a queue name. A queue of another account is reported as missing, so that same-named queues of two
-    /// accounts are not merged unnoticed.
+    /// Parses a queue name. A queue of another account is reported as missing, so that same-named
+    /// queues of two accounts are not merged unnoticed.
     pub(crate) fn queue(&self, account: Option<&str>, name: &str) -> Result<TubeName> {
         if let Some(other) = account.filter(|account| *account != self.account) {
             let message = format!(

@@ -7,7 +7,8 @@ use trellis_service::PermissionError;
 
 use crate::response::encode;
 
-/// Error messages are truncated to this length, because they quote the client's input, which may be large.
+/// Error messages are truncated to this length, because they quote the client's input, which may be
+/// large.
 const MESSAGE_BYTES_MAX: usize = 1_000;
 const CODE_HEADER: HeaderName = HeaderName::from_static("x-amzn-query-error");
 
@@ -17,8 +18,8 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug)]
 pub(crate) enum Error {
     Sqs(Kind, String),
-    /// An error of the service layer. It is translated to an SQS error only at the end, because routing between groups
-    /// depends on its code.
+    /// An error of the service layer. It is translated to an SQS error only at the end, because
+    /// routing between groups depends on its code.
     Service(Problem),
 }
 
@@ -27,13 +28,14 @@ macro_rules! kinds {
     (@code $name:ident legacy) => { concat!("AWS.SimpleQueueService.", stringify!($name)) };
     (@code $name:ident $code:literal) => { $code };
     ($($name:ident $status:literal $(= $code:tt)?,)+) => {
-        /// The type of an SQS error. Each variant has the name that appears in the response's `__type`.
+        /// The type of an SQS error. Each variant has the name that appears in the response's
+        /// `__type`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Kind { $($name),+ }
 
         impl Kind {
-            /// Returns the type, the HTTP status, and the error code of the Query protocol, which code written for
-            /// older SDKs compares.
+            /// Returns the type, the HTTP status, and the error code of the Query protocol, which
+            /// code written for older SDKs compares.
             fn parts(self) -> (&'static str, u16, &'static str) {
                 match self { $(Self::$name => (stringify!($name), $status, kinds!(@code $name $($code)?))),+ }
             }
@@ -123,7 +125,8 @@ impl Error {
     pub(crate) fn into_parts(self) -> (Kind, String) {
         let (kind, mut message) = match self {
             Self::Sqs(kind, message) => (kind, message),
-            // The service's own message recommends `Idempotency-Key`, which SQS clients cannot send.
+            // The service's own message recommends `Idempotency-Key`, which SQS clients cannot
+            // send.
             Self::Service(problem) if problem.code() == Code::OutcomeUnknown => (
                 Kind::InternalFailure,
                 "the request may have taken effect: retry it".to_owned(),
@@ -161,8 +164,8 @@ impl Error {
         response
     }
 
-    /// Builds the response for the node that received the request. A service error remains a `Problem`, which that node
-    /// translates.
+    /// Builds the response for the node that received the request. A service error remains a
+    /// `Problem`, which that node translates.
     pub(crate) fn into_internal_response(self) -> RawResponse {
         match self {
             Self::Service(problem) => problem.into(),
@@ -184,8 +187,8 @@ pub(crate) fn code_of(response: &RawResponse) -> Option<&str> {
 
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
-        // A missing dead-letter queue is an invalid parameter. `QueueDoesNotExist` would refer to the request's own
-        // queue.
+        // A missing dead-letter queue is an invalid parameter. `QueueDoesNotExist` would refer to
+        // the request's own queue.
         match (problem.code(), problem.field()) {
             (Code::QueueNotFound, Some("dead_letter_queue")) => invalid(problem.reason()),
             _ => Self::Service(problem),

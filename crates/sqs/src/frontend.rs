@@ -1,5 +1,5 @@
-//! The path of a client's request: authenticate it before its body is read, verify its signature and decode it, then
-//! execute it.
+//! The path of a client's request: authenticate it before its body is read, verify its signature
+//! and decode it, then execute it.
 
 use std::time::SystemTime;
 
@@ -47,8 +47,8 @@ impl AdmittedRequest {
             .map_or(SEND_REQUEST_BYTES_MAX, Action::request_bytes_max)
     }
 
-    /// Verifies the signature, and decodes the request. The caller must pass an error response to [`Frontend::finish`],
-    /// with the value that this leaves in `action`.
+    /// Verifies the signature, and decodes the request. The caller must pass an error response to
+    /// [`Frontend::finish`], with the value that this leaves in `action`.
     pub fn decode(
         &self,
         request: &Parts,
@@ -123,7 +123,8 @@ impl Frontend {
         }
     }
 
-    /// Checks everything that does not depend on the body. The caller must pass an error response to [`Self::finish`].
+    /// Checks everything that does not depend on the body. The caller must pass an error response
+    /// to [`Self::finish`].
     pub async fn admit(
         &self,
         endpoints: Endpoints,
@@ -186,8 +187,8 @@ impl Frontend {
         })
     }
 
-    /// Executes a request. The caller must pass the response to [`Self::finish`]. Dropping the future cancels a long
-    /// poll.
+    /// Executes a request. The caller must pass the response to [`Self::finish`]. Dropping the
+    /// future cancels a long poll.
     pub async fn call(
         &self,
         admitted: &AdmittedRequest,
@@ -228,8 +229,8 @@ impl Frontend {
         if cx.action != Action::ReceiveMessage {
             return Ok(dispatch::route(&cx, body).await);
         }
-        // Reserve the connection for every receive. Whether it waits may depend on the settings of its queue, which may
-        // be in another group.
+        // Reserve the connection for every receive. Whether it waits may depend on the settings of
+        // its queue, which may be in another group.
         let _connection = caller
             .may_wait()
             .then(|| cx.local.reserve_connection(caller))
@@ -287,8 +288,8 @@ impl Frontend {
         }
     }
 
-    /// Determines the endpoint for queue URLs. Some SDKs connect to the queue URL, so it must lead through the client's
-    /// load balancer.
+    /// Determines the endpoint for queue URLs. Some SDKs connect to the queue URL, so it must lead
+    /// through the client's load balancer.
     fn endpoint(&self, headers: &HeaderMap, is_tls: bool) -> Endpoint {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let base = self.settings.url.clone().unwrap_or_else(|| {
@@ -307,8 +308,9 @@ impl Frontend {
         }
     }
 
-    /// Translates a `Problem` into an SQS error, adds the request ID, counts the request, and encodes the response in the
-    /// request's protocol. `action` is `None` if the request was refused before it was decoded.
+    /// Translates a `Problem` into an SQS error, adds the request ID, counts the request, and
+    /// encodes the response in the request's protocol. `action` is `None` if the request was
+    /// refused before it was decoded.
     pub fn finish(
         request: &HeaderMap,
         action: Option<Action>,
@@ -337,7 +339,8 @@ impl Frontend {
     }
 }
 
-/// Reserves memory for the escapes in the XML of a receive's response, if they more than double its size.
+/// Reserves memory for the escapes in the XML of a receive's response, if they more than double its
+/// size.
 async fn reserve_for_xml(
     cx: &Context<'_>,
     request: &[u8],
@@ -348,7 +351,8 @@ async fn reserve_for_xml(
     let Some(queue) = queue.flatten() else {
         return Ok(Permit::default());
     };
-    // The response already holds part of the queue's budget, so a larger reservation could never be granted.
+    // The response already holds part of the queue's budget, so a larger reservation could never be
+    // granted.
     let bytes = extra_bytes.min(2 * cx.local.pulled_bytes_max() as usize);
     Ok(Box::pin(cx.local.reserve_delivery_memory(&queue, bytes)).await?)
 }
@@ -364,7 +368,8 @@ fn translate(action: Option<Action>, problem: Problem) -> Error {
     };
 
     let kind = match (problem.code(), action) {
-        // `CreateQueue` gets this error while the queue's name is being reassigned to another group.
+        // `CreateQueue` gets this error while the queue's name is being reassigned to another
+        // group.
         (Code::QueueNotFound, Some(CreateQueue)) => Kind::ServiceUnavailable,
         (
             Code::QueueNotFound,

@@ -1,4 +1,5 @@
-//! `GetCallerIdentity` of STS, with which tools such as Terraform check their keys and find the account for ARNs.
+//! `GetCallerIdentity` of STS, with which tools such as Terraform check their keys and find the
+//! account for ARNs.
 
 use serde::{Serialize, de::IgnoredAny};
 
@@ -12,7 +13,8 @@ pub(crate) struct Identity {
     user_id: String,
 }
 
-/// Names the caller by its access key's name. The key ID is part of the secret, so it never appears in a response.
+/// Names the caller by its access key's name. The key ID is part of the secret, so it never appears
+/// in a response.
 pub(crate) async fn of_caller(cx: &Context<'_>, _: IgnoredAny) -> Result<Identity> {
     let account = cx.endpoint.account.clone();
     let name = if cx.caller.has_token() {

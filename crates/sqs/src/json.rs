@@ -7,11 +7,12 @@ use serde_json::Value;
 
 use crate::error::{Kind, Result, invalid, missing};
 
-/// The maximum number of JSON values in a request, far more than a valid one has. Each parsed value takes many times
-/// its encoded size in memory.
+/// The maximum number of JSON values in a request, far more than a valid one has. Each parsed value
+/// takes many times its encoded size in memory.
 pub(crate) const VALUES_MAX: usize = 2_000;
 
-/// `serde_json` parses the string under this key as JSON, whose values `VALUES_MAX` would not limit.
+/// `serde_json` parses the string under this key as JSON, whose values `VALUES_MAX` would not
+/// limit.
 const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
 
 /// The response of an action that returns nothing.
@@ -34,7 +35,8 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     if body.len() > VALUES_MAX && has_raw_value_key(body) {
         return Err(invalid(format!("unknown field `{RAW_VALUE_KEY}`")));
     }
-    // A member that is null counts as absent. Few clients send one, so only a request that fails is parsed twice.
+    // A member that is null counts as absent. Few clients send one, so only a request that fails is
+    // parsed twice.
     let parsed = serde_json::from_slice(body).or_else(|error| {
         let mut request = serde_json::from_slice(body).unwrap_or_default();
         if remove_nulls(&mut request) {
@@ -90,7 +92,8 @@ fn remove_nulls(value: &mut Value) -> bool {
     }
 }
 
-/// Estimates the number of JSON values, by counting the commas and opening brackets outside of strings.
+/// Estimates the number of JSON values, by counting the commas and opening brackets outside of
+/// strings.
 fn count_values(json: &[u8]) -> usize {
     let (mut count, mut in_string, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.next() {

@@ -4,7 +4,8 @@ use std::sync::LazyLock;
 
 use prometheus_client::metrics::{counter::Counter, family::Family};
 
-/// The labels are `action` and `code`. Both come from fixed sets, so a client cannot create new series.
+/// The labels are `action` and `code`. Both come from fixed sets, so a client cannot create new
+/// series.
 type RequestCounts = Family<[(&'static str, String); 2], Counter>;
 
 static REQUESTS: LazyLock<RequestCounts> = LazyLock::new(Family::default);

@@ -31,8 +31,8 @@ const PRESIGNED_PARAMETERS: [&str; 6] = [
     "X-Amz-SignedHeaders",
     "X-Amz-Signature",
 ];
-/// The largest accepted difference between a signature's time and the clock, as on AWS. Only TLS prevents a replay
-/// within this time.
+/// The largest accepted difference between a signature's time and the clock, as on AWS. Only TLS
+/// prevents a replay within this time.
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 /// The longest lifetime of a presigned URL, as on AWS.
 const LIFETIME_MAX: Duration = Duration::from_secs(7 * 86_400);
@@ -110,8 +110,8 @@ impl<'a> Authorization<'a> {
         self.credential.split('/').nth(index).unwrap_or_default()
     }
 
-    /// Checks the parts that do not depend on the body, for a request that arrived at `now`. Returns the time of the
-    /// signature.
+    /// Checks the parts that do not depend on the body, for a request that arrived at `now`.
+    /// Returns the time of the signature.
     pub(crate) fn check_head(&self, request: &Parts, now: SystemTime) -> Result<SystemTime> {
         let required = [
             Some("host"),
@@ -195,8 +195,8 @@ impl<'a> Authorization<'a> {
     }
 
     fn sign(&self, request: &Parts, body: &[u8], secret: &str, date: SystemTime) -> Option<String> {
-        // The signing library takes the host from the URI if the header is absent, and panics if the URI has none
-        // either.
+        // The signing library takes the host from the URI if the header is absent, and panics if
+        // the URI has none either.
         request.headers.get(header::HOST)?;
         let identity = Credentials::new(self.key_id(), secret, None, None, "trellis").into();
         let mut settings = SigningSettings::default();

@@ -34,8 +34,8 @@ pub(crate) fn install(version: &str, library: &Path, output: &Path) -> Result<()
         // The other variant of the package brings a second jemalloc.
         .args([&format!("rocksdb=={version}=*_default"), "patchelf"]))?;
 
-    // A build script cannot set the run-time search path of other crates' binaries. They need none if the library's
-    // soname is its absolute path.
+    // A build script cannot set the run-time search path of other crates' binaries. They need none
+    // if the library's soname is its absolute path.
     run(Command::new(prefix.join("bin/patchelf"))
         .arg("--set-soname")
         .arg(library)
@@ -46,7 +46,8 @@ pub(crate) fn install(version: &str, library: &Path, output: &Path) -> Result<()
         .args(["--force-rpath", "--set-rpath", "$ORIGIN/environment/lib"])
         .arg(output))?;
 
-    // GNU ld checks the library against the C++ runtime that it finds first, and the system's may be too old.
+    // GNU ld checks the library against the C++ runtime that it finds first, and the system's may
+    // be too old.
     let runtime = library.with_file_name("libstdc++.so");
     if !runtime.is_symlink() {
         symlink("environment/lib/libstdc++.so", runtime)?;

@@ -1,10 +1,10 @@
-//! Provides the RocksDB library from the build cache, so that all profiles, target directories and checkouts share one
-//! copy.
+//! Provides the RocksDB library from the build cache, so that all profiles, target directories and
+//! checkouts share one copy.
 //!
-//! `.cargo/config.toml` sets `ROCKSDB_LIB_DIR`, which turns off the build in `librocksdb-sys` and leaves its
-//! `-lrocksdb`. This script adds the directory in which the linker finds that library. It does nothing if
-//! `ROCKSDB_COMPILE` is enabled, or if `ROCKSDB_LIB_DIR` names a directory that has a library, or is not set: `cargo
-//! install --git` does not read the configuration file.
+//! `.cargo/config.toml` sets `ROCKSDB_LIB_DIR`, which turns off the build in `librocksdb-sys` and
+//! leaves its `-lrocksdb`. This script adds the directory in which the linker finds that library.
+//! It does nothing if `ROCKSDB_COMPILE` is enabled, or if `ROCKSDB_LIB_DIR` names a directory that
+//! has a library, or is not set: `cargo install --git` does not read the configuration file.
 
 mod conda;
 mod source;
@@ -50,7 +50,8 @@ fn find_or_build_library() -> Result<PathBuf> {
     let cache = build_cache()?.join("rocksdb").join(&sources.version);
     let compiled = cache.join(sources.build_id()?).join("librocksdb.a");
 
-    // A binary that links the download runs only while the cache exists, so optimized builds never use it.
+    // A binary that links the download runs only while the cache exists, so optimized builds never
+    // use it.
     if cargo_env("PROFILE")? == "debug" && cargo_env("HOST")? == cargo_env("TARGET")? {
         let downloaded = cache.join("conda-forge/librocksdb.so");
         if downloaded.exists() {
@@ -69,8 +70,8 @@ fn find_or_build_library() -> Result<PathBuf> {
     Ok(compiled)
 }
 
-/// Creates `library` atomically unless it exists. `write_library` gets a path in an empty directory that is deleted
-/// afterwards.
+/// Creates `library` atomically unless it exists. `write_library` gets a path in an empty directory
+/// that is deleted afterwards.
 fn create_once(library: &Path, write_library: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     if library.exists() {
         return Ok(());

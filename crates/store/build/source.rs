@@ -1,7 +1,8 @@
 //! Compiles the sources that `librocksdb-sys` bundles into a static library.
 //!
-//! Compiling RocksDB file by file spends most of its time on the same headers and templates. A unity build, which
-//! compiles many files as one unit, with a precompiled header takes a fifth of that time.
+//! Compiling RocksDB file by file spends most of its time on the same headers and templates. A
+//! unity build, which compiles many files as one unit, with a precompiled header takes a fifth of
+//! that time.
 
 use std::{
     env, fs,
@@ -16,11 +17,12 @@ use crate::{cargo_env, run};
 /// Bytes of source per unit. The compiler then needs at most 1.2 GB of memory.
 const UNIT_BYTES_MAX: u64 = 350_000;
 
-/// A unit larger than this ends at the next change of directory, because files of one directory share the most
-/// templates.
+/// A unit larger than this ends at the next change of directory, because files of one directory
+/// share the most templates.
 const UNIT_BYTES_ENOUGH: u64 = 60_000;
 
-/// What the build script of `librocksdb-sys` defines on Linux with the `lz4` feature. Compare them at each upgrade.
+/// What the build script of `librocksdb-sys` defines on Linux with the `lz4` feature. Compare them
+/// at each upgrade.
 const DEFINES: [&str; 11] = [
     "HAVE_ALIGNED_NEW",
     "HAVE_UINT128_EXTENSION",
@@ -65,7 +67,8 @@ impl Sources {
         Ok(Self { root, version })
     }
 
-    /// Names the target and the compiler flags, so that a library built with other `CXXFLAGS` is never reused.
+    /// Names the target and the compiler flags, so that a library built with other `CXXFLAGS` is
+    /// never reused.
     pub(crate) fn build_id(&self) -> Result<String> {
         let flags = format!("{:?}", compiler()?.try_get_compiler()?.args());
         let checksum = crc32c::crc32c(flags.as_bytes());
@@ -166,7 +169,8 @@ fn compile_x86_crc(build: &cc::Build, source: &Path, work_dir: &Path) -> Result<
     Ok(objects)
 }
 
-/// Compiles the files as a unity build, in parallel under Cargo's job server, and returns the object files.
+/// Compiles the files as a unity build, in parallel under Cargo's job server, and returns the
+/// object files.
 fn compile_units(mut build: cc::Build, files: &[PathBuf], work_dir: &Path) -> Result<Vec<PathBuf>> {
     let header = work_dir.join("common.h");
     fs::write(&header, COMMON_HEADER)?;

@@ -1,4 +1,5 @@
-//! Converts Raft entries, votes, log IDs and memberships to and from their protobuf encoding on disk.
+//! Converts Raft entries, votes, log IDs and memberships to and from their protobuf encoding on
+//! disk.
 
 use std::io;
 
@@ -70,7 +71,8 @@ pub(crate) fn decode_membership(value: &[u8]) -> io::Result<Membership> {
         .map_err(invalid_data)
 }
 
-/// Returns an `InvalidData` error. Throughout this crate, that kind means that stored or received data is damaged.
+/// Returns an `InvalidData` error. Throughout this crate, that kind means that stored or received
+/// data is damaged.
 pub(crate) fn invalid_data(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }

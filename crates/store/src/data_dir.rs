@@ -1,7 +1,8 @@
 //! Locks the data directory, checks its `FORMAT` file, and replaces small files atomically.
 //!
-//! The format number follows the feature level of the stored state. An older binary therefore rejects a directory whose
-//! rows it would misread, but can still open one whose level has not risen (design 13.3).
+//! The format number follows the feature level of the stored state. An older binary therefore
+//! rejects a directory whose rows it would misread, but can still open one whose level has not
+//! risen (design 13.3).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -12,13 +13,15 @@ use trellis_queue::FEATURE_LEVEL;
 
 use crate::OpenError;
 
-/// The format of a new directory, and the oldest that this binary reads. Format 1 stored the log in RocksDB.
+/// The format of a new directory, and the oldest that this binary reads. Format 1 stored the log in
+/// RocksDB.
 const FORMAT_MIN: u32 = 2;
 
 /// The newest format that this binary reads.
 const FORMAT_MAX: u32 = format_for_level(FEATURE_LEVEL);
 
-/// Returns the format that a state of this feature level requires: the level plus one, but at least [`FORMAT_MIN`].
+/// Returns the format that a state of this feature level requires: the level plus one, but at least
+/// [`FORMAT_MIN`].
 const fn format_for_level(level: u32) -> u32 {
     let format = level + 1;
     if format > FORMAT_MIN {
@@ -36,8 +39,8 @@ pub(crate) struct FormatFile {
 }
 
 impl FormatFile {
-    /// Raises and syncs the format number if `level` requires a higher one; otherwise it does no I/O. Call this before
-    /// storing any state of that level.
+    /// Raises and syncs the format number if `level` requires a higher one; otherwise it does no
+    /// I/O. Call this before storing any state of that level.
     pub(crate) fn raise_for_level(&self, level: u32) -> io::Result<()> {
         let required = format_for_level(level);
         if required > self.number.load(Ordering::Relaxed) {
@@ -48,7 +51,8 @@ impl FormatFile {
     }
 }
 
-/// Writes `FORMAT` as the last step of a restore, which makes the directory a valid node at feature level `level`.
+/// Writes `FORMAT` as the last step of a restore, which makes the directory a valid node at feature
+/// level `level`.
 pub(crate) fn mark_complete(dir: &Path, level: u32) -> io::Result<()> {
     write_format(dir, format_for_level(level))
 }
@@ -60,7 +64,8 @@ fn write_format(dir: &Path, number: u32) -> io::Result<()> {
     )
 }
 
-/// The names that may appear in a data directory: Trellis's own, and the file system's `lost+found`.
+/// The names that may appear in a data directory: Trellis's own, and the file system's
+/// `lost+found`.
 pub(crate) const EXPECTED_NAMES: [&str; 11] = [
     "FORMAT",
     RESTORE_MARKER,
@@ -75,12 +80,12 @@ pub(crate) const EXPECTED_NAMES: [&str; 11] = [
     "lost+found",
 ];
 
-/// A file that exists while a backup is being restored. If `FORMAT` exists too, the restore has completed and only the
-/// marker is left over.
+/// A file that exists while a backup is being restored. If `FORMAT` exists too, the restore has
+/// completed and only the marker is left over.
 pub(crate) const RESTORE_MARKER: &str = "restoring";
 
-/// Rejects a directory with a partly restored backup, because the node would start without some of its jobs. Removes
-/// the marker of a restore that did complete.
+/// Rejects a directory with a partly restored backup, because the node would start without some of
+/// its jobs. Removes the marker of a restore that did complete.
 fn reject_incomplete_restore(dir: &Path) -> Result<(), OpenError> {
     let dir = dir.to_owned();
     if !dir.join(RESTORE_MARKER).exists() {
@@ -96,8 +101,8 @@ fn reject_incomplete_restore(dir: &Path) -> Result<(), OpenError> {
     })
 }
 
-/// An exclusive `flock` on the directory's `LOCK` file. The kernel releases it when this is dropped or the process
-/// ends.
+/// An exclusive `flock` on the directory's `LOCK` file. The kernel releases it when this is dropped
+/// or the process ends.
 pub(crate) struct DirLock {
     _file: File,
 }
@@ -113,11 +118,11 @@ pub(crate) fn create_and_lock(dir: &Path) -> Result<DirLock, OpenError> {
     lock(dir)
 }
 
-/// Rejects a directory that contains unrelated files, before anything is written to it. The operator has probably given
-/// the wrong path, such as the parent of several data directories.
+/// Rejects a directory that contains unrelated files, before anything is written to it. The
+/// operator has probably given the wrong path, such as the parent of several data directories.
 fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
-    // Any of these identifies a data directory, whatever else it contains. From a rebuild until the next start,
-    // `FORMAT` is absent.
+    // Any of these identifies a data directory, whatever else it contains. From a rebuild until the
+    // next start, `FORMAT` is absent.
     let markers = ["FORMAT", "quarantine", "evidence"];
     if markers.iter().any(|name| dir.join(name).exists()) {
         return Ok(());
@@ -131,7 +136,8 @@ fn reject_foreign_dir(dir: &Path) -> Result<(), OpenError> {
     for entry in fs::read_dir(dir).map_err(io_error)? {
         let name = entry.map_err(io_error)?.file_name();
         let name = name.to_string_lossy().into_owned();
-        // Mount points and home directories have hidden files, and an interrupted `replace_file` leaves a `.new` file.
+        // Mount points and home directories have hidden files, and an interrupted `replace_file`
+        // leaves a `.new` file.
         let is_expected =
             EXPECTED_NAMES.contains(&name.trim_end_matches(".new")) || name.starts_with('.');
         if !is_expected {
@@ -166,7 +172,8 @@ pub(crate) fn open_format(dir: &Path) -> Result<FormatFile, OpenError> {
     let number = match fs::read_to_string(dir.join("FORMAT")) {
         Ok(text) => check_format(dir, &text)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // `FORMAT` is written before the log and the state, so data without it is damaged or foreign.
+            // `FORMAT` is written before the log and the state, so data without it is damaged or
+            // foreign.
             if dir.join("log").exists() || dir.join("state").exists() {
                 return Err(OpenError::NoFormat {
                     dir: dir.to_owned(),
@@ -246,7 +253,8 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Replaces `path` atomically and durably, so that a power failure leaves either the old or the new content.
+/// Replaces `path` atomically and durably, so that a power failure leaves either the old or the new
+/// content.
 pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("new");
     let mut file = File::create(&temp_path)?;
@@ -274,7 +282,8 @@ mod tests {
 
     use super::*;
 
-    /// Earlier releases call `flock` directly, and `File::try_lock` does not promise to keep using it.
+    /// Earlier releases call `flock` directly, and `File::try_lock` does not promise to keep using
+    /// it.
     #[test]
     fn the_lock_excludes_earlier_releases() {
         let dir = tempfile::tempdir().unwrap();

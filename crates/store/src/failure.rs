@@ -1,8 +1,8 @@
 //! Stops the store permanently at its first disk failure (P9).
 //!
-//! A failed write is never retried. After a failed `fsync` the kernel may have dropped the dirty pages, and would
-//! report success the next time (fault 27). If the failure is damaged data, the data directory is also quarantined, so
-//! that a restart does not use it again.
+//! A failed write is never retried. After a failed `fsync` the kernel may have dropped the dirty
+//! pages, and would report success the next time (fault 27). If the failure is damaged data, the
+//! data directory is also quarantined, so that a restart does not use it again.
 
 use std::fmt;
 use std::io;
@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use crate::{FailStop, Quarantine, StoreOptions};
 
-/// Records the first failure of a store, after which the log and the state accept no more writes. Clones share the same
-/// state.
+/// Records the first failure of a store, after which the log and the state accept no more writes.
+/// Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct FailureLatch {
     fail_stop: FailStop,
@@ -39,20 +39,23 @@ impl FailureLatch {
         }
     }
 
-    /// Registers `wake` to be called at the first failure. To avoid a reference cycle, it must hold only weak
-    /// references to the owners of this latch.
+    /// Registers `wake` to be called at the first failure. To avoid a reference cycle, it must hold
+    /// only weak references to the owners of this latch.
     pub(crate) fn on_stop(&self, wake: impl Fn() + Send + Sync + 'static) {
         self.wakers.lock().push(Box::new(wake));
     }
 
-    /// Stops the store, and returns an error for the caller to propagate. Only the first failure calls the hook.
+    /// Stops the store, and returns an error for the caller to propagate. Only the first failure
+    /// calls the hook.
     ///
-    /// The wakers lock the state's window queue and the watermarks, so the caller must hold neither.
+    /// The wakers lock the state's window queue and the watermarks, so the caller must hold
+    /// neither.
     pub(crate) fn stop(&self, reason: impl fmt::Display) -> io::Error {
         self.trigger(reason.to_string(), &self.fail_stop, || {})
     }
 
-    /// Stops the store because of `error`. `InvalidData` counts as damage and also quarantines the directory.
+    /// Stops the store because of `error`. `InvalidData` counts as damage and also quarantines the
+    /// directory.
     pub(crate) fn stop_on_error(&self, context: impl fmt::Display, error: &io::Error) -> io::Error {
         let reason = format!("{context}: {error}");
         match error.kind() {
@@ -77,7 +80,8 @@ impl FailureLatch {
                 .as_deref()
                 .map(|data_dir| quarantine.write(data_dir));
             if let Some(Err(error)) = written {
-                // The next start is likely to detect the problem again, or to fail on the same disk.
+                // The next start is likely to detect the problem again, or to fail on the same
+                // disk.
                 tracing::error!(%error, "cannot record the quarantine");
             }
         });

@@ -5,8 +5,8 @@ use std::path::Path;
 
 use trellis_types::DiskSpace;
 
-/// Returns the space of the file system that contains `dir`. Every node reports its free space to the leader (design
-/// 11.5).
+/// Returns the space of the file system that contains `dir`. Every node reports its free space to
+/// the leader (design 11.5).
 pub fn free_space(dir: &Path) -> io::Result<DiskSpace> {
     let stats = rustix::fs::statvfs(dir)?;
     Ok(DiskSpace {

@@ -1,7 +1,7 @@
 //! The node's persistent identity: its ID, name, cluster and epoch.
 //!
-//! The identity is one named value in the log's segment files, so it is written atomically and is lost only together
-//! with the votes and entries. See design 7.2 and 12.
+//! The identity is one named value in the log's segment files, so it is written atomically and is
+//! lost only together with the votes and entries. See design 7.2 and 12.
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +31,8 @@ pub struct StoredIdentity {
     pub bootstrapped: bool,
     /// The peer address that the node had before its address changed.
     pub former_address: Option<String>,
-    /// Set after a restore or a recovery, while the cluster automatically admits its missing initial members.
+    /// Set after a restore or a recovery, while the cluster automatically admits its missing
+    /// initial members.
     pub admits_initial_members: bool,
     /// The cluster that this node's cluster has replaced through a restore or a recovery.
     pub replaced_cluster: Option<ClusterId>,
@@ -131,7 +132,8 @@ impl IdentityStore {
         self.state.current.lock().clone()
     }
 
-    /// Durably increments the epoch and returns it. Each incarnation of the node needs a new epoch (design 7.2).
+    /// Durably increments the epoch and returns it. Each incarnation of the node needs a new epoch
+    /// (design 7.2).
     pub fn next_epoch(&self) -> io::Result<Epoch> {
         self.update(|identity| identity.epoch = Epoch(identity.epoch.0 + 1))
             .map(|identity| identity.epoch)
@@ -156,7 +158,8 @@ impl IdentityStore {
         }
     }
 
-    /// Removes the binding, so that a node whose bootstrap never completed can join another cluster.
+    /// Removes the binding, so that a node whose bootstrap never completed can join another
+    /// cluster.
     ///
     /// # Errors
     ///

@@ -3,18 +3,21 @@
 //! [`Store::open`] opens a data directory, which contains:
 //!
 //! - `LOCK`, `FORMAT`, `members` and `pid`
-//! - `log/`: the Raft log and the node's identity, in segment files that are synced on every write ([`LogStore`])
-//! - `state/CURRENT` and `state/<generation>/`: a copy of the state machine in RocksDB, written asynchronously
-//!   ([`RocksStateStore`])
-//! - `snapshots/<id>/`: the current Raft snapshot, and any that are still being built, received or read
+//! - `log/`: the Raft log and the node's identity, in segment files that are synced on every write
+//!   ([`LogStore`])
+//! - `state/CURRENT` and `state/<generation>/`: a copy of the state machine in RocksDB, written
+//!   asynchronously ([`RocksStateStore`])
+//! - `snapshots/<id>/`: the current Raft snapshot, and any that are still being built, received or
+//!   read
 //! - `quarantine`, while the node is quarantined ([`Quarantine`])
 //! - `evidence/<time>/`: the contents of the directory before a rebuild
 //!
-//! The log is the source of truth. After a restart, the node loads the stored state and replays the log from that
-//! state's applied index. This crate stores data in order, reports when it is durable, and stops the process if the
-//! disk fails. It also reads and writes backups.
+//! The log is the source of truth. After a restart, the node loads the stored state and replays the
+//! log from that state's applied index. This crate stores data in order, reports when it is
+//! durable, and stops the process if the disk fails. It also reads and writes backups.
 //!
-//! See design 10 to 12. A citation such as "fault 33" refers to the table in `docs/internals/fault-report.md`.
+//! See design 10 to 12. A citation such as "fault 33" refers to the table in
+//! `docs/internals/fault-report.md`.
 
 mod backup;
 mod codec;

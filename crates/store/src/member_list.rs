@@ -1,7 +1,7 @@
 //! The `members` file, a plain-text copy of the cluster's membership.
 //!
-//! Operators can read it even if the log and the state are damaged. A rebuild uses it to avoid discarding the only copy
-//! of the data.
+//! Operators can read it even if the log and the state are damaged. A rebuild uses it to avoid
+//! discarding the only copy of the data.
 
 use std::fs;
 use std::io;
@@ -39,8 +39,8 @@ pub fn write_member_list(dir: &Path, members: &[ListedMember]) -> io::Result<()>
     )
 }
 
-/// Whether the `members` file in `dir` lists this node as the only voter, so that no other node is sure to have its
-/// jobs. Returns false if the file cannot be read.
+/// Whether the `members` file in `dir` lists this node as the only voter, so that no other node is
+/// sure to have its jobs. Returns false if the file cannot be read.
 pub fn is_only_voter(dir: &Path) -> bool {
     let Ok(text) = fs::read_to_string(dir.join(MEMBERS_FILE)) else {
         return false;

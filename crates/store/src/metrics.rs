@@ -96,7 +96,8 @@ pub struct StateMetrics {
     pub rows: Counter,
     /// The approximate total size of those windows.
     pub bytes: Counter,
-    /// The number of jobs that were created and deleted within one window, so that their rows were never written.
+    /// The number of jobs that were created and deleted within one window, so that their rows were
+    /// never written.
     pub short_lived_jobs: Counter,
     /// The time that writing each window to RocksDB took.
     pub window_seconds: Histogram,
@@ -104,7 +105,8 @@ pub struct StateMetrics {
     pub flush_seconds: Histogram,
     /// The applied index of the last written window.
     pub written_index: Gauge,
-    /// The applied index up to which the state is known to be flushed, so that it survives a power failure.
+    /// The applied index up to which the state is known to be flushed, so that it survives a power
+    /// failure.
     pub durable_index: Gauge,
     /// The applied index of the current snapshot.
     pub snapshot_index: Gauge,

@@ -5,20 +5,22 @@ use std::time::Duration;
 
 use trellis_types::limits;
 
-/// The hook that a store calls, with the reason, at its first failure. It normally ends the process.
+/// The hook that a store calls, with the reason, at its first failure. It normally ends the
+/// process.
 ///
 /// The default is [`trellis_consensus::fail_stop`]. Tests install a hook that returns.
 pub type FailStop = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// The settings of a store. The defaults are the production values, before scaling to the memory and the volume.
+/// The settings of a store. The defaults are the production values, before scaling to the memory
+/// and the volume.
 #[derive(Clone)]
 pub struct StoreOptions {
     pub log: LogOptions,
     pub state: StateOptions,
     /// Called with the reason if the store's first failure is an I/O error or a violated invariant.
     pub fail_stop: FailStop,
-    /// Called instead of `fail_stop` if the first failure quarantines the directory, for example because data is
-    /// damaged.
+    /// Called instead of `fail_stop` if the first failure quarantines the directory, for example
+    /// because data is damaged.
     pub on_damage: FailStop,
 }
 
@@ -34,8 +36,8 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// Scales caches, queues and memtables to a process that may use `bytes` of memory. Below 2 GiB they shrink
-    /// proportionally, down to a sixteenth of their size.
+    /// Scales caches, queues and memtables to a process that may use `bytes` of memory. Below 2 GiB
+    /// they shrink proportionally, down to a sixteenth of their size.
     #[must_use]
     pub fn scaled_to_memory(mut self, bytes: u64) -> Self {
         let scale = |full_size: usize| {
@@ -60,7 +62,8 @@ impl StoreOptions {
         self
     }
 
-    /// Limits the sizes of files and flushes on a volume of `bytes`, so that a few of them cannot fill a small volume.
+    /// Limits the sizes of files and flushes on a volume of `bytes`, so that a few of them cannot
+    /// fill a small volume.
     #[must_use]
     pub fn scaled_to_volume(mut self, bytes: u64) -> Self {
         let (total_max, file_max) = ((bytes / 16).max(MIB), (bytes / 64).max(MIB));
@@ -85,28 +88,32 @@ const FULL_SIZE_MEMORY_BYTES: u64 = 2 * 1024 * MIB;
 /// The settings of the Raft log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// Whether a write is synced before it is acknowledged. `false` breaks P1, and is only for tests and for benchmarks
-    /// that measure the cost of syncs.
+    /// Whether a write is synced before it is acknowledged. `false` breaks P1, and is only for
+    /// tests and for benchmarks that measure the cost of syncs.
     pub sync: bool,
-    /// The size of the newest entries that are kept in memory for replication and `apply`. A follower that lags further
-    /// is served from disk.
+    /// The size of the newest entries that are kept in memory for replication and `apply`. A
+    /// follower that lags further is served from disk.
     pub tail_bytes: usize,
-    /// The size of the entries that may be queued for the writer before an append blocks. That is a last resort,
-    /// because it stalls Raft, including its handling of the leader's messages.
+    /// The size of the entries that may be queued for the writer before an append blocks. That is a
+    /// last resort, because it stalls Raft, including its handling of the leader's messages.
     ///
-    /// The queue shares its entries with the tail, so up to [`Self::tail_bytes`] it uses no additional memory.
+    /// The queue shares its entries with the tail, so up to [`Self::tail_bytes`] it uses no
+    /// additional memory.
     pub queue_bytes: usize,
-    /// The maximum size of the entries that share one sync. A single larger append is still written whole.
+    /// The maximum size of the entries that share one sync. A single larger append is still written
+    /// whole.
     pub batch_bytes: usize,
-    /// The size at which a read for replication stops. It returns at least one entry, however large.
+    /// The size at which a read for replication stops. It returns at least one entry, however
+    /// large.
     pub read_bytes: usize,
-    /// A write that has not completed after this time counts as failed and stops the store (design 10.7).
+    /// A write that has not completed after this time counts as failed and stops the store
+    /// (design 10.7).
     pub write_timeout: Duration,
-    /// The size of a segment file. A write never spans segments, and a larger write gets a file of its own. The log
-    /// normally has at least two files: the active segment and a spare.
+    /// The size of a segment file. A write never spans segments, and a larger write gets a file of
+    /// its own. The log normally has at least two files: the active segment and a spare.
     pub segment_bytes: usize,
-    /// The maximum total size of the freed segments that are kept for reuse. One spare is allowed regardless of this
-    /// limit.
+    /// The maximum total size of the freed segments that are kept for reuse. One spare is allowed
+    /// regardless of this limit.
     pub spare_bytes: usize,
     /// Lets an empty log start at an index above 0. Only openraft's storage tests need this.
     pub allow_any_first_index: bool,
@@ -131,31 +138,34 @@ impl Default for LogOptions {
 /// The settings of the stored state.
 #[derive(Clone, Debug)]
 pub struct StateOptions {
-    /// How long a window collects changes. The first entry that is applied after this time closes it, unless the window
-    /// queue is full.
+    /// How long a window collects changes. The first entry that is applied after this time closes
+    /// it, unless the window queue is full.
     pub window_duration: Duration,
     /// The estimated size at which a window is closed early.
     pub window_bytes: usize,
-    /// The number of closed windows that may wait for the writer. When that many are waiting and the open window is
-    /// full, `apply` blocks.
+    /// The number of closed windows that may wait for the writer. When that many are waiting and
+    /// the open window is full, `apply` blocks.
     pub queued_windows_max: usize,
     /// The size of the written windows that triggers a flush, which makes them durable.
     pub flush_bytes: u64,
-    /// A flush is also triggered when a restart would have to replay more than this many bytes of log.
+    /// A flush is also triggered when a restart would have to replay more than this many bytes of
+    /// log.
     pub replay_bytes: u64,
-    /// The size of the cache for the bodies of recently written jobs. Bodies in unwritten windows are not counted.
+    /// The size of the cache for the bodies of recently written jobs. Bodies in unwritten windows
+    /// are not counted.
     pub body_cache_bytes: usize,
-    /// Bodies of at least this size are stored in RocksDB's blob files, which compactions rarely rewrite.
+    /// Bodies of at least this size are stored in RocksDB's blob files, which compactions rarely
+    /// rewrite.
     pub blob_bytes_min: u64,
     /// The size of RocksDB's block cache.
     pub block_cache_bytes: usize,
     /// The target size of a table file.
     pub table_bytes: u64,
-    /// The target size of RocksDB's level 1. A compaction is limited to about twice this size, and needs that much free
-    /// space while it runs.
+    /// The target size of RocksDB's level 1. A compaction is limited to about twice this size, and
+    /// needs that much free space while it runs.
     pub level_bytes: u64,
-    /// The memtable size of the largest column families, `jobs` and `bodies`. It exceeds [`Self::flush_bytes`], so that
-    /// RocksDB rarely flushes on its own.
+    /// The memtable size of the largest column families, `jobs` and `bodies`. It exceeds
+    /// [`Self::flush_bytes`], so that RocksDB rarely flushes on its own.
     pub memtable_bytes: usize,
 }
 

@@ -1,6 +1,7 @@
 //! Restricts the data directory to the node's own user, because job bodies may be confidential.
 //!
-//! The process's umask protects new files, including RocksDB's. This module corrects the permissions of existing files.
+//! The process's umask protects new files, including RocksDB's. This module corrects the
+//! permissions of existing files.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -11,8 +12,8 @@ use crate::data_dir::EXPECTED_NAMES;
 
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
-/// Removes the group's and others' permissions from `dir` and from Trellis's files in it. A failure only logs a
-/// warning, because the root of a volume may belong to another user.
+/// Removes the group's and others' permissions from `dir` and from Trellis's files in it. A failure
+/// only logs a warning, because the root of a volume may belong to another user.
 pub(crate) fn make_private(dir: &Path) {
     let mut failures = ChmodFailures::default();
     failures.record(dir, restrict(dir));
@@ -21,7 +22,8 @@ pub(crate) fn make_private(dir: &Path) {
         .filter(|name| *name != "lost+found")
     {
         restrict_recursively(&dir.join(name), &mut failures);
-        // An interrupted `replace_file` leaves this file, and the next one would inherit its permissions.
+        // An interrupted `replace_file` leaves this file, and the next one would inherit its
+        // permissions.
         restrict_recursively(&dir.join(name).with_extension("new"), &mut failures);
     }
     if let Some(first) = failures.first {
@@ -33,7 +35,8 @@ pub(crate) fn make_private(dir: &Path) {
     }
 }
 
-/// Counts the files whose permissions could not be changed, and keeps the first error for the warning.
+/// Counts the files whose permissions could not be changed, and keeps the first error for the
+/// warning.
 #[derive(Default)]
 struct ChmodFailures {
     count: usize,
@@ -53,8 +56,8 @@ impl ChmodFailures {
     }
 }
 
-/// Restricts `path` and its contents. `path` itself may be a symbolic link, because an operator may have moved a
-/// directory such as `log` elsewhere. Links inside it are skipped.
+/// Restricts `path` and its contents. `path` itself may be a symbolic link, because an operator may
+/// have moved a directory such as `log` elsewhere. Links inside it are skipped.
 fn restrict_recursively(path: &Path, failures: &mut ChmodFailures) {
     failures.record(path, restrict(path));
     let Ok(entries) = fs::read_dir(path) else {

@@ -1,11 +1,13 @@
 //! Quarantines a node whose data cannot be trusted, and rebuilds it.
 //!
-//! A quarantine is the file `quarantine` in the data directory, so it survives restarts. Its first line is the kind,
-//! and the rest is the reason. While it exists, old generations of the state are kept for diagnosis.
+//! A quarantine is the file `quarantine` in the data directory, so it survives restarts. Its first
+//! line is the kind, and the rest is the reason. While it exists, old generations of the state are
+//! kept for diagnosis.
 //!
-//! A *rebuild* moves the node's files to `evidence/<time>/`, so that the node starts empty, gets a new ID and copies
-//! the data from its peers. It deletes nothing. The rebuild is recorded in the quarantine file first, and that file is
-//! moved last, so the next start completes an interrupted rebuild. See design 10.12 and ADR 0005.
+//! A *rebuild* moves the node's files to `evidence/<time>/`, so that the node starts empty, gets a
+//! new ID and copies the data from its peers. It deletes nothing. The rebuild is recorded in the
+//! quarantine file first, and that file is moved last, so the next start completes an interrupted
+//! rebuild. See design 10.12 and ADR 0005.
 
 use std::fs;
 use std::io;
@@ -27,12 +29,14 @@ pub struct Quarantine {
 /// The kind of a quarantine, which determines whether the directory can still be opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuarantineKind {
-    /// Files are damaged. The directory cannot be opened, so the node does not participate in the cluster.
+    /// Files are damaged. The directory cannot be opened, so the node does not participate in the
+    /// cluster.
     Damaged,
-    /// The state is readable but differs from that of the other replicas. The log and the vote are still valid, so the
-    /// directory can be opened.
+    /// The state is readable but differs from that of the other replicas. The log and the vote are
+    /// still valid, so the directory can be opened.
     Diverged,
-    /// The files are intact, and contain committed entries that the cluster has lost. Only a recovery opens them.
+    /// The files are intact, and contain committed entries that the cluster has lost. Only a
+    /// recovery opens them.
     Ahead,
     /// A rebuild is pending or in progress. The value names its subdirectory of `evidence`.
     Rebuilding(String),
@@ -79,7 +83,8 @@ impl Quarantine {
         format!("{}; {remedy} (docs/errors/quarantined.md)", self.reason)
     }
 
-    /// Whether the node in `dir` is quarantined because it has committed entries that its cluster has lost.
+    /// Whether the node in `dir` is quarantined because it has committed entries that its cluster
+    /// has lost.
     pub fn is_ahead(dir: &Path) -> bool {
         matches!(Self::read(dir), Ok(Some(quarantine)) if quarantine.kind == QuarantineKind::Ahead)
     }
@@ -94,9 +99,9 @@ impl Quarantine {
         }
     }
 
-    /// Durably writes the quarantine file in `dir`. [`QuarantineKind::Diverged`] is the mildest kind and does not
-    /// replace an existing file. [`QuarantineKind::Damaged`] does not replace [`QuarantineKind::Ahead`], which
-    /// protects the only copy of some jobs from a rebuild.
+    /// Durably writes the quarantine file in `dir`. [`QuarantineKind::Diverged`] is the mildest
+    /// kind and does not replace an existing file. [`QuarantineKind::Damaged`] does not replace
+    /// [`QuarantineKind::Ahead`], which protects the only copy of some jobs from a rebuild.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         if self.kind == QuarantineKind::Diverged && Self::read(dir)?.is_some() {
             return Ok(());
@@ -144,8 +149,8 @@ impl std::fmt::Display for Quarantine {
     }
 }
 
-/// Moves the node's files to a new subdirectory of `evidence` and returns its path. The node then starts as a new one.
-/// If the process ends midway, the next start completes the move.
+/// Moves the node's files to a new subdirectory of `evidence` and returns its path. The node then
+/// starts as a new one. If the process ends midway, the next start completes the move.
 ///
 /// # Errors
 ///
@@ -178,8 +183,8 @@ pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
     finish_rebuild(dir, &quarantine).map_err(io_error)
 }
 
-/// Schedules a [`rebuild`] for the next time that the directory is opened, for a process that currently has it open.
-/// Returns the path to which the files will be moved.
+/// Schedules a [`rebuild`] for the next time that the directory is opened, for a process that
+/// currently has it open. Returns the path to which the files will be moved.
 pub fn rebuild_at_next_start(dir: &Path, reason: &str) -> io::Result<PathBuf> {
     let quarantine = new_rebuild(dir, reason.to_owned());
     quarantine.write(dir)?;
@@ -189,7 +194,8 @@ pub fn rebuild_at_next_start(dir: &Path, reason: &str) -> io::Result<PathBuf> {
     })
 }
 
-/// Returns the quarantine that records a new rebuild, with an unused directory name based on the current time.
+/// Returns the quarantine that records a new rebuild, with an unused directory name based on the
+/// current time.
 fn new_rebuild(dir: &Path, reason: String) -> Quarantine {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let seconds = now.map_or(0, |elapsed| elapsed.as_secs());
@@ -212,14 +218,15 @@ pub fn has_evidence(dir: &Path) -> bool {
     dir.join(EVIDENCE_DIR).exists() || is_being_rebuilt(dir)
 }
 
-/// Whether a rebuild was scheduled or interrupted, so that the next start moves the node's files aside.
+/// Whether a rebuild was scheduled or interrupted, so that the next start moves the node's files
+/// aside.
 pub fn is_being_rebuilt(dir: &Path) -> bool {
     let quarantine = Quarantine::read(dir).ok().flatten();
     quarantine.is_some_and(|quarantine| matches!(quarantine.kind, QuarantineKind::Rebuilding(_)))
 }
 
-/// Performs the rebuild that `quarantine` records. The quarantine file is moved last, so this can be repeated after a
-/// crash.
+/// Performs the rebuild that `quarantine` records. The quarantine file is moved last, so this can
+/// be repeated after a crash.
 pub(crate) fn finish_rebuild(dir: &Path, quarantine: &Quarantine) -> io::Result<PathBuf> {
     let QuarantineKind::Rebuilding(evidence_name) = &quarantine.kind else {
         return Err(io::Error::other("no rebuild is in progress"));
@@ -243,8 +250,8 @@ pub(crate) fn finish_rebuild(dir: &Path, quarantine: &Quarantine) -> io::Result<
     Ok(evidence)
 }
 
-/// Whether `name` consists of digits and hyphens, like the names that [`new_rebuild`] generates. This excludes paths
-/// such as `../..`.
+/// Whether `name` consists of digits and hyphens, like the names that [`new_rebuild`] generates.
+/// This excludes paths such as `../..`.
 fn is_evidence_name(name: &str) -> bool {
     !name.is_empty()
         && name

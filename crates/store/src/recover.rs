@@ -1,4 +1,5 @@
-//! Forces a new single-node cluster from one surviving node, after the majority is lost (`trellis recover`, ADR 0011).
+//! Forces a new single-node cluster from one surviving node, after the majority is lost
+//! (`trellis recover`, ADR 0011).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -21,8 +22,8 @@ use crate::{
 /// The size of the entries that each read returns during replay.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
-/// A stopped node, with its whole log applied to its state in memory, including entries that it did not know to be
-/// committed. It keeps the data directory locked.
+/// A stopped node, with its whole log applied to its state in memory, including entries that it did
+/// not know to be committed. It keeps the data directory locked.
 pub struct OfflineReplica {
     dir: PathBuf,
     store: OpenStore,
@@ -99,11 +100,11 @@ impl OfflineReplica {
 
     /// Makes this node the only member of a new cluster, and returns that cluster's ID.
     ///
-    /// The new cluster commits all of the node's entries, and skips the job IDs that the old cluster may have assigned.
-    /// As after a restore, it has the feature level of this release.
+    /// The new cluster commits all of the node's entries, and skips the job IDs that the old
+    /// cluster may have assigned. As after a restore, it has the feature level of this release.
     ///
-    /// The change is one atomic write to the log, after which the quarantine is lifted. If the process ends between the
-    /// two, [`Self::finish_recovery`] completes the recovery.
+    /// The change is one atomic write to the log, after which the quarantine is lifted. If the
+    /// process ends between the two, [`Self::finish_recovery`] completes the recovery.
     ///
     /// # Errors
     ///
@@ -128,7 +129,8 @@ impl OfflineReplica {
             members: BTreeMap::from([(node_id, member)]),
         };
         let entry = Entry::from_membership(position, &membership).map_err(codec::invalid_data)?;
-        // Nodes that join later may replay the log, so the new level and the ID gap have to be an entry.
+        // Nodes that join later may replay the log, so the new level and the ID gap have to be an
+        // entry.
         let last_position = Position {
             index: position.index + 1,
             ..position
@@ -168,8 +170,8 @@ impl OfflineReplica {
         Ok(cluster)
     }
 
-    /// Lifts the quarantine if the log still ends with the write of [`Self::force_new_cluster`]. Does nothing once the
-    /// node has run.
+    /// Lifts the quarantine if the log still ends with the write of [`Self::force_new_cluster`].
+    /// Does nothing once the node has run.
     pub fn finish_recovery(&self) -> io::Result<()> {
         let membership = self.membership();
         let is_last_write = membership.position.is_some_and(|position| {

@@ -1,12 +1,13 @@
-//! The basic options of every RocksDB database that a node opens, and the conversion of RocksDB's errors.
+//! The basic options of every RocksDB database that a node opens, and the conversion of RocksDB's
+//! errors.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
 
 use rocksdb::{BoundColumnFamily, DB, Error, ErrorKind, InfoLogger, LogLevel, Options};
 
-/// The first corruption or out-of-space error that RocksDB has logged. RocksDB otherwise exposes only the number of
-/// background errors, not their kind.
+/// The first corruption or out-of-space error that RocksDB has logged. RocksDB otherwise exposes
+/// only the number of background errors, not their kind.
 #[derive(Clone, Default)]
 pub(crate) struct BackgroundError(Arc<OnceLock<String>>);
 
@@ -19,8 +20,8 @@ impl BackgroundError {
     }
 }
 
-/// Returns options under which an idle database writes nothing: it dumps no statistics and has no log file of its own.
-/// Its messages go to `tracing` instead.
+/// Returns options under which an idle database writes nothing: it dumps no statistics and has no
+/// log file of its own. Its messages go to `tracing` instead.
 pub(crate) fn instance_options() -> (Options, BackgroundError) {
     let background_error = BackgroundError::default();
     let observer = background_error.clone();
@@ -56,8 +57,8 @@ pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<Arc<BoundColumnFa
         .ok_or_else(|| io::Error::other(format!("RocksDB has no column family {name}")))
 }
 
-/// Returns an error if a background flush or compaction has failed. RocksDB would otherwise report that only much
-/// later.
+/// Returns an error if a background flush or compaction has failed. RocksDB would otherwise report
+/// that only much later.
 pub(crate) fn check_health(db: &DB, background_error: &BackgroundError) -> io::Result<()> {
     match db.property_int_value(rocksdb::properties::BACKGROUND_ERRORS) {
         Ok(None | Some(0)) => Ok(()),
@@ -74,8 +75,8 @@ pub(crate) fn check_health(db: &DB, background_error: &BackgroundError) -> io::R
     }
 }
 
-/// Converts an error from opening a database that should exist. Missing files, unexpected column families and
-/// unreadable files count as damage, as corruption does.
+/// Converts an error from opening a database that should exist. Missing files, unexpected column
+/// families and unreadable files count as damage, as corruption does.
 pub(crate) fn open_error(error: Error) -> io::Error {
     let unreadable = ["No such file or directory", "Input/output error"];
     let is_damage = match error.kind() {
@@ -90,7 +91,8 @@ pub(crate) fn open_error(error: Error) -> io::Error {
     }
 }
 
-/// Converts a RocksDB error, keeping its message. Corruption becomes `InvalidData`, and a full disk `StorageFull`.
+/// Converts a RocksDB error, keeping its message. Corruption becomes `InvalidData`, and a full disk
+/// `StorageFull`.
 pub(crate) fn io_error(error: Error) -> io::Error {
     let kind = match error.kind() {
         ErrorKind::Corruption => io::ErrorKind::InvalidData,

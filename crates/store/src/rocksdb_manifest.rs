@@ -1,30 +1,35 @@
 //! Checks RocksDB's MANIFEST before RocksDB opens it, to distinguish a torn write from damage.
 //!
-//! **This module parses a private file format of RocksDB, so each RocksDB upgrade has to recheck it.** Compare it with
-//! `db/log_format.h`, `db/log_writer.cc` and `db/version_edit.cc` of the new version, and run this module's tests.
+//! **This module parses a private file format of RocksDB, so each RocksDB upgrade has to recheck
+//! it.** Compare it with `db/log_format.h`, `db/log_writer.cc` and `db/version_edit.cc` of the new
+//! version, and run this module's tests.
 //!
-//! The MANIFEST lists the database's table files as a sequence of *edits*, each stored in one or more checksummed
-//! records. RocksDB syncs each *batch* of edits before it writes the next. The state uses no write-ahead log, so this
-//! is the only such file to check. RocksDB's own recovery is inadequate in two cases:
+//! The MANIFEST lists the database's table files as a sequence of *edits*, each stored in one or
+//! more checksummed records. RocksDB syncs each *batch* of edits before it writes the next. The
+//! state uses no write-ahead log, so this is the only such file to check. RocksDB's own recovery is
+//! inadequate in two cases:
 //!
-//! - It takes a record whose length reaches beyond the end of the file for one that a crash truncated, and silently
-//!   drops it and all later records. One flipped bit in a length or a type is enough for that, and the dropped edits
-//!   may be the only reference to a table. This module reports damage if a valid record follows, or if the record
-//!   itself is valid apart from its header (faults 32 and 33).
-//! - It rejects a batch whose end reached the disk but whose start did not, although a power failure can cause this
-//!   (fault 31). This module recognizes such a *torn* batch: no later batch follows it, and its *holes* are whole
-//!   sectors of zeros, which a flipped bit cannot produce. Nothing depended on that batch, so the file is truncated
-//!   where the first invalid record starts.
+//! - It takes a record whose length reaches beyond the end of the file for one that a crash
+//!   truncated, and silently drops it and all later records. One flipped bit in a length or a type
+//!   is enough for that, and the dropped edits may be the only reference to a table. This module
+//!   reports damage if a valid record follows, or if the record itself is valid apart from its
+//!   header (faults 32 and 33).
+//! - It rejects a batch whose end reached the disk but whose start did not, although a power
+//!   failure can cause this (fault 31). This module recognizes such a *torn* batch: no later batch
+//!   follows it, and its *holes* are whole sectors of zeros, which a flipped bit cannot produce.
+//!   Nothing depended on that batch, so the file is truncated where the first invalid record
+//!   starts.
 //!
-//! An atomic flush is one batch with an edit for each column family, so valid records of the same batch can follow a
-//! hole. They are recognized because each counts the edits that remain ([`version_edit::remaining_in_group`]).
+//! An atomic flush is one batch with an edit for each column family, so valid records of the same
+//! batch can follow a hole. They are recognized because each counts the edits that remain
+//! ([`version_edit::remaining_in_group`]).
 //!
 //! Limitations:
-//! - Compactions that finish together may share a sync without such a count. A hole in their batch is reported as
-//!   damage.
-//! - A hole could also cover the end of the previous batch, if the disk lost a sector that was synced. That is not
-//!   detected here. The state is then older than the start of the log, or refers to deleted tables, and opening the
-//!   store detects both.
+//! - Compactions that finish together may share a sync without such a count. A hole in their batch
+//!   is reported as damage.
+//! - A hole could also cover the end of the previous batch, if the disk lost a sector that was
+//!   synced. That is not detected here. The state is then older than the start of the log, or
+//!   refers to deleted tables, and opening the store detects both.
 
 #[cfg(test)]
 mod tests;
@@ -36,8 +41,8 @@ use std::path::Path;
 
 use crate::codec;
 
-/// The MANIFEST consists of blocks of this size. A record never crosses a block boundary; a longer edit is split into
-/// fragments.
+/// The MANIFEST consists of blocks of this size. A record never crosses a block boundary; a longer
+/// edit is split into fragments.
 const BLOCK_BYTES: usize = 32 * 1024;
 /// A record's header consists of a checksum (4 bytes), a length (2) and a type (1).
 const HEADER_BYTES: usize = 7;
@@ -45,8 +50,8 @@ const HEADER_BYTES: usize = 7;
 /// The unit that a disk is assumed to write atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// Checks the MANIFEST of the RocksDB database in `dir`, if there is one, and truncates a torn last batch. A damaged
-/// file is left unchanged.
+/// Checks the MANIFEST of the RocksDB database in `dir`, if there is one, and truncates a torn last
+/// batch. A damaged file is left unchanged.
 ///
 /// # Errors
 ///
@@ -124,8 +129,8 @@ fn classify_end(manifest: &[u8]) -> ManifestEnd {
     }
     let rest = manifest.get(offset..).unwrap_or_default();
     if rest.iter().all(|byte| *byte == 0) {
-        // The rest is unused, preallocated space. RocksDB rejects that only where it expects the next fragment of an
-        // edit.
+        // The rest is unused, preallocated space. RocksDB rejects that only where it expects the
+        // next fragment of an edit.
         return if within_edit && !rest.is_empty() {
             ManifestEnd::TornBatch(offset)
         } else {
@@ -152,13 +157,15 @@ fn classify_end(manifest: &[u8]) -> ManifestEnd {
     }
 }
 
-/// Whether the bytes from `offset` to the end are a single batch with holes: either one fragmented edit, or the edits
-/// of one atomic flush.
+/// Whether the bytes from `offset` to the end are a single batch with holes: either one fragmented
+/// edit, or the edits of one atomic flush.
 ///
-/// `remaining` is the number of edits of an atomic flush that must still follow the last valid record, if any.
+/// `remaining` is the number of edits of an atomic flush that must still follow the last valid
+/// record, if any.
 fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> bool {
     let mut holes = 0;
-    // True after a hole, which may have contained the first fragment of the edit that continues next.
+    // True after a hole, which may have contained the first fragment of the edit that continues
+    // next.
     let mut may_lack_first = false;
     let mut fragments: Option<Vec<u8>> = None;
     let mut position = offset;
@@ -171,8 +178,8 @@ fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> 
             if has_zeroed_sector(manifest, position, next) {
                 holes += 1;
             } else if next < manifest.len() || holes == 0 {
-                // Invalid bytes without a hole are accepted only at the end of the file, and only after an earlier
-                // hole.
+                // Invalid bytes without a hole are accepted only at the end of the file, and only
+                // after an earlier hole.
                 return false;
             }
             if fragments.take().is_some() && remaining.is_none_or(|count| count == 0) {
@@ -200,8 +207,8 @@ fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> 
             _ => Some(payload.to_vec()),
         };
         if let Some(edit_bytes) = edit_bytes {
-            // An edit that does not continue the countdown belongs to a later batch, which proves that this one was
-            // synced.
+            // An edit that does not continue the countdown belongs to a later batch, which proves
+            // that this one was synced.
             match version_edit::remaining_in_group(&edit_bytes) {
                 Some(count) if remaining.is_none_or(|previous| count < previous) => {
                     remaining = Some(count);
@@ -212,12 +219,13 @@ fn is_torn_batch(manifest: &[u8], offset: usize, mut remaining: Option<u64>) -> 
         may_lack_first = may_lack_first && record_type(manifest, position) == MIDDLE;
         position = skip_trailer(end_of_record);
     }
-    // An unfinished edit at the end may belong to a later batch, unless this batch still expects edits.
+    // An unfinished edit at the end may belong to a later batch, unless this batch still expects
+    // edits.
     holes > 0 && (fragments.is_none() || remaining.is_some_and(|count| count > 0))
 }
 
-/// Whether a sector between `start` and `end` contains only zeros. The first sector is checked from `start` on. A
-/// partial last sector is checked only if the file ends there.
+/// Whether a sector between `start` and `end` contains only zeros. The first sector is checked from
+/// `start` on. A partial last sector is checked only if the file ends there.
 fn has_zeroed_sector(manifest: &[u8], start: usize, end: usize) -> bool {
     let mut offset = start;
     while offset < end {
@@ -258,7 +266,8 @@ fn skip_trailer(offset: usize) -> usize {
     }
 }
 
-/// Returns the end of the record at `offset`, or `None` if no complete record with a valid checksum starts there.
+/// Returns the end of the record at `offset`, or `None` if no complete record with a valid checksum
+/// starts there.
 fn valid_record_end(manifest: &[u8], offset: usize) -> Option<usize> {
     let header: &[u8; HEADER_BYTES] = manifest.get(offset..)?.first_chunk()?;
     let [a, b, c, d, low, high, kind] = *header;
@@ -274,8 +283,8 @@ fn valid_record_end(manifest: &[u8], offset: usize) -> Option<usize> {
     (u32::from_le_bytes([a, b, c, d]) == mask_checksum(checksum)).then_some(end)
 }
 
-/// Whether the checksum of the record at `offset` matches for some length and type. If so, the record is complete and
-/// only its header is damaged.
+/// Whether the checksum of the record at `offset` matches for some length and type. If so, the
+/// record is complete and only its header is damaged.
 fn is_valid_except_for_header(manifest: &[u8], offset: usize) -> bool {
     let Some(&[a, b, c, d, ..]) = manifest
         .get(offset..)

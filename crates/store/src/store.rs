@@ -29,7 +29,8 @@ pub struct OpenStore {
     pub state: Arc<RocksStateStore>,
     /// Reads and updates the current identity.
     pub identity_store: IdentityStore,
-    /// The reason, if the directory is quarantined but may still be opened. Its state must not be trusted then.
+    /// The reason, if the directory is quarantined but may still be opened. Its state must not be
+    /// trusted then.
     pub quarantine_reason: Option<String>,
     /// Keeps other processes out of the directory. As the last field, it is dropped last.
     pub lock: StoreLock,
@@ -41,14 +42,15 @@ pub struct StoreLock {
 }
 
 impl Store {
-    /// Opens the data directory `dir`, creating it if necessary. A pending rebuild is completed first.
+    /// Opens the data directory `dir`, creating it if necessary. A pending rebuild is completed
+    /// first.
     ///
     /// This reads and verifies the whole log, which blocks for about a second per GiB.
     ///
     /// # Errors
     ///
-    /// Among others, the directory may be in use, have an unsupported format, or be quarantined. If the log or the
-    /// state turns out to be damaged, this call quarantines the directory.
+    /// Among others, the directory may be in use, have an unsupported format, or be quarantined. If
+    /// the log or the state turns out to be damaged, this call quarantines the directory.
     pub fn open(dir: &Path, options: StoreOptions) -> Result<OpenStore, OpenError> {
         if let Ok(Some(quarantine)) = Quarantine::read(dir)
             && quarantine.kind == QuarantineKind::Ahead
@@ -61,8 +63,9 @@ impl Store {
         Self::open_with(dir, options, |engine| engine)
     }
 
-    /// Like [`Store::open`], but passes the log engine through `wrap`, which tests use to inject faults. It also opens
-    /// a node that is [`QuarantineKind::Ahead`], which must not participate in its cluster.
+    /// Like [`Store::open`], but passes the log engine through `wrap`, which tests use to inject
+    /// faults. It also opens a node that is [`QuarantineKind::Ahead`], which must not participate
+    /// in its cluster.
     pub(crate) fn open_with(
         dir: &Path,
         options: StoreOptions,
@@ -100,8 +103,8 @@ impl Store {
         let engine = SegmentLog::open(&dir.join("log"), &options.log).map_err(log_error)?;
         let is_new = IdentityStore::is_new(&engine).map_err(log_error)?;
         if is_new && dir.join("state/CURRENT").exists() {
-            // The state is created after the identity is written to the log. A state without an identity therefore
-            // means that the log was lost, and with it the node's votes.
+            // The state is created after the identity is written to the log. A state without an
+            // identity therefore means that the log was lost, and with it the node's votes.
             return Err(OpenError::LogDamaged {
                 dir: dir.to_owned(),
                 detail: "it is empty although a state exists".to_owned(),
@@ -147,8 +150,8 @@ impl Store {
     }
 }
 
-/// Fails if a quarantine forbids opening the directory, and returns the reason of one that allows it. Completes a
-/// pending rebuild.
+/// Fails if a quarantine forbids opening the directory, and returns the reason of one that allows
+/// it. Completes a pending rebuild.
 fn check_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
     let io_error = |source| OpenError::Io {
         action: "cannot read the quarantine file in",
@@ -205,10 +208,11 @@ fn to_open_error(dir: &Path, action: &'static str, error: io::Error, part: Store
     }
 }
 
-/// Checks that the state's applied index lies between the log's purge point and its last entry. Otherwise the node has
-/// lost data that it acknowledged, and must not vote (faults 33 and 37).
+/// Checks that the state's applied index lies between the log's purge point and its last entry.
+/// Otherwise the node has lost data that it acknowledged, and must not vote (faults 33 and 37).
 ///
-/// An installed snapshot is the exception: it may be ahead of the log, which is purged only afterwards.
+/// An installed snapshot is the exception: it may be ahead of the log, which is purged only
+/// afterwards.
 fn check_log_matches_state(
     log: &LogStore,
     state: &RocksStateStore,
@@ -238,9 +242,11 @@ fn format_index(index: Option<u64>) -> String {
     index.map_or("none".to_owned(), |index| index.to_string())
 }
 
-/// Binds the node in a copied data directory to `cluster`, keeping all its data. The directory must not be in use.
+/// Binds the node in a copied data directory to `cluster`, keeping all its data. The directory must
+/// not be in use.
 ///
-/// If this is done to the copies of all members, they form a separate cluster that can run alongside the original.
+/// If this is done to the copies of all members, they form a separate cluster that can run
+/// alongside the original.
 pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
     if !dir.join("log").exists() {
         return Err(OpenError::NoNode {

@@ -1,4 +1,5 @@
-//! Modifies the data directory of a stopped node in ways that flipping bits cannot. Only tests enable this feature.
+//! Modifies the data directory of a stopped node in ways that flipping bits cannot. Only tests
+//! enable this feature.
 
 use std::io;
 use std::path::Path;
@@ -17,8 +18,8 @@ const FAMILIES: [&str; 7] = [
 ];
 const ROW_FAMILIES: [&str; 5] = ["tubes", "origins", "jobs", "waits", "default"];
 
-/// Adds a torn write, as a power failure leaves it, to the log of the stopped node in `dir`. `written` says for each
-/// sector of the write whether it reached the disk.
+/// Adds a torn write, as a power failure leaves it, to the log of the stopped node in `dir`.
+/// `written` says for each sector of the write whether it reached the disk.
 ///
 /// # Errors
 ///
@@ -28,10 +29,11 @@ pub fn inject_torn_write(dir: &Path, written: &[bool]) -> io::Result<()> {
     crate::log::inject_torn_write(&dir.join("log"), written)
 }
 
-/// Changes the priority of the first job in the stored state of the stopped node in `dir`, and returns the job's ID.
-/// The log is unchanged.
+/// Changes the priority of the first job in the stored state of the stopped node in `dir`, and
+/// returns the job's ID. The log is unchanged.
 ///
-/// Checksums and the stored digest remain valid, so only a comparison with other replicas can detect the change.
+/// Checksums and the stored digest remain valid, so only a comparison with other replicas can
+/// detect the change.
 ///
 /// # Errors
 ///

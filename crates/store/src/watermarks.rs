@@ -1,17 +1,19 @@
 //! The two indexes that keep the log and the stored state consistent across a power failure.
 //!
-//! - The log publishes its *synced* index. The state's writer waits for it, so the stored state never gets ahead of the
-//!   log on disk (design 10.2).
-//! - The state publishes its *durable* index. The log refuses to purge beyond it, so a restart can replay all that the
-//!   state lacks (design 10.3).
+//! - The log publishes its *synced* index. The state's writer waits for it, so the stored state
+//!   never gets ahead of the log on disk (design 10.2).
+//! - The state publishes its *durable* index. The log refuses to purge beyond it, so a restart can
+//!   replay all that the state lacks (design 10.3).
 //!
-//! [`Watermarks`] also tracks the approximate size of the log, which determines when to flush, snapshot and purge.
+//! [`Watermarks`] also tracks the approximate size of the log, which determines when to flush,
+//! snapshot and purge.
 
 use std::collections::VecDeque;
 
 use parking_lot::{Condvar, Mutex};
 
-/// The only data, apart from a failure, that the log and the stored state exchange while the node runs.
+/// The only data, apart from a failure, that the log and the stored state exchange while the node
+/// runs.
 pub(crate) struct Watermarks {
     state: Mutex<WatermarkState>,
     changed: Condvar,
@@ -31,8 +33,8 @@ impl Watermarks {
         Self::with_ends(0, 0)
     }
 
-    /// Returns watermarks that never block a write or a purge, for tests in which the log and the state are
-    /// independent.
+    /// Returns watermarks that never block a write or a purge, for tests in which the log and the
+    /// state are independent.
     #[cfg(test)]
     pub(crate) fn unrestricted() -> Self {
         Self::with_ends(u64::MAX, u64::MAX)
@@ -63,8 +65,8 @@ impl Watermarks {
         self.state.lock().synced_end.checked_sub(1)
     }
 
-    /// Blocks until the log is synced up to `index`. Returns false if `should_stop` returns true. Code that makes
-    /// `should_stop` true must then call [`Watermarks::wake`].
+    /// Blocks until the log is synced up to `index`. Returns false if `should_stop` returns true.
+    /// Code that makes `should_stop` true must then call [`Watermarks::wake`].
     pub(crate) fn wait_synced(&self, index: u64, should_stop: impl Fn() -> bool) -> bool {
         let mut state = self.state.lock();
         while state.synced_end < index_after(Some(index)) {
@@ -78,7 +80,8 @@ impl Watermarks {
 
     /// Makes the threads in [`Self::wait_synced`] check `should_stop` again.
     pub(crate) fn wake(&self) {
-        // Without the lock, a thread that has checked its condition but is not waiting yet would miss the notification.
+        // Without the lock, a thread that has checked its condition but is not waiting yet would
+        // miss the notification.
         let _state = self.state.lock();
         self.changed.notify_all();
     }
@@ -107,8 +110,8 @@ impl Watermarks {
         self.state.lock().offsets.purge(up_to);
     }
 
-    /// Returns the approximate size of the entries after `index`. It may include up to one mark interval of earlier
-    /// entries.
+    /// Returns the approximate size of the entries after `index`. It may include up to one mark
+    /// interval of earlier entries.
     pub(crate) fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.state.lock().offsets.bytes_after(index)
     }
@@ -118,24 +121,28 @@ impl Watermarks {
         self.state.lock().offsets.retained_bytes()
     }
 
-    /// Returns the highest marked index up to which the log can be purged while keeping at least `bytes` of it.
+    /// Returns the highest marked index up to which the log can be purged while keeping at least
+    /// `bytes` of it.
     pub(crate) fn index_keeping(&self, bytes: u64) -> Option<u64> {
         self.state.lock().offsets.index_keeping(bytes)
     }
 }
 
-/// The minimum size that is counted for an entry, because an entry that is written alone takes a whole sector.
-/// Otherwise a log of small entries would reach several times its intended size before it is purged.
+/// The minimum size that is counted for an entry, because an entry that is written alone takes a
+/// whole sector. Otherwise a log of small entries would reach several times its intended size
+/// before it is purged.
 const ENTRY_BYTES_MIN: usize = 512;
 
 fn index_after(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index.saturating_add(1))
 }
 
-/// Maps log indexes to cumulative sizes. It keeps only about one *mark* per MiB, so it is small and approximate.
+/// Maps log indexes to cumulative sizes. It keeps only about one *mark* per MiB, so it is small and
+/// approximate.
 #[derive(Default)]
 struct LogOffsets {
-    /// Pairs of an index and the total size of the entries up to and including it, in ascending order.
+    /// Pairs of an index and the total size of the entries up to and including it, in ascending
+    /// order.
     marks: VecDeque<(u64, u64)>,
     /// The size of all entries that were appended and not truncated, including the purged ones.
     total_bytes: u64,

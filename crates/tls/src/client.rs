@@ -21,13 +21,14 @@ use crate::{
     crypto_provider, outgoing,
 };
 
-/// The TLS settings of a long-running client. Its files are reloaded when they change. Clones share them.
+/// The TLS settings of a long-running client. Its files are reloaded when they change. Clones share
+/// them.
 #[derive(Clone)]
 pub struct ClientTls(Reloadable<ClientConfig>);
 
 impl ClientTls {
-    /// Trusts the CAs in the file `ca`, or by default those of the system. `certificate_dir` contains `tls.crt` and
-    /// `tls.key` for servers that require a client certificate.
+    /// Trusts the CAs in the file `ca`, or by default those of the system. `certificate_dir`
+    /// contains `tls.crt` and `tls.key` for servers that require a client certificate.
     pub fn new(ca: Option<&Path>, certificate_dir: Option<&Path>) -> Result<Self, String> {
         let (ca, dir) = (ca.map(Path::to_owned), certificate_dir.map(Path::to_owned));
         let pair = dir
@@ -60,7 +61,8 @@ impl ClientTls {
     }
 }
 
-/// Performs a blocking handshake with `host`. It trusts the CAs in the file `ca`, or by default those of the system.
+/// Performs a blocking handshake with `host`. It trusts the CAs in the file `ca`, or by default
+/// those of the system.
 pub fn connect_blocking(
     mut socket: TcpStream,
     host: &str,
@@ -92,7 +94,8 @@ fn config_with_ca(path: &Path, file: &[u8]) -> Result<ClientConfig, String> {
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// Returns a message with the cause, and a remedy where one is known, if a client's connection failed because of TLS.
+/// Returns a message with the cause, and a remedy where one is known, if a client's connection
+/// failed because of TLS.
 pub fn handshake_failure(error: &io::Error) -> Option<String> {
     let reason = match error.get_ref()?.downcast_ref::<Error>()? {
         Error::InvalidCertificate(reason) => reason,
@@ -106,7 +109,8 @@ pub fn handshake_failure(error: &io::Error) -> Option<String> {
         CertificateError::BadSignature => {
             "is not signed by the trusted CA of that name; check --ca"
         }
-        // rustls reports the next two cases only as opaque errors, so they are recognized by their debug text.
+        // rustls reports the next two cases only as opaque errors, so they are recognized by their
+        // debug text.
         other if format!("{other:?}").contains("CaUsedAsEndEntity") => {
             "is a CA certificate; create a self-signed one with basicConstraints=CA:FALSE"
         }

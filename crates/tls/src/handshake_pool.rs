@@ -1,7 +1,8 @@
 //! Runs the TLS handshakes of clients on a separate, low-priority thread.
 //!
-//! A handshake's signature can take a millisecond or more, and all clients of a failed node reconnect at once. On the
-//! main runtime, that burst would delay Raft and the established connections.
+//! A handshake's signature can take a millisecond or more, and all clients of a failed node
+//! reconnect at once. On the main runtime, that burst would delay Raft and the established
+//! connections.
 
 use std::{io, net::TcpStream as StdTcpStream, sync::Arc, thread};
 
@@ -14,7 +15,8 @@ use tokio::{
 
 use crate::{ServerTls, TlsSocket, stream::HANDSHAKE_TIMEOUT};
 
-/// The niceness of the handshake thread, which gives it a lower priority than the work that the cluster depends on.
+/// The niceness of the handshake thread, which gives it a lower priority than the work that the
+/// cluster depends on.
 const THREAD_NICENESS: i32 = 10;
 
 /// The maximum number of concurrent handshakes. Further clients wait to be accepted.
@@ -51,14 +53,15 @@ impl HandshakePool {
         })
     }
 
-    /// Waits until fewer than the maximum number of handshakes are in progress. This does not reserve a slot.
+    /// Waits until fewer than the maximum number of handshakes are in progress. This does not
+    /// reserve a slot.
     pub async fn wait_for_capacity(&self) {
         // `acquire` fails only on a closed semaphore, and this one is never closed.
         drop(self.permits.acquire().await);
     }
 
-    /// Performs the handshake on the pool's thread, then moves the connection back to the caller's runtime. An error is
-    /// a message for the log.
+    /// Performs the handshake on the pool's thread, then moves the connection back to the caller's
+    /// runtime. An error is a message for the log.
     pub async fn accept(&self, stream: TcpStream) -> Result<TlsSocket, String> {
         let to_message = |error: io::Error| error.to_string();
         let _permit = self.permits.acquire().await;
@@ -88,8 +91,8 @@ impl HandshakePool {
     }
 }
 
-/// Detects a PROXY protocol header of version 1 or 2. The handshake would fail anyway, but with an error that does not
-/// point to the load balancer.
+/// Detects a PROXY protocol header of version 1 or 2. The handshake would fail anyway, but with an
+/// error that does not point to the load balancer.
 async fn starts_with_proxy_header(stream: &TcpStream) -> bool {
     let mut start = [0; 5];
     stream.peek(&mut start).await.is_ok() && matches!(&start, b"PROXY" | b"\r\n\r\n\0")

@@ -1,7 +1,8 @@
-//! Layer 1: TLS, certificates, reloading of files while a node runs, and the cryptography for tokens.
+//! Layer 1: TLS, certificates, reloading of files while a node runs, and the cryptography for
+//! tokens.
 //!
-//! This is the only crate of the server that depends directly on rustls or *ring*, so changing the cryptography
-//! provider affects no other.
+//! This is the only crate of the server that depends directly on rustls or *ring*, so changing the
+//! cryptography provider affects no other.
 
 mod certificates;
 mod client;

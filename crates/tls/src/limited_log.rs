@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 const REASON_CHARS_MAX: usize = 1_000;
 
-/// Logs a warning about connections at most once a second, with the number of occurrences since the previous line.
+/// Logs a warning about connections at most once a second, with the number of occurrences since the
+/// previous line.
 #[derive(Debug)]
 pub struct RateLimitedLog {
     message: &'static str,
@@ -36,7 +37,8 @@ impl RateLimitedLog {
         }
     }
 
-    /// Counts one occurrence, and logs it with `reason` unless a line was logged within the last second.
+    /// Counts one occurrence, and logs it with `reason` unless a line was logged within the last
+    /// second.
     pub fn record(&self, reason: &dyn fmt::Display) {
         let mut state = self.state.lock();
         let is_due = state
@@ -68,8 +70,8 @@ impl RateLimitedLog {
     }
 }
 
-/// Escapes control characters and truncates `text`. It may quote a client, which must not be able to forge log lines,
-/// control a terminal or fill the log.
+/// Escapes control characters and truncates `text`. It may quote a client, which must not be able
+/// to forge log lines, control a terminal or fill the log.
 fn sanitize(text: &str) -> String {
     let escaped = |c: char| {
         if c.is_control() {

@@ -28,13 +28,14 @@ pub struct PortMetrics {
     pub port: &'static str,
     /// The earliest expiry of a loaded certificate, in Unix seconds.
     pub certificate_expiry: i64,
-    /// Whether the files on disk have been invalid for longer than a short grace period. An earlier version is then
-    /// still in use.
+    /// Whether the files on disk have been invalid for longer than a short grace period. An earlier
+    /// version is then still in use.
     pub reload_failed: bool,
     /// The number of successful handshakes.
     pub succeeded: u64,
-    /// The number of handshakes that ended with an error. Those abandoned after a timeout are deliberately not
-    /// counted on any port, because a silent connection says nothing about certificates or protocol versions.
+    /// The number of handshakes that ended with an error. Those abandoned after a timeout are
+    /// deliberately not counted on any port, because a silent connection says nothing about
+    /// certificates or protocol versions.
     pub failed: u64,
 }
 

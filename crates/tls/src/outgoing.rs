@@ -7,8 +7,9 @@ use rustls_platform_verifier::Verifier;
 
 use crate::{certificates::parse_certificates, crypto_provider, self_signed::AllowSelfSigned};
 
-/// Returns a configuration that trusts the system's CAs, from `/etc/ssl/certs` or the file that `SSL_CERT_FILE` names.
-/// A server may also present one of the certificates in that file as its own.
+/// Returns a configuration that trusts the system's CAs, from `/etc/ssl/certs` or the file that
+/// `SSL_CERT_FILE` names. A server may also present one of the certificates in that file as its
+/// own.
 ///
 /// Fails if the system's certificates cannot be loaded, for example because it has none.
 pub fn outgoing() -> Result<ClientConfig, String> {
@@ -31,7 +32,8 @@ pub fn outgoing() -> Result<ClientConfig, String> {
         .with_no_client_auth())
 }
 
-/// Returns a configuration that trusts no server, so that a machine without CA certificates can still send plain HTTP.
+/// Returns a configuration that trusts no server, so that a machine without CA certificates can
+/// still send plain HTTP.
 pub fn outgoing_without_roots() -> Result<ClientConfig, String> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&crypto_provider()))
         .with_safe_default_protocol_versions()

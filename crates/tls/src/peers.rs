@@ -1,9 +1,9 @@
 //! Mutual TLS between the nodes of a cluster.
 //!
-//! Both sides use TLS 1.3 and present a certificate. It must be issued by a CA in `ca.crt` and be valid for server
-//! authentication, even on the connecting side, so that a worker's client certificate cannot act as a node. Each
-//! handshake uses the most recently loaded files, and sessions are never resumed, so a removed CA is rejected on new
-//! connections without a restart.
+//! Both sides use TLS 1.3 and present a certificate. It must be issued by a CA in `ca.crt` and be
+//! valid for server authentication, even on the connecting side, so that a worker's client
+//! certificate cannot act as a node. Each handshake uses the most recently loaded files, and
+//! sessions are never resumed, so a removed CA is rejected on new connections without a restart.
 
 use std::{
     fmt, io,
@@ -37,7 +37,8 @@ use crate::{
     metrics::Expiring,
 };
 
-/// Performs handshakes on both incoming and outgoing connections between nodes. Clones share their state.
+/// Performs handshakes on both incoming and outgoing connections between nodes. Clones share their
+/// state.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
     material: Reloadable<TlsMaterial>,
@@ -74,11 +75,12 @@ impl fmt::Display for HandshakeError {
 }
 
 impl PeerTls {
-    /// Loads `tls.crt`, `tls.key` and `ca.crt` from `dir`, and reloads them when they change. Fails if a file or one of
-    /// the `allowed_names` is invalid.
+    /// Loads `tls.crt`, `tls.key` and `ca.crt` from `dir`, and reloads them when they change. Fails
+    /// if a file or one of the `allowed_names` is invalid.
     ///
-    /// If `allowed_names` is not empty, the other side's certificate must be valid for one of them. Otherwise, the
-    /// connecting side checks it against the dialed host, and the accepting side checks no name.
+    /// If `allowed_names` is not empty, the other side's certificate must be valid for one of them.
+    /// Otherwise, the connecting side checks it against the dialed host, and the accepting side
+    /// checks no name.
     pub fn open(dir: PathBuf, allowed_names: &[String]) -> Result<Self, String> {
         let allowed_names = allowed_names
             .iter()
@@ -109,8 +111,8 @@ impl PeerTls {
 
     /// Performs the client side of the handshake with the node at `host`, a DNS name or IP address.
     ///
-    /// This returns once the other side has accepted this node's certificate. In TLS 1.3, only its first data shows
-    /// that, so the server must send first, as it does in HTTP/2.
+    /// This returns once the other side has accepted this node's certificate. In TLS 1.3, only its
+    /// first data shows that, so the server must send first, as it does in HTTP/2.
     pub async fn connect<S>(&self, host: &str, stream: S) -> Result<TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -171,7 +173,8 @@ impl PeerTls {
         self.finish_handshake(result.map(TlsStream::from), &rejection)
     }
 
-    /// Returns a verifier for one handshake, and the cell in which it stores the reason for a rejection.
+    /// Returns a verifier for one handshake, and the cell in which it stores the reason for a
+    /// rejection.
     fn verifier(&self) -> (Arc<PeerVerifier>, Arc<OnceLock<String>>) {
         let rejection = Arc::new(OnceLock::new());
         let verifier = PeerVerifier {
@@ -229,14 +232,15 @@ impl TlsMaterial {
     }
 }
 
-/// Verifies the other node's certificate. It must be valid for server authentication on both sides of a connection, so
-/// that a worker's client certificate from the same CA cannot act as a node.
+/// Verifies the other node's certificate. It must be valid for server authentication on both sides
+/// of a connection, so that a worker's client certificate from the same CA cannot act as a node.
 #[derive(Debug)]
 struct PeerVerifier {
     roots: Arc<RootCertStore>,
     allowed_names: Arc<[ServerName<'static>]>,
     algorithms: WebPkiSupportedAlgorithms,
-    /// The reason why the certificate was rejected, for this node's log. The other side receives only a TLS alert.
+    /// The reason why the certificate was rejected, for this node's log. The other side receives
+    /// only a TLS alert.
     rejection: Arc<OnceLock<String>>,
 }
 

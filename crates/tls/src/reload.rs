@@ -1,9 +1,9 @@
 //! Reloads files such as certificates and tokens while the node runs.
 //!
-//! A thread rereads a set of files periodically, and parses them again if their contents have changed. If they are
-//! unreadable or invalid, the last valid value stays in use. That is expected for a short time, because a certificate
-//! and its key are not replaced atomically. The thread therefore retries more often, and reports an error only if the
-//! files stay invalid.
+//! A thread rereads a set of files periodically, and parses them again if their contents have
+//! changed. If they are unreadable or invalid, the last valid value stays in use. That is expected
+//! for a short time, because a certificate and its key are not replaced atomically. The thread
+//! therefore retries more often, and reports an error only if the files stay invalid.
 
 use std::{
     fmt,
@@ -18,15 +18,17 @@ use std::{
 use parking_lot::RwLock;
 use trellis_types::limits;
 
-/// How often the files are read. They are small, and the removal of a token or a CA should take effect soon.
+/// How often the files are read. They are small, and the removal of a token or a CA should take
+/// effect soon.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the files are read while they are invalid, which is usually because only some have been replaced so far.
+/// How often the files are read while they are invalid, which is usually because only some have
+/// been replaced so far.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the files may be invalid before this is reported as an error.
 const INVALID_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// A value that is parsed from a set of files, and replaced when they change to other valid contents. Clones share the
-/// value.
+/// A value that is parsed from a set of files, and replaced when they change to other valid
+/// contents. Clones share the value.
 pub struct Reloadable<T>(Arc<Inner<T>>);
 
 struct Inner<T> {
@@ -36,10 +38,11 @@ struct Inner<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
-    /// Reads `files`, and passes their contents to `parse` in the same order. Fails if a file cannot be read or `parse`
-    /// fails.
+    /// Reads `files`, and passes their contents to `parse` in the same order. Fails if a file
+    /// cannot be read or `parse` fails.
     ///
-    /// A thread then polls the files until the last clone is dropped. `label` names them in log messages.
+    /// A thread then polls the files until the last clone is dropped. `label` names them in log
+    /// messages.
     pub fn new(
         label: &'static str,
         files: Vec<PathBuf>,
@@ -64,8 +67,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         Arc::clone(&self.0.current.read())
     }
 
-    /// Returns the reason why the files on disk cannot be loaded. This is `None` if they are valid, or have been
-    /// invalid only for a short grace period.
+    /// Returns the reason why the files on disk cannot be loaded. This is `None` if they are valid,
+    /// or have been invalid only for a short grace period.
     pub fn reload_error(&self) -> Option<String> {
         self.0.reload_error.read().clone()
     }

@@ -1,7 +1,8 @@
 //! Accepts a server certificate that is itself a trusted CA, as OpenSSL does.
 //!
-//! `openssl req -x509` marks a self-signed certificate as a CA, and rustls refuses a CA as a server certificate.
-//! Accepting it does not extend trust: the holder of a trusted CA key can already issue a certificate for any name.
+//! `openssl req -x509` marks a self-signed certificate as a CA, and rustls refuses a CA as a server
+//! certificate. Accepting it does not extend trust: the holder of a trusted CA key can already
+//! issue a certificate for any name.
 
 use rustls::{
     DigitallySignedStruct, Error, SignatureScheme,
@@ -15,8 +16,8 @@ use rustls::{
 
 use crate::certificates::describe;
 
-/// A verifier that accepts what `inner` accepts, and also a CA certificate in `trusted` if it is within its validity
-/// period and matches the server's name.
+/// A verifier that accepts what `inner` accepts, and also a CA certificate in `trusted` if it is
+/// within its validity period and matches the server's name.
 #[derive(Debug)]
 pub(crate) struct AllowSelfSigned<V> {
     pub inner: V,

@@ -40,7 +40,8 @@ pub struct ServerTls {
     failure_log: Arc<RateLimitedLog>,
 }
 
-/// The rustls configuration that was built from the TLS directory, and the earliest expiry of its certificates.
+/// The rustls configuration that was built from the TLS directory, and the earliest expiry of its
+/// certificates.
 struct ServerTlsMaterial {
     config: Arc<ServerConfig>,
     expires_at: i64,
@@ -53,8 +54,8 @@ impl Expiring for ServerTlsMaterial {
 }
 
 impl ServerTls {
-    /// Loads `tls.crt` and `tls.key` from `dir`, and also `ca.crt` if clients need a certificate. The files are
-    /// reloaded when they change. `port` is the label for metrics.
+    /// Loads `tls.crt` and `tls.key` from `dir`, and also `ca.crt` if clients need a certificate.
+    /// The files are reloaded when they change. `port` is the label for metrics.
     pub fn open(
         port: &'static str,
         dir: PathBuf,
@@ -125,8 +126,8 @@ impl ServerTlsMaterial {
             .map_err(|error| error.to_string())?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.key)));
-        // Send no session tickets. A client that writes a command and closes would leave them unread, so its kernel
-        // would send a TCP reset, which can discard the command.
+        // Send no session tickets. A client that writes a command and closes would leave them
+        // unread, so its kernel would send a TCP reset, which can discard the command.
         config.send_tls13_tickets = 0;
         Ok(Self {
             config: Arc::new(config),
@@ -135,8 +136,8 @@ impl ServerTlsMaterial {
     }
 }
 
-/// Peeks at the client's first byte, and returns whether it starts a TLS handshake. Returns `None` if the client closes
-/// without sending anything.
+/// Peeks at the client's first byte, and returns whether it starts a TLS handshake. Returns `None`
+/// if the client closes without sending anything.
 pub async fn starts_with_tls(stream: &TcpStream) -> std::io::Result<Option<bool>> {
     let mut first = [0];
     let count = stream.peek(&mut first).await?;

@@ -1,11 +1,12 @@
 //! A TLS connection with the non-blocking interface of a TCP socket.
 //!
-//! The beanstalkd frontend reads and writes with `try_` calls on a shared reference, which `tokio-rustls` does not
-//! offer. [`TlsSocket`] therefore drives rustls directly.
+//! The beanstalkd frontend reads and writes with `try_` calls on a shared reference, which
+//! `tokio-rustls` does not offer. [`TlsSocket`] therefore drives rustls directly.
 //!
-//! A write encrypts one record, and reports its bytes as written only once the kernel has accepted the whole record.
-//! Bytes that are reported as written are thus never left in a TLS buffer, and callers need no flush. After
-//! `WouldBlock`, the caller must retry with the same bytes, because they may already be encrypted.
+//! A write encrypts one record, and reports its bytes as written only once the kernel has accepted
+//! the whole record. Bytes that are reported as written are thus never left in a TLS buffer, and
+//! callers need no flush. After `WouldBlock`, the caller must retry with the same bytes, because
+//! they may already be encrypted.
 
 use std::{
     fmt,
@@ -24,19 +25,20 @@ const RECORD_BYTES_MAX: usize = 16 * 1024;
 /// After encrypting this many bytes without waiting, a socket yields to other connections.
 const BYTES_BEFORE_YIELD: usize = 256 * 1024;
 
-/// A client's TLS connection. As on a `TcpStream`, the `try_` methods take `&self` and do not wait for the network.
+/// A client's TLS connection. As on a `TcpStream`, the `try_` methods take `&self` and do not wait
+/// for the network.
 pub struct TlsSocket {
     tcp: TcpStream,
     session: Mutex<TlsSession>,
-    /// Set when a write returned `WouldBlock` only in order to yield. The next [`Self::writable`] then does not wait
-    /// for the kernel.
+    /// Set when a write returned `WouldBlock` only in order to yield. The next [`Self::writable`]
+    /// then does not wait for the kernel.
     must_yield: AtomicBool,
 }
 
 struct TlsSession {
     tls: ServerConnection,
-    /// The plaintext length of the record that has been encrypted but not yet fully accepted by the kernel, or 0 if
-    /// there is none.
+    /// The plaintext length of the record that has been encrypted but not yet fully accepted by the
+    /// kernel, or 0 if there is none.
     pending_bytes: usize,
     /// The plaintext bytes written since the socket last yielded or waited.
     bytes_since_yield: usize,
@@ -57,17 +59,17 @@ impl TlsSocket {
         }
     }
 
-    /// Returns the underlying socket, for options and readiness. Reading or writing it directly would corrupt the TLS
-    /// stream.
+    /// Returns the underlying socket, for options and readiness. Reading or writing it directly
+    /// would corrupt the TLS stream.
     pub fn tcp(&self) -> &TcpStream {
         &self.tcp
     }
 
-    /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once the kernel has
-    /// accepted the whole record.
+    /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once
+    /// the kernel has accepted the whole record.
     ///
-    /// Until then, and when the socket must yield, it fails with [`io::ErrorKind::WouldBlock`]. The next call must then
-    /// start with the same bytes.
+    /// Until then, and when the socket must yield, it fails with [`io::ErrorKind::WouldBlock`]. The
+    /// next call must then start with the same bytes.
     pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut session = self.session.lock();
         if session.pending_bytes == 0 {
@@ -94,8 +96,8 @@ impl TlsSocket {
         self.tcp.writable().await
     }
 
-    /// Appends decrypted bytes to `buffer`, up to its capacity, and returns their number. Returns 0 at the end of the
-    /// input, even if the client sent no `close_notify`.
+    /// Appends decrypted bytes to `buffer`, up to its capacity, and returns their number. Returns 0
+    /// at the end of the input, even if the client sent no `close_notify`.
     ///
     /// Fails with [`io::ErrorKind::WouldBlock`] if no data is available yet.
     pub fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
@@ -133,7 +135,8 @@ impl TlsSocket {
 }
 
 impl TlsSession {
-    /// Encrypts up to one record from `slices`, and returns the number of plaintext bytes that it contains.
+    /// Encrypts up to one record from `slices`, and returns the number of plaintext bytes that it
+    /// contains.
     fn encrypt(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut remaining = RECORD_BYTES_MAX;
         let mut whole_slices = 0;

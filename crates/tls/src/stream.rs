@@ -1,7 +1,8 @@
 //! The server's end of an HTTP connection, which may or may not use TLS.
 //!
-//! On a port with TLS, the client's first byte shows whether it starts a handshake. A plaintext client is served only
-//! if TLS is optional. Otherwise it gets an HTTP 400 response that says to use `https://`.
+//! On a port with TLS, the client's first byte shows whether it starts a handshake. A plaintext
+//! client is served only if TLS is optional. Otherwise it gets an HTTP 400 response that says to
+//! use `https://`.
 
 use std::{
     future::Future,
@@ -65,8 +66,8 @@ impl TlsMode {
 pub trait Duplex: AsyncRead + AsyncWrite + Send {}
 impl<S: AsyncRead + AsyncWrite + Send> Duplex for S {}
 
-/// An HTTP client's connection, with or without TLS. The handshake runs during the first read or write, so that it does
-/// not delay the accept loop.
+/// An HTTP client's connection, with or without TLS. The handshake runs during the first read or
+/// write, so that it does not delay the accept loop.
 pub struct ServerStream(StreamState, Arc<AtomicBool>);
 
 type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex + Unpin>>> + Send;
@@ -74,8 +75,8 @@ type Handshaking = dyn Future<Output = io::Result<Box<dyn Duplex + Unpin>>> + Se
 enum StreamState {
     Handshaking(Pin<Box<Handshaking>>),
     Ready(Box<dyn Duplex + Unpin>),
-    /// The handshake has failed. Its future must not be polled again, although callers may still flush and shut down
-    /// the stream.
+    /// The handshake has failed. Its future must not be polled again, although callers may still
+    /// flush and shut down the stream.
     Failed,
 }
 
@@ -85,8 +86,8 @@ impl ServerStream {
         Self(StreamState::Ready(Box::new(stream)), Arc::default())
     }
 
-    /// Wraps a connection on a port with TLS. Unless TLS is `required`, a client that starts in plaintext is served in
-    /// plaintext.
+    /// Wraps a connection on a port with TLS. Unless TLS is `required`, a client that starts in
+    /// plaintext is served in plaintext.
     pub fn with_tls(stream: TcpStream, tls: ServerTls, required: bool) -> Self {
         let is_tls = Arc::<AtomicBool>::default();
         let flag = Arc::clone(&is_tls);
@@ -121,7 +122,8 @@ impl ServerStream {
     }
 }
 
-/// Detects whether the client uses TLS, and then performs the handshake, accepts plaintext, or rejects the client.
+/// Detects whether the client uses TLS, and then performs the handshake, accepts plaintext, or
+/// rejects the client.
 async fn negotiate(
     mut stream: TcpStream,
     tls: &ServerTls,
@@ -131,14 +133,15 @@ async fn negotiate(
     let uses_tls = starts_with_tls(&stream).await?;
     is_tls.store(uses_tls == Some(true), Ordering::Relaxed);
     match uses_tls {
-        // The client closed without sending anything, as a TCP health check does. This is not logged.
+        // The client closed without sending anything, as a TCP health check does. This is not
+        // logged.
         None => Err(io::ErrorKind::UnexpectedEof.into()),
         Some(false) if !required => Ok(Box::new(stream)),
         Some(false) => {
             stream.write_all(TLS_REQUIRED_RESPONSE).await?;
             stream.shutdown().await?;
-            // Read the rest of the request. Closing with unread data would send a TCP reset, which can discard the
-            // response.
+            // Read the rest of the request. Closing with unread data would send a TCP reset, which
+            // can discard the response.
             let mut unread = stream.take(DRAIN_BYTES_MAX);
             let mut sink = tokio::io::sink();
             let _ = timeout(DRAIN_TIMEOUT, copy(&mut unread, &mut sink)).await;

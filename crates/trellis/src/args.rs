@@ -1,5 +1,5 @@
-//! The command line, defined with clap. The doc comments of the clap types are the help text and the published
-//! reference.
+//! The command line, defined with clap. The doc comments of the clap types are the help text and
+//! the published reference.
 
 mod backup;
 mod cluster;
@@ -56,8 +56,9 @@ pub(crate) enum Command {
     Local(LocalArgs),
     /// Hide node failures from beanstalkd clients.
     ///
-    /// Runs beside the application and listens where beanstalkd did. When a node fails or drains, the proxy moves its
-    /// clients to another one, with their tubes, reserved jobs and unanswered commands.
+    /// Runs beside the application and listens where beanstalkd did. When a node fails or drains,
+    /// the proxy moves its clients to another one, with their tubes, reserved jobs and unanswered
+    /// commands.
     Proxy(Box<ProxyArgs>),
     /// Show the status of a node and its cluster.
     Status {
@@ -121,7 +122,8 @@ pub(crate) enum Command {
     },
     /// Add, list and replace shards.
     ///
-    /// Each shard, or group, is a cluster that stores some of the tubes. Clients can use every tube through any node.
+    /// Each shard, or group, is a cluster that stores some of the tubes. Clients can use every tube
+    /// through any node.
     #[command(aliases = ["groups"])]
     Group {
         #[command(subcommand)]
@@ -134,10 +136,11 @@ pub(crate) enum Command {
     },
     /// Change the number of voters.
     ///
-    /// Changes one member at a time. Scaling down removes the nodes whose names end in the highest numbers; scaling up
-    /// invites the missing ones.
+    /// Changes one member at a time. Scaling down removes the nodes whose names end in the highest
+    /// numbers; scaling up invites the missing ones.
     Scale {
-        /// Number of voters. An even number would tolerate no more failures than the next lower one.
+        /// Number of voters. An even number would tolerate no more failures than the next lower
+        /// one.
         #[arg(long = "to", value_name = "NODES", value_parser = ["1", "3", "5", "7"])]
         to: String,
         #[command(flatten)]
@@ -145,8 +148,8 @@ pub(crate) enum Command {
     },
     /// Import jobs from a server, a binlog or a backup.
     ///
-    /// Clients of a running source can continue during the import. An interrupted import loses no jobs; run it again to
-    /// continue.
+    /// Clients of a running source can continue during the import. An interrupted import loses no
+    /// jobs; run it again to continue.
     Import(Box<ImportArgs>),
     /// Convert a backup to a beanstalkd binlog.
     Export(ExportArgs),
@@ -164,16 +167,18 @@ pub(crate) enum Command {
     },
     /// Create a new cluster from a backup.
     ///
-    /// Writes the first node of the new cluster into an empty data directory. Accepts the flags and settings of
-    /// `serve`. Afterwards, start that node with the same settings, and the other nodes with empty directories.
+    /// Writes the first node of the new cluster into an empty data directory. Accepts the flags and
+    /// settings of `serve`. Afterwards, start that node with the same settings, and the other nodes
+    /// with empty directories.
     Restore {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
         /// Restore only a backup of this shard. Required if the directory has backups of several.
         #[arg(long, value_name = "N")]
         group: Option<u16>,
-        /// Succeed without restoring if the directory contains a node or the cluster is running on other nodes;
-        /// otherwise wait for all `initial_members`, as a new cluster does. Intended to run before every start.
+        /// Succeed without restoring if the directory contains a node or the cluster is running on
+        /// other nodes; otherwise wait for all `initial_members`, as a new cluster does. Intended
+        /// to run before every start.
         #[arg(long)]
         if_empty: bool,
         /// Print the result as JSON.
@@ -184,20 +189,24 @@ pub(crate) enum Command {
     },
     /// Create a new cluster from a surviving node.
     ///
-    /// Use this command when a majority of the nodes is permanently lost. Without --give-up, it only shows what the
-    /// node has and what may be lost. The node must be stopped. Accepts the flags and settings of `serve`.
+    /// Use this command when a majority of the nodes is permanently lost. Without --give-up, it
+    /// only shows what the node has and what may be lost. The node must be stopped. Accepts the
+    /// flags and settings of `serve`.
     Recover {
-        /// Abandon the cluster with this ID, which the command prints, and make this node the first node of a new
-        /// cluster with all its jobs.
+        /// Abandon the cluster with this ID, which the command prints, and make this node the first
+        /// node of a new cluster with all its jobs.
         #[arg(long, value_name = "CLUSTER")]
         give_up: Option<String>,
-        /// Succeed without changes if the data directory is empty or was already recovered from CLUSTER.
+        /// Succeed without changes if the data directory is empty or was already recovered from
+        /// CLUSTER.
         #[arg(long, requires = "give_up")]
         if_needed: bool,
-        /// Succeed without changes unless this node's name is NAME, so that all pods can run the same command.
+        /// Succeed without changes unless this node's name is NAME, so that all pods can run the
+        /// same command.
         #[arg(long, value_name = "NAME")]
         only_on: Option<String>,
-        /// Recover even if the node is quarantined because its state differed from the other replicas.
+        /// Recover even if the node is quarantined because its state differed from the other
+        /// replicas.
         #[arg(long)]
         force: bool,
         /// Print JSON.
@@ -210,8 +219,8 @@ pub(crate) enum Command {
     ///
     /// Transfers leadership and closes the node's client connections.
     Drain {
-        /// First wait until the other nodes form a majority and clients have finished their reserved jobs, for at most
-        /// TIME in total (240 seconds if no value is given).
+        /// First wait until the other nodes form a majority and clients have finished their
+        /// reserved jobs, for at most TIME in total (240 seconds if no value is given).
         #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "240",
               value_parser = seconds_within::<u64>(1..=604_800))]
         wait: Option<u64>,
@@ -222,10 +231,12 @@ pub(crate) enum Command {
     ///
     /// Moves the node's data aside. The node then joins the cluster as a new member.
     Rebuild {
-        /// Data directory of a stopped or quarantined node. Without this flag, the node at --addr rebuilds itself.
+        /// Data directory of a stopped or quarantined node. Without this flag, the node at --addr
+        /// rebuilds itself.
         #[arg(short = 'b', long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
-        /// Rebuild even if the node has the only copy of its jobs: it is the only voter, or the cluster has lost them.
+        /// Rebuild even if the node has the only copy of its jobs: it is the only voter, or the
+        /// cluster has lost them.
         #[arg(long, requires = "data_dir")]
         force: bool,
         #[command(flatten)]

@@ -1,4 +1,5 @@
-//! Dispatches the command line. Most commands that need only a client are implemented in `trellis_cli`.
+//! Dispatches the command line. Most commands that need only a client are implemented in
+//! `trellis_cli`.
 
 mod backup;
 mod config;

@@ -1,5 +1,5 @@
-//! The `trellis` binary, which is the top layer. It reads the configuration, assembles a node from the lower layers,
-//! and dispatches commands.
+//! The `trellis` binary, which is the top layer. It reads the configuration, assembles a node from
+//! the lower layers, and dispatches commands.
 //!
 //! Only this crate reads the server's configuration. The lower layers receive validated settings.
 
@@ -31,16 +31,17 @@ use trellis_cli::{
 
 use args::Cli;
 
-/// jemalloc returns memory to the system after a burst of jobs, and is faster than the system allocator
-/// (docs/reference/performance.md).
+/// jemalloc returns memory to the system after a burst of jobs, and is faster than the system
+/// allocator (docs/reference/performance.md).
 ///
-/// It serves only Rust code, and RocksDB keeps the system allocator. If jemalloc replaced `malloc`, the process would
-/// hang under libfaketime, which the fault tests use.
+/// It serves only Rust code, and RocksDB keeps the system allocator. If jemalloc replaced `malloc`,
+/// the process would hang under libfaketime, which the fault tests use.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// jemalloc's options. By default it keeps freed pages for 10 s, in four arenas per core of the host. A burst of one
-/// kind of request then adds to the next, which can exceed a container's memory limit.
+/// jemalloc's options. By default it keeps freed pages for 10 s, in four arenas per core of the
+/// host. A burst of one kind of request then adds to the next, which can exceed a container's
+/// memory limit.
 #[expect(unsafe_code, reason = "jemalloc reads this symbol as a C string")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_OPTIONS: &[u8; 29] = b"narenas:4,dirty_decay_ms:500\0";

@@ -1,35 +1,39 @@
 //! Determines how much memory this process may use, and derives limits from it.
 //!
-//! The available memory is the minimum of the system's total and the limits of the process's cgroup and its ancestors.
-//! Both versions of cgroups are supported.
+//! The available memory is the minimum of the system's total and the limits of the process's cgroup
+//! and its ancestors. Both versions of cgroups are supported.
 
 use std::{fs, path::Path};
 
 use trellis_types::limits;
 
-/// A limit of at least this many bytes means "unlimited". cgroup v1 reports that as the largest whole number of pages.
+/// A limit of at least this many bytes means "unlimited". cgroup v1 reports that as the largest
+/// whole number of pages.
 const NO_LIMIT: u64 = 1 << 62;
 
-/// What even the smallest node needs in addition to its jobs and to the buffers that scale with its memory.
+/// What even the smallest node needs in addition to its jobs and to the buffers that scale with its
+/// memory.
 const FIXED_BYTES: u64 = 64 * 1024 * 1024;
-/// The most memory that is set aside for caches, write buffers and connections. Under load they take a quarter of the
-/// memory, but those of storage reach their full size on a node with 2 GiB.
+/// The most memory that is set aside for caches, write buffers and connections. Under load they
+/// take a quarter of the memory, but those of storage reach their full size on a node with 2 GiB.
 const BUFFER_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// Returns how many jobs fit into `bytes` of memory after overhead. The result is at least 1,000 and at most
-/// [`limits::JOBS_MAX_DEFAULT`].
+/// Returns how many jobs fit into `bytes` of memory after overhead. The result is at least 1,000
+/// and at most [`limits::JOBS_MAX_DEFAULT`].
 pub(crate) fn jobs_max(bytes: u64) -> u64 {
     let overhead = (FIXED_BYTES + BUFFER_BYTES_MAX.min(bytes / 4)).max(bytes / 5);
     (bytes.saturating_sub(overhead) / limits::JOB_MEMORY_BYTES)
         .clamp(1_000, limits::JOBS_MAX_DEFAULT)
 }
 
-/// Returns `bytes / divisor`, but at most `max`. It scales buffer sizes and other limits to the node's memory.
+/// Returns `bytes / divisor`, but at most `max`. It scales buffer sizes and other limits to the
+/// node's memory.
 pub(crate) fn share(bytes: u64, divisor: u64, max: usize) -> usize {
     usize::try_from(bytes / divisor).map_or(max, |share| share.min(max))
 }
 
-/// Returns the bytes of memory that this process may use, or `None` if the system does not report them.
+/// Returns the bytes of memory that this process may use, or `None` if the system does not report
+/// them.
 pub(crate) fn available() -> Option<u64> {
     available_under(Path::new("/"))
 }
@@ -58,7 +62,8 @@ struct Cgroup<'a> {
 }
 
 impl<'a> Cgroup<'a> {
-    /// Returns `None` if the line is malformed, or describes a v1 hierarchy without the memory controller.
+    /// Returns `None` if the line is malformed, or describes a v1 hierarchy without the memory
+    /// controller.
     fn parse(line: &'a str) -> Option<Self> {
         let mut parts = line.splitn(3, ':');
         let (number, controllers, path) = (parts.next()?, parts.next()?, parts.next()?);
@@ -68,8 +73,8 @@ impl<'a> Cgroup<'a> {
     }
 }
 
-/// Returns the lowest memory limit of `cgroup` and those of its ancestors that are visible under the mount point.
-/// `mounts` is the contents of `/proc/self/mountinfo`.
+/// Returns the lowest memory limit of `cgroup` and those of its ancestors that are visible under
+/// the mount point. `mounts` is the contents of `/proc/self/mountinfo`.
 fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
     // A line has the form: ID PARENT DEVICE ROOT MOUNT-POINT OPTIONS … - TYPE SOURCE SUPER-OPTIONS
     let (mount_root, mount_point) = mounts.lines().find_map(|line| {

@@ -1,4 +1,5 @@
-//! Queries other nodes on behalf of `restore` and `recover`, which run while the local node is stopped.
+//! Queries other nodes on behalf of `restore` and `recover`, which run while the local node is
+//! stopped.
 
 use trellis_consensus::Member;
 use trellis_node::cluster::{SurveyResponse, survey};
@@ -26,8 +27,8 @@ pub(crate) fn survey_blocking(
     Ok(runtime.block_on(survey(network, members)))
 }
 
-/// Returns the other nodes that `initial_members` and `join` list. Their node IDs are unknown and have the default
-/// value.
+/// Returns the other nodes that `initial_members` and `join` list. Their node IDs are unknown and
+/// have the default value.
 pub(crate) fn configured(settings: &Settings) -> Vec<Member> {
     let initial = settings.initial_members.iter();
     let initial = initial.filter(|(name, _)| **name != settings.name);

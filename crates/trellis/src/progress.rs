@@ -9,7 +9,8 @@ use trellis_store::BackupReader;
 
 const CLEAR_LINE: &str = "\r\x1b[K";
 
-/// A status line on standard error. A terminal shows it in place; otherwise a new line is written every 10 seconds.
+/// A status line on standard error. A terminal shows it in place; otherwise a new line is written
+/// every 10 seconds.
 pub(crate) struct Progress {
     started_at: Instant,
     updated_at: Instant,

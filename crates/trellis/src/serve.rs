@@ -1,8 +1,9 @@
 //! `trellis serve`: runs one node.
 //!
-//! This module does what precedes the async runtime: it loads the configuration, starts logging, fits the connection
-//! limits to memory and file descriptors, binds the ports, switches the user and reads the certificates. [`startup`]
-//! then opens storage and runs the node, and [`shutdown`] bounds the time that exiting takes.
+//! This module does what precedes the async runtime: it loads the configuration, starts logging,
+//! fits the connection limits to memory and file descriptors, binds the ports, switches the user
+//! and reads the certificates. [`startup`] then opens storage and runs the node, and [`shutdown`]
+//! bounds the time that exiting takes.
 
 mod backups;
 mod control;
@@ -40,7 +41,8 @@ use runtimes::Runtimes;
 use security::PortSecurity;
 use startup::{AdfListener, ApiListener};
 
-/// Runs one node until a signal stops it or it fails. The [`Exit`] code of an error identifies the cause.
+/// Runs one node until a signal stops it or it fails. The [`Exit`] code of an error identifies the
+/// cause.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     if let Some(parent) = args.die_with_parent {
         die_with_parent(parent)?;
@@ -63,8 +65,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let connections = fit_to_memory(settings.memory_bytes_max, settings.connections_max);
     settings.connections_max = fit_to_descriptors(descriptors, connections);
 
-    // Ports and certificates are checked before the data directory is opened, so that an error in them leaves it
-    // untouched.
+    // Ports and certificates are checked before the data directory is opened, so that an error in
+    // them leaves it untouched.
     let sockets = socket_activation::inherited_sockets()?;
     let frontend = if sockets.is_empty() {
         Frontend::bind(frontend_settings(&settings))
@@ -73,8 +75,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         Frontend::inherit(frontend_settings(&settings), sockets)
     }
     .map_err(|error| Failure::new(Exit::System, format!("{error} (listen)")))?;
-    // The clients' Unix sockets were created with the operator's umask. The data directory must be private to this
-    // user.
+    // The clients' Unix sockets were created with the operator's umask. The data directory must be
+    // private to this user.
     restrict_umask();
     let bind_failure = |key: &str, address, error: io::Error| {
         let reason = match error.kind() {
@@ -102,8 +104,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
         ApiPort::bind(adf.address).map_err(|error| bind_failure("adf_listen", adf.address, error))
     });
     let adf = adf.transpose()?;
-    // This listener is dropped at once, and only reports a port conflict early. The node binds the port after opening
-    // storage.
+    // This listener is dropped at once, and only reports a port conflict early. The node binds the
+    // port after opening storage.
     TcpListener::bind(settings.peer_listen)
         .map_err(|error| bind_failure("peer_listen", settings.peer_listen, error))?;
     if let Some(user) = &settings.user {
@@ -113,7 +115,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
             die_with_parent(parent)?;
         }
     }
-    // Certificates and tokens are reloaded later, so they must be readable after the switch of user.
+    // Certificates and tokens are reloaded later, so they must be readable after the switch of
+    // user.
     let security = PortSecurity::open(&settings)?;
     security::warn_if_admin_is_open(&settings);
     let frontend = frontend.with_tls(security.client_handshakes.clone());

@@ -1,7 +1,7 @@
 //! Logging to standard error, and the final line that gives the reason for an exit.
 //!
-//! The messages of [`print_error`] bypass the log filter, but use the log's format. After a fatal error the log is
-//! muted, so that the reason remains the last line.
+//! The messages of [`print_error`] bypass the log filter, but use the log's format. After a fatal
+//! error the log is muted, so that the reason remains the last line.
 
 use std::{
     io::{self, IsTerminal as _, Write},
@@ -23,8 +23,8 @@ use crate::exit::{Exit, Failure};
 /// Whether error messages outside the log are printed as JSON.
 static JSON_OUTPUT: AtomicBool = AtomicBool::new(false);
 
-/// Makes [`print_error`] write JSON from now on. It can be called before logging starts, so that a validation error is
-/// JSON too.
+/// Makes [`print_error`] write JSON from now on. It can be called before logging starts, so that a
+/// validation error is JSON too.
 pub(crate) fn enable_json() {
     JSON_OUTPUT.store(true, Ordering::SeqCst);
 }
@@ -34,8 +34,8 @@ pub(crate) fn print_exit_reason(failure: &Failure) {
     print_error(&failure.message, Some(failure.exit));
 }
 
-/// Writes a message to standard error in one call, bypassing the log filter and muting. In JSON it has the level
-/// `ERROR`, and includes `exit` if that is given.
+/// Writes a message to standard error in one call, bypassing the log filter and muting. In JSON it
+/// has the level `ERROR`, and includes `exit` if that is given.
 pub(crate) fn print_error(message: &str, exit: Option<Exit>) {
     let line = if JSON_OUTPUT.load(Ordering::SeqCst) {
         let mut now = String::new();
@@ -58,8 +58,8 @@ pub(crate) fn is_json_enabled() -> bool {
     JSON_OUTPUT.load(Ordering::SeqCst)
 }
 
-/// Starts logging to standard error, with colors only on a terminal. `tag` prefixes each line of a text log, to
-/// distinguish nodes that share a terminal.
+/// Starts logging to standard error, with colors only on a terminal. `tag` prefixes each line of a
+/// text log, to distinguish nodes that share a terminal.
 pub(crate) fn init_logging(filter: &str, is_json: bool, tag: Option<String>) {
     // The filter has been validated. If it fails anyway, the default filter applies.
     let filter = EnvFilter::try_new(with_quiet_libraries(filter)).unwrap_or_default();
@@ -67,7 +67,8 @@ pub(crate) fn init_logging(filter: &str, is_json: bool, tag: Option<String>) {
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
-        // The subscriber reports its own errors with `eprintln!`, which panics if standard error is closed.
+        // The subscriber reports its own errors with `eprintln!`, which panics if standard error is
+        // closed.
         .log_internal_errors(false)
         .with_writer(TaggedStderr {
             tag: tag.filter(|_| !is_json),
@@ -87,19 +88,21 @@ const OPENRAFT_TARGET: &str = "openraft";
 
 static MUTED: AtomicBool = AtomicBool::new(false);
 
-/// Discards all further log lines. Other threads may still log the consequences of a fatal error, but its reason must
-/// be the last line.
+/// Discards all further log lines. Other threads may still log the consequences of a fatal error,
+/// but its reason must be the last line.
 pub(crate) fn mute_logging() {
-    // A writer checks the flag and writes its line under this lock, so no line can appear after this function returns.
+    // A writer checks the flag and writes its line under this lock, so no line can appear after
+    // this function returns.
     let _stderr = io::stderr().lock();
     MUTED.store(true, Ordering::SeqCst);
 }
 
 /// Adds directives that quiet openraft and rustls, unless `filter` mentions them.
 ///
-/// openraft logs every vote and failed attempt, and Trellis reports the relevant events itself. `openraft::raft` also
-/// logs an error whenever a caller stops waiting for a result, as when a client disconnects during a read. Callers that
-/// do wait get errors as return values. rustls warns about every connection that sends invalid data.
+/// openraft logs every vote and failed attempt, and Trellis reports the relevant events itself.
+/// `openraft::raft` also logs an error whenever a caller stops waiting for a result, as when a
+/// client disconnects during a read. Callers that do wait get errors as return values. rustls warns
+/// about every connection that sends invalid data.
 fn with_quiet_libraries(filter: &str) -> String {
     let mut quiet = String::new();
     if !filter.contains(OPENRAFT_TARGET) {
@@ -118,7 +121,8 @@ struct TaggedStderr {
     tag: Option<String>,
 }
 
-/// Buffers one log line and writes it in one call when dropped, so that the lines of several processes do not mix.
+/// Buffers one log line and writes it in one call when dropped, so that the lines of several
+/// processes do not mix.
 struct LineBuffer {
     bytes: Vec<u8>,
 }

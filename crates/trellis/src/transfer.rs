@@ -1,9 +1,11 @@
-//! `trellis import` and `trellis export`, which transfer jobs between servers, backups and beanstalkd binlogs.
+//! `trellis import` and `trellis export`, which transfer jobs between servers, backups and
+//! beanstalkd binlogs.
 //!
-//! An import from a running server *moves* jobs: it deletes the original only after the target has acknowledged the
-//! copy, so a crash of any party loses no job. An import from files only copies them. An import transfers jobs in
-//! batches of at most `IMPORT_JOBS_IN_FLIGHT_MAX`, which limits how many one interruption can duplicate. The report
-//! lists the possible duplicates, and a progress file carries that list across runs.
+//! An import from a running server *moves* jobs: it deletes the original only after the target has
+//! acknowledged the copy, so a crash of any party loses no job. An import from files only copies
+//! them. An import transfers jobs in batches of at most `IMPORT_JOBS_IN_FLIGHT_MAX`, which limits
+//! how many one interruption can duplicate. The report lists the possible duplicates, and a
+//! progress file carries that list across runs.
 
 mod client;
 mod copier;

@@ -25,8 +25,8 @@ impl AllowList {
         self.0.is_empty()
     }
 
-    /// Returns whether a client at `address` may connect. An IPv4-mapped IPv6 address, as a dual-stack socket reports
-    /// it, is matched as IPv4.
+    /// Returns whether a client at `address` may connect. An IPv4-mapped IPv6 address, as a
+    /// dual-stack socket reports it, is matched as IPv4.
     pub fn allows(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.is_empty() || self.0.iter().any(|network| network.0.contains(&address))
@@ -39,7 +39,8 @@ impl FromIterator<Network> for AllowList {
     }
 }
 
-/// `IpNet` has its own parser, but that rejects a single address and accepts IPv4-mapped networks, which never match.
+/// `IpNet` has its own parser, but that rejects a single address and accepts IPv4-mapped networks,
+/// which never match.
 impl FromStr for Network {
     type Err = ParseNetworkError;
 

@@ -1,4 +1,5 @@
-//! The free and total space of a volume, which the store measures and every node reports to the leader.
+//! The free and total space of a volume, which the store measures and every node reports to the
+//! leader.
 
 use serde::Serialize;
 

@@ -6,45 +6,51 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 
-/// A job's ID. The high bits are the number of its group, and the low 44 bits count up from 1 in commit order.
+/// A job's ID. The high bits are the number of its group, and the low 44 bits count up from 1 in
+/// commit order.
 ///
-/// An ID is never reused, even after `delete`. It stays below 2^53, so that JavaScript clients read it exactly.
+/// An ID is never reused, even after `delete`. It stays below 2^53, so that JavaScript clients read
+/// it exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct JobId(pub u64);
 
 impl JobId {
-    /// Returns the group number in the ID. The ID may come from a client, so that group need not exist.
+    /// Returns the group number in the ID. The ID may come from a client, so that group need not
+    /// exist.
     pub fn group(self) -> GroupId {
         GroupId(u16::try_from(self.0 >> limits::JOB_SEQUENCE_BITS).unwrap_or(u16::MAX))
     }
 }
 
-/// The number of a Raft group (a shard). Numbers start at 0 and are never reused. An unsharded cluster is group 0.
+/// The number of a Raft group (a shard). Numbers start at 0 and are never reused. An unsharded
+/// cluster is group 0.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct GroupId(pub u16);
 
-/// A node's ID. It is chosen at random on the first start, and is never reused after the node is removed. 0 means no
-/// node.
+/// A node's ID. It is chosen at random on the first start, and is never reused after the node is
+/// removed. 0 means no node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
 
-/// Numbers the incarnations of one node. The node increments it and syncs it to disk before it opens an incarnation.
+/// Numbers the incarnations of one node. The node increments it and syncs it to disk before it
+/// opens an incarnation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 
-/// Numbers the connections of one process, from 1 and without reuse across its incarnations. 0 means no connection.
+/// Numbers the connections of one process, from 1 and without reuse across its incarnations. 0
+/// means no connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
 /// Identifies an *incarnation*: the period of a node between two restarts or fencings (design 7.2).
 ///
-/// An incarnation owns client sessions, numbers its batches so that duplicates can be skipped, and holds the node
-/// lease.
+/// An incarnation owns client sessions, numbers its batches so that duplicates can be skipped, and
+/// holds the node lease.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct IncarnationId {
     pub node: NodeId,
@@ -60,7 +66,8 @@ pub struct SessionId {
 }
 
 impl SessionId {
-    /// The holder of an orphaned reservation, whose session the cluster has ended. No node has this incarnation.
+    /// The holder of an orphaned reservation, whose session the cluster has ended. No node has this
+    /// incarnation.
     pub const ORPHAN: Self = Self {
         incarnation: IncarnationId {
             node: NodeId(0),
@@ -88,7 +95,8 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// Formats the ID as 16 lowercase hexadecimal digits, as it appears in logs, data directories and the admin API.
+/// Formats the ID as 16 lowercase hexadecimal digits, as it appears in logs, data directories and
+/// the admin API.
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

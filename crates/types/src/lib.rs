@@ -1,7 +1,7 @@
 //! Layer 0: the identifiers, units and limits that all other layers share.
 //!
-//! This crate uses no clock, I/O or other Trellis crate. Its checked types are validated on construction, so every
-//! value is valid.
+//! This crate uses no clock, I/O or other Trellis crate. Its checked types are validated on
+//! construction, so every value is valid.
 
 pub mod limits;
 
@@ -37,5 +37,6 @@ impl Priority {
     }
 }
 
-/// A schedule that calls a URL has its own queue, whose name is this prefix followed by the schedule's name.
+/// A schedule that calls a URL has its own queue, whose name is this prefix followed by the
+/// schedule's name.
 pub const SCHEDULE_QUEUE_PREFIX: &str = "schedule/";

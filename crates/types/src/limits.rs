@@ -1,10 +1,11 @@
 //! The limits that several crates share, each with its unit and reason (design 11).
 //!
-//! A limit that affects `apply` must be equal on all replicas. It is either the initial value of a replicated setting,
-//! or a constant that only a new feature level may change. The other limits are enforced locally by each node.
+//! A limit that affects `apply` must be equal on all replicas. It is either the initial value of a
+//! replicated setting, or a constant that only a new feature level may change. The other limits are
+//! enforced locally by each node.
 
-/// The maximum length of a command line, including its CRLF. The longest valid command is `pause-tube <200 bytes>
-/// 4294967295` (protocol 1.3).
+/// The maximum length of a command line, including its CRLF. The longest valid command is
+/// `pause-tube <200 bytes> 4294967295` (protocol 1.3).
 pub const LINE_BYTES_MAX: usize = 224;
 
 /// The maximum length of a tube name (protocol 2.5).
@@ -13,52 +14,57 @@ pub const TUBE_NAME_BYTES_MAX: usize = 200;
 /// The default maximum size of a job body, which is beanstalkd's default for `-z`.
 pub const BODY_BYTES_DEFAULT: u32 = 65_535;
 
-/// The largest job body that `-z` can allow. A body must fit comfortably into one Raft entry and one gRPC message.
-/// beanstalkd allows 1 GiB; see docs/reference/beanstalkd-compatibility.md.
+/// The largest job body that `-z` can allow. A body must fit comfortably into one Raft entry and
+/// one gRPC message. beanstalkd allows 1 GiB; see docs/reference/beanstalkd-compatibility.md.
 pub const BODY_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 /// The largest timeout of `reserve-with-timeout` (protocol 2.1).
 pub const RESERVE_TIMEOUT_SECONDS_MAX: u32 = i32::MAX as u32;
 
-/// beanstalkd's *safety margin*: for this long before a reservation's deadline, a reserve of its session gets
-/// `DEADLINE_SOON` instead of blocking (protocol 6.6).
+/// beanstalkd's *safety margin*: for this long before a reservation's deadline, a reserve of its
+/// session gets `DEADLINE_SOON` instead of blocking (protocol 6.6).
 pub const SAFETY_MARGIN_MS: u64 = 1_000;
 
-/// How long `apply` postpones the timeout of a reserve on a suspended node while a job is ready for it.
+/// How long `apply` postpones the timeout of a reserve on a suspended node while a job is ready for
+/// it.
 ///
-/// `TIMED_OUT` would be false at that point (ADR 0004). A lower value writes more ticks to the log; a higher one delays
-/// the reply. All replicas must agree on it, so a change requires a new feature level.
+/// `TIMED_OUT` would be false at that point (ADR 0004). A lower value writes more ticks to the log;
+/// a higher one delays the reply. All replicas must agree on it, so a change requires a new feature
+/// level.
 pub const SUSPENDED_RESERVE_RECHECK_MS: u64 = 500;
 
-/// The number of due timers that `apply` fires at most before an entry's commands, if there is no backlog, so that a
-/// mass expiry cannot stall it. This is a few milliseconds of work.
+/// The number of due timers that `apply` fires at most before an entry's commands, if there is no
+/// backlog, so that a mass expiry cannot stall it. This is a few milliseconds of work.
 ///
-/// Fewer timers than this usually become due during an election, so the first command afterwards sees the effects of
-/// all of them. If due timers remain, they are a *backlog*, and later entries use the limits below. All replicas must
-/// stop at the same timer, so a change requires a new feature level.
+/// Fewer timers than this usually become due during an election, so the first command afterwards
+/// sees the effects of all of them. If due timers remain, they are a *backlog*, and later entries
+/// use the limits below. All replicas must stop at the same timer, so a change requires a new
+/// feature level.
 pub const TIMERS_PER_ENTRY_MAX: usize = 1_000;
 
-/// The number of timers that a tick, or another entry with leader commands, fires while there is a backlog. This is
-/// about half a millisecond of work. A change requires a new feature level.
+/// The number of timers that a tick, or another entry with leader commands, fires while there is a
+/// backlog. This is about half a millisecond of work. A change requires a new feature level.
 pub const BACKLOG_TIMERS_PER_TICK: usize = 250;
 
-/// The number of timers that an entry with client commands fires while there is a backlog. It is low because those
-/// clients wait for the entry. A large entry fires [`BACKLOG_TIMERS_PER_COMMAND`] per command if that is more. A change
-/// requires a new feature level.
+/// The number of timers that an entry with client commands fires while there is a backlog. It is
+/// low because those clients wait for the entry. A large entry fires [`BACKLOG_TIMERS_PER_COMMAND`]
+/// per command if that is more. A change requires a new feature level.
 pub const BACKLOG_TIMERS_PER_CLIENT_ENTRY: usize = 50;
 
 /// The number of backlog timers that a large entry fires per command.
 ///
-/// A command typically adds at most one timer: a delay, a reserve timeout or a TTR. An entry must fire more timers than
-/// it adds, or a backlog would never clear under load. A change requires a new feature level.
+/// A command typically adds at most one timer: a delay, a reserve timeout or a TTR. An entry must
+/// fire more timers than it adds, or a backlog would never clear under load. A change requires a
+/// new feature level.
 pub const BACKLOG_TIMERS_PER_COMMAND: usize = 2;
 
-/// The maximum number of jobs that one kick command in the log moves, which is about half a millisecond of work. The
-/// node splits a larger `kick` into chunks, so that other clients' commands can run in between.
+/// The maximum number of jobs that one kick command in the log moves, which is about half a
+/// millisecond of work. The node splits a larger `kick` into chunks, so that other clients'
+/// commands can run in between.
 pub const KICK_CHUNK_JOBS: u32 = 250;
 
-/// The maximum number of managed queues in a cluster. Each takes about 1 KiB of memory, or 7 KiB with a full week of
-/// statistics.
+/// The maximum number of managed queues in a cluster. Each takes about 1 KiB of memory, or 7 KiB
+/// with a full week of statistics.
 pub const QUEUES_MAX: u64 = 20_000;
 
 /// The maximum number of documents, such as tokens and schedules, in a cluster.
@@ -67,16 +73,19 @@ pub const DOCUMENTS_MAX: usize = 20_000;
 /// The maximum number of messages that one command sends, pulls or settles.
 pub const MESSAGES_PER_COMMAND_MAX: usize = 100;
 
-/// The maximum number of messages that one bulk command changes, which is about half a millisecond of work.
+/// The maximum number of messages that one bulk command changes, which is about half a millisecond
+/// of work.
 pub const BULK_MESSAGES_MAX: usize = 250;
 
-/// The maximum body size of a message that is sent through the HTTP API. SQS and imports have their own limits.
+/// The maximum body size of a message that is sent through the HTTP API. SQS and imports have their
+/// own limits.
 pub const MESSAGE_BODY_BYTES_MAX: usize = 128 * 1024;
 
 /// The longest delay that a send or a retry can request through the HTTP API: seven days.
 pub const MESSAGE_DELAY_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 
-/// The priority of a message whose sender sets none. It is the lowest value that beanstalkd does not count as urgent.
+/// The priority of a message whose sender sets none. It is the lowest value that beanstalkd does
+/// not count as urgent.
 pub const MESSAGE_PRIORITY_DEFAULT: u32 = 1_024;
 
 /// The maximum total size of the bodies in one send request of the HTTP API.
@@ -106,8 +115,8 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 1 << 30;
 /// The largest body that history keeps.
 pub const HISTORY_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The maximum total size of the bodies that one log entry copies into history, so that a mass deletion cannot stall
-/// the store.
+/// The maximum total size of the bodies that one log entry copies into history, so that a mass
+/// deletion cannot stall the store.
 pub const HISTORY_BODIES_PER_ENTRY_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The maximum length of an `Idempotency-Key` or a deduplication ID.
@@ -115,49 +124,52 @@ pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// How long an idempotency key is remembered. This is longer than clients usually retry.
 pub const IDEMPOTENCY_WINDOW_MS: u64 = 600_000;
-/// The size limit of a request to the HTTP API, except an import. It fits a full batch of messages with all their
-/// attributes.
+/// The size limit of a request to the HTTP API, except an import. It fits a full batch of messages
+/// with all their attributes.
 pub const API_REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of messages that the pulls of one entry receive together, not counting the first message of each
-/// pull. Without it, the end of a pause could deliver a whole backlog in one entry. A change requires a new feature
-/// level.
+/// The maximum number of messages that the pulls of one entry receive together, not counting the
+/// first message of each pull. Without it, the end of a pause could deliver a whole backlog in one
+/// entry. A change requires a new feature level.
 pub const PULLED_PER_ENTRY_MAX: usize = 1_000;
 
-/// The minimum time for which the token bucket of a rate-limited queue stays empty, so that refills cause few log
-/// entries. A change requires a new feature level.
+/// The minimum time for which the token bucket of a rate-limited queue stays empty, so that refills
+/// cause few log entries. A change requires a new feature level.
 pub const REFILL_MS_MIN: u64 = 100;
 
-/// The unit of usage metering: a body counts as one operation per this many bytes, rounded up, and as at least one.
+/// The unit of usage metering: a body counts as one operation per this many bytes, rounded up, and
+/// as at least one.
 pub const OPERATION_BYTES: u64 = 64 * 1024;
 
 /// The longest timeout that a pull or an extension can give a delivery: twelve hours.
 pub const LEASE_SECONDS_MAX: u32 = 12 * 3_600;
 
-/// The number of low bits of a job ID that hold its sequence number. The group number is stored above them, and the
-/// whole ID stays below 2^53.
+/// The number of low bits of a job ID that hold its sequence number. The group number is stored
+/// above them, and the whole ID stays below 2^53.
 pub const JOB_SEQUENCE_BITS: u32 = 44;
 
-/// The largest job ID of group 0, and the number of IDs of each group. A group that has used them up refuses puts.
+/// The largest job ID of group 0, and the number of IDs of each group. A group that has used them
+/// up refuses puts.
 pub const JOB_ID_MAX: u64 = (1 << JOB_SEQUENCE_BITS) - 1;
 
-/// The maximum number of groups. A group number must fit into the nine bits above a job's sequence number.
+/// The maximum number of groups. A group number must fit into the nine bits above a job's sequence
+/// number.
 pub const GROUPS_MAX: u16 = 512;
 
 /// The maximum number of sessions that a node hosts for clients connected to other groups.
 pub const REMOTE_SESSIONS_MAX: usize = 100_000;
 
-/// The maximum number of rules in the routing table. Every node stores all of them, and each put looks up its tube
-/// there.
+/// The maximum number of rules in the routing table. Every node stores all of them, and each put
+/// looks up its tube there.
 pub const ROUTING_RULES_MAX: usize = 1_000;
 
-/// The initial and highest limit on the number of jobs in a cluster. At about 200 bytes of metadata per job, it suits
-/// nodes with 64 GiB of memory.
+/// The initial and highest limit on the number of jobs in a cluster. At about 200 bytes of metadata
+/// per job, it suits nodes with 64 GiB of memory.
 pub const JOBS_MAX_DEFAULT: u64 = 200_000_000;
 
-/// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube (550 bytes for seven
-/// jobs). From feature level 3, the job limit times this value is the memory limit of the replicated state. A change
-/// requires a new feature level.
+/// The memory budget of one job, whose body is on disk: about 200 bytes, plus its share of a tube
+/// (550 bytes for seven jobs). From feature level 3, the job limit times this value is the memory
+/// limit of the replicated state. A change requires a new feature level.
 pub const JOB_MEMORY_BYTES: u64 = 320;
 
 /// The initial and highest limit on the total size of all bodies in a cluster: 1 TiB.
@@ -166,124 +178,137 @@ pub const JOB_BYTES_MAX_DEFAULT: u64 = 1 << 40;
 /// The initial and highest limit on the number of tubes in a cluster.
 pub const TUBES_MAX_DEFAULT: u64 = 1_000_000;
 
-/// The maximum number of tubes that one connection can watch. A reserve carries all their names in one command.
+/// The maximum number of tubes that one connection can watch. A reserve carries all their names in
+/// one command.
 pub const WATCH_NAMES_MAX_DEFAULT: usize = 1_024;
 
-/// The maximum number of commands in a batch. The node counts a command once per message that it may affect. This
-/// bounds the time to decode and apply the batch.
+/// The maximum number of commands in a batch. The node counts a command once per message that it
+/// may affect. This bounds the time to decode and apply the batch.
 pub const BATCH_COMMANDS_MAX: usize = 1_024;
 
 /// The maximum size of a batch. A single larger command gets a batch of its own.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of batches that a node has sent to the leader and not yet seen applied. A higher value would only
-/// make the batches smaller.
+/// The maximum number of batches that a node has sent to the leader and not yet seen applied. A
+/// higher value would only make the batches smaller.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
 
-/// A batch with at least this many commands is *large*: the node sends it without waiting for it to grow.
+/// A batch with at least this many commands is *large*: the node sends it without waiting for it to
+/// grow.
 ///
-/// A smaller batch waits until it has as many commands as the batches in flight. Committing an entry costs about as
-/// much as 20 to 50 commands, so many small batches are expensive.
+/// A smaller batch waits until it has as many commands as the batches in flight. Committing an
+/// entry costs about as much as 20 to 50 commands, so many small batches are expensive.
 pub const LARGE_BATCH_COMMANDS_MIN: usize = 256;
 
 /// A batch of at least this size is also large; see [`LARGE_BATCH_COMMANDS_MIN`].
 pub const LARGE_BATCH_BYTES_MIN: usize = 64 * 1024;
 
-/// The maximum total size of the batches that the leader combines into one entry. A single batch may be larger.
+/// The maximum total size of the batches that the leader combines into one entry. A single batch
+/// may be larger.
 pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The maximum number of entries with batches that the leader has proposed and not yet applied.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 
-/// Once the queued batches reach this size, the leader proposes them without waiting for more. Below it, they wait
-/// until they have as many commands as the entries in flight.
+/// Once the queued batches reach this size, the leader proposes them without waiting for more.
+/// Below it, they wait until they have as many commands as the entries in flight.
 pub const LARGE_ENTRY_BYTES_MIN: usize = 256 * 1024;
 
-/// The leader proposes no more batches while the entries in flight total this size or more. A single entry may exceed
-/// it.
+/// The leader proposes no more batches while the entries in flight total this size or more. A
+/// single entry may exceed it.
 pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The maximum size of the commands that a node's clients have submitted and that are not yet applied. A node with
-/// little memory uses a lower limit. If nothing is pending, one command is admitted regardless of its size.
+/// The maximum size of the commands that a node's clients have submitted and that are not yet
+/// applied. A node with little memory uses a lower limit. If nothing is pending, one command is
+/// admitted regardless of its size.
 pub const NODE_PENDING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The maximum number of pipelined commands of one connection that await a reply.
 pub const CONNECTION_PIPELINE_MAX: usize = 1_024;
 
-/// In a sharded cluster, the node stops reading from a connection once its unanswered commands reach this size.
+/// In a sharded cluster, the node stops reading from a connection once its unanswered commands
+/// reach this size.
 pub const CONNECTION_ROUTED_BYTES: usize = 256 * 1024;
 
-/// How far the node reads ahead on a connection whose commands cannot be submitted yet, for example because a reserve
-/// may be blocked.
+/// How far the node reads ahead on a connection whose commands cannot be submitted yet, for example
+/// because a reserve may be blocked.
 pub const CONNECTION_READ_AHEAD_BYTES: usize = 64 * 1024;
 
 /// The default limit on the beanstalkd connections of one node.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 20_000;
 
-/// The maximum number of sessions that a node opens for API requests, workers and webhooks. It is only a backstop: the
-/// frontends limit long-lived sessions well below it, so that short requests can always get one.
+/// The maximum number of sessions that a node opens for API requests, workers and webhooks. It is
+/// only a backstop: the frontends limit long-lived sessions well below it, so that short requests
+/// can always get one.
 pub const API_SESSIONS_MAX: usize = 80_000;
 
-/// The upper limit on the connections of one HTTP port, and on the long polls and subscriptions of one client at one
-/// node.
+/// The upper limit on the connections of one HTTP port, and on the long polls and subscriptions of
+/// one client at one node.
 pub const API_CONNECTIONS_MAX: usize = 10_000;
 
-/// The memory that one node may use for replies that slow beanstalkd clients have not read. Above it, the node closes
-/// the connection that has been stalled longest. Bodies that are still on disk do not count. A node with little memory
-/// uses a lower limit.
+/// The memory that one node may use for replies that slow beanstalkd clients have not read. Above
+/// it, the node closes the connection that has been stalled longest. Bodies that are still on disk
+/// do not count. A node with little memory uses a lower limit.
 pub const UNSENT_REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The default size of a node's cache of the newest bodies. It covers a queue of ordinary length; older bodies are read
-/// from disk.
+/// The default size of a node's cache of the newest bodies. It covers a queue of ordinary length;
+/// older bodies are read from disk.
 pub const BODY_CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 
-/// The memory that one node may use for partially received job bodies, over all connections. Above it, the node closes
-/// the connection that has been stalled longest. A node with little memory uses a lower limit.
+/// The memory that one node may use for partially received job bodies, over all connections. Above
+/// it, the node closes the connection that has been stalled longest. A node with little memory uses
+/// a lower limit.
 pub const PARTIAL_BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// A job body of at least this size is *large*. Large bodies have a budget of their own while they are received, so
-/// that they neither exhaust the memory nor delay small ones.
+/// A job body of at least this size is *large*. Large bodies have a budget of their own while they
+/// are received, so that they neither exhaust the memory nor delay small ones.
 pub const LARGE_BODY_BYTES_MIN: usize = 1024 * 1024;
 
-/// The maximum total size of the large bodies that one node receives at the same time. A node with little memory uses a
-/// lower limit. If there is no other, one body is admitted regardless of its size.
+/// The maximum total size of the large bodies that one node receives at the same time. A node with
+/// little memory uses a lower limit. If there is no other, one body is admitted regardless of its
+/// size.
 pub const LARGE_BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The average rate, after a grace period of 30 s, at which a client must send a large body while other large bodies
-/// wait for the budget.
+/// The average rate, after a grace period of 30 s, at which a client must send a large body while
+/// other large bodies wait for the budget.
 pub const LARGE_BODY_BYTES_PER_SECOND_MIN: usize = 256 * 1024;
 
-/// The maximum number of jobs that `trellis import` has in flight. If it or a server crashes, up to this many jobs may
-/// be duplicated. The value is high enough to amortize the cost of a commit.
+/// The maximum number of jobs that `trellis import` has in flight. If it or a server crashes, up to
+/// this many jobs may be duplicated. The value is high enough to amortize the cost of a commit.
 pub const IMPORT_JOBS_IN_FLIGHT_MAX: usize = 64;
 
-/// `trellis import` stops taking more jobs once the bodies in flight reach this size. It always takes at least one job.
+/// `trellis import` stops taking more jobs once the bodies in flight reach this size. It always
+/// takes at least one job.
 pub const IMPORT_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 
-/// The maximum size of a settings, certificate or token file that a running node reloads. Real files are much smaller.
+/// The maximum size of a settings, certificate or token file that a running node reloads. Real
+/// files are much smaller.
 pub const RELOADED_FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum number of networks in an allow list. Each new connection is checked by a linear search.
+/// The maximum number of networks in an allow list. Each new connection is checked by a linear
+/// search.
 pub const ALLOW_LIST_MAX: usize = 1_000;
 
-/// The number of log entries that a voter may lag and still count as caught up. A lagging voter cannot acknowledge new
-/// entries until it has the earlier ones.
+/// The number of log entries that a voter may lag and still count as caught up. A lagging voter
+/// cannot acknowledge new entries until it has the earlier ones.
 pub const CAUGHT_UP_ENTRIES_MAX: u64 = 5_000;
 
-/// The maximum number of unanswered commands of a session that goes through `trellis proxy`, and thus of the replies
-/// that the state machine keeps for it.
+/// The maximum number of unanswered commands of a session that goes through `trellis proxy`, and
+/// thus of the replies that the state machine keeps for it.
 pub const RESUMABLE_REPLIES_MAX: usize = 128;
 
-/// The maximum total size of the records of resumable sessions. It is enough for 100,000 sessions that do not pipeline.
+/// The maximum total size of the records of resumable sessions. It is enough for 100,000 sessions
+/// that do not pipeline.
 pub const RESUMABLE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// A command can create the record of a resumable session only within this time after the cluster time that it carries.
+/// A command can create the record of a resumable session only within this time after the cluster
+/// time that it carries.
 pub const RESUMABLE_COMMAND_AGE_MAX_MS: u64 = 20_000;
 
 /// The minimum time for which a record is kept after its session has ended. It must exceed
 /// [`RESUMABLE_COMMAND_AGE_MAX_MS`] by more than the error in a node's estimate of cluster time.
 pub const RESUMABLE_RETENTION_MS: u64 = 30_000;
 
-/// How long a session keeps its reservations after the connection from its proxy has broken. A load balancer may have
-/// reset the connection, and the proxy then resumes the session.
+/// How long a session keeps its reservations after the connection from its proxy has broken. A load
+/// balancer may have reset the connection, and the proxy then resumes the session.
 pub const RESUMABLE_GRACE_MS: u64 = 2_000;

@@ -24,11 +24,13 @@ pub struct ResumeRequest {
     pub generation: u64,
     /// The proxy has received the replies to all writes with a lower number than this.
     pub first_unanswered: u64,
-    /// The time of the oldest unanswered write other than a reserve or, if there is none, the current cluster time.
+    /// The time of the oldest unanswered write other than a reserve or, if there is none, the
+    /// current cluster time.
     pub time: Timestamp,
     /// The client believes that it has reserved a job.
     pub has_jobs: bool,
-    /// The client has half-closed or disconnected, so a job whose `RESERVED` was lost must be released.
+    /// The client has half-closed or disconnected, so a job whose `RESERVED` was lost must be
+    /// released.
     pub has_hung_up: bool,
 }
 

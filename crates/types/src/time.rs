@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// A point in *cluster time*, the replicated clock, in milliseconds (design 4).
 ///
-/// The leader stamps each log entry with it, and it never decreases. It is comparable only with other values of the
-/// same cluster, and need not match any wall clock.
+/// The leader stamps each log entry with it, and it never decreases. It is comparable only with
+/// other values of the same cluster, and need not match any wall clock.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 
-/// A valid tube name: 1 to 200 bytes from `A–Z a–z 0–9 - + / ; . $ _ ( )`, not starting with `-` (protocol 2.5). It is
-/// cheap to clone.
+/// A valid tube name: 1 to 200 bytes from `A–Z a–z 0–9 - + / ; . $ _ ( )`, not starting with `-`
+/// (protocol 2.5). It is cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TubeName(Arc<str>);
@@ -34,7 +34,8 @@ impl TubeName {
 
     /// Validates `raw` as a tube name.
     ///
-    /// If it breaks several rules, the error is the first of: empty, invalid byte, leading hyphen, too long.
+    /// If it breaks several rules, the error is the first of: empty, invalid byte, leading hyphen,
+    /// too long.
     pub fn parse(raw: &[u8]) -> Result<Self, TubeNameError> {
         match raw {
             [] => Err(TubeNameError::Empty),
@@ -48,7 +49,8 @@ impl TubeName {
         }
     }
 
-    /// Returns whether `byte` may occur in a tube name. The first byte additionally must not be `-`.
+    /// Returns whether `byte` may occur in a tube name. The first byte additionally must not be
+    /// `-`.
     pub fn allows(byte: u8) -> bool {
         byte.is_ascii_alphanumeric() || b"-+/;.$_()".contains(&byte)
     }

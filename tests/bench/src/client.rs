@@ -1,5 +1,5 @@
-//! A blocking beanstalkd client, which sets up and observes experiments and replays the commands of frameworks. The
-//! load driver generates the loads whose latency is measured.
+//! A blocking beanstalkd client, which sets up and observes experiments and replays the commands of
+//! frameworks. The load driver generates the loads whose latency is measured.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -61,8 +61,8 @@ impl Client {
         self.receive()
     }
 
-    /// Sends all `requests` in chunks, and passes each reply to `on_reply`. It writes a chunk before reading the
-    /// replies to the previous one, so that the server always has work.
+    /// Sends all `requests` in chunks, and passes each reply to `on_reply`. It writes a chunk
+    /// before reading the replies to the previous one, so that the server always has work.
     pub(crate) fn pipeline(
         &mut self,
         requests: impl IntoIterator<Item = Request>,
@@ -71,7 +71,8 @@ impl Client {
         self.pipeline_with_progress(requests, on_reply, |_| {})
     }
 
-    /// Like [`Self::pipeline`], and calls `on_progress` with the number of replies after reading each chunk's replies.
+    /// Like [`Self::pipeline`], and calls `on_progress` with the number of replies after reading
+    /// each chunk's replies.
     pub(crate) fn pipeline_with_progress(
         &mut self,
         requests: impl IntoIterator<Item = Request>,
@@ -94,8 +95,8 @@ impl Client {
         }
     }
 
-    /// Returns the value of `key` in `stats`, or in `stats-tube` if `tube` is given. Returns 0 if the tube does not
-    /// exist.
+    /// Returns the value of `key` in `stats`, or in `stats-tube` if `tube` is given. Returns 0 if
+    /// the tube does not exist.
     pub(crate) fn stat(&mut self, tube: Option<&TubeName>, key: &str) -> anyhow::Result<u64> {
         let request = tube.map_or(Request::Stats, |tube| Request::StatsTube(tube.clone()));
         match self.round_trip(request)? {

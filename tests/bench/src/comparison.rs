@@ -17,7 +17,8 @@ pub(crate) struct ComparisonArgs {
     /// Number of nodes in the Trellis cluster.
     #[arg(long, default_value_t = 3)]
     pub(crate) nodes: u16,
-    /// Directory for the servers' data. It should be on the disk that you want to measure, not in memory.
+    /// Directory for the servers' data. It should be on the disk that you want to measure, not in
+    /// memory.
     #[arg(long, default_value = "data/bench")]
     pub(crate) data_dir: PathBuf,
     /// Measured seconds in each round.

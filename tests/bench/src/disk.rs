@@ -1,4 +1,5 @@
-//! Measures the disk's sync latency, as a reference for the latencies of the servers that write to it.
+//! Measures the disk's sync latency, as a reference for the latencies of the servers that write to
+//! it.
 
 use std::io::Write;
 use std::path::Path;
@@ -7,7 +8,8 @@ use std::time::Instant;
 use anyhow::Context;
 use serde::Serialize;
 
-/// The number of timed writes. It is enough for a 99th percentile, and takes under a second on most disks.
+/// The number of timed writes. It is enough for a 99th percentile, and takes under a second on most
+/// disks.
 const SAMPLES: usize = 200;
 const WRITE_BYTES: usize = 4096;
 

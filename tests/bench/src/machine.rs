@@ -5,7 +5,8 @@ use std::path::Path;
 use crate::measurement::load_average;
 use crate::servers::program_version;
 
-/// Returns one line with the date, processor, memory, kernel, file system of `data_dir` and load average.
+/// Returns one line with the date, processor, memory, kernel, file system of `data_dir` and load
+/// average.
 pub(crate) fn describe(data_dir: &Path) -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let value = |text: &str, key: &str| {
@@ -34,8 +35,8 @@ fn today() -> String {
     program_version(Path::new("date"), "+%Y-%m-%d").unwrap_or_else(|| "unknown date".to_owned())
 }
 
-/// Returns the type of the file system that contains `dir`, by finding the longest mount point that is a prefix of its
-/// path.
+/// Returns the type of the file system that contains `dir`, by finding the longest mount point that
+/// is a prefix of its path.
 fn file_system_type(dir: &Path) -> String {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();

@@ -1,10 +1,11 @@
 //! `trellis-bench`, a load generator and benchmark suite for Trellis and comparable servers.
 //!
-//! It is a black-box client: the same driver loads beanstalkd, a Trellis cluster and other queues over their network
-//! protocols. It measures its own CPU usage, so that a reader can tell whether the load generator was the bottleneck.
+//! It is a black-box client: the same driver loads beanstalkd, a Trellis cluster and other queues
+//! over their network protocols. It measures its own CPU usage, so that a reader can tell whether
+//! the load generator was the bottleneck.
 //!
-//! The exit code is 1 if an operation failed or a measurement is missing, and 2 for an error that aborts the command.
-//! See `docs/reference/performance.md`.
+//! The exit code is 1 if an operation failed or a measurement is missing, and 2 for an error that
+//! aborts the command. See `docs/reference/performance.md`.
 
 mod client;
 mod comparison;
@@ -39,14 +40,18 @@ struct Args {
 enum Command {
     /// Measure one running server or cluster.
     Run(run::RunArgs),
-    /// Measure two running servers in alternating rounds, and print the ratio of their median rates.
+    /// Measure two running servers in alternating rounds, and print the ratio of their median
+    /// rates.
     Pair(pair::PairArgs),
-    /// Start a Trellis cluster and beanstalkd (without a binlog, with one, and syncing every write), and compare them.
-    /// Also compare Trellis with another build, and with itself on more runtime threads.
+    /// Start a Trellis cluster and beanstalkd (without a binlog, with one, and syncing every
+    /// write), and compare them. Also compare Trellis with another build, and with itself on more
+    /// runtime threads.
     SideBySide(side_by_side::SideBySideArgs),
-    /// Start a Trellis cluster and each installed competing system, and compare them in alternating rounds.
+    /// Start a Trellis cluster and each installed competing system, and compare them in alternating
+    /// rounds.
     Peers(peers::PeersArgs),
-    /// Measure webhooks, the HTTP API, SQS and CPU time, each against a baseline, and print one table.
+    /// Measure webhooks, the HTTP API, SQS and CPU time, each against a baseline, and print one
+    /// table.
     Managed(managed::ManagedArgs),
     /// Start Trellis clusters and measure them with many tubes, connections and jobs.
     Scale(scale::ScaleArgs),

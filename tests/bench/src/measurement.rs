@@ -1,4 +1,5 @@
-//! The result of a run, medians over several runs, and functions that read CPU and memory usage from `/proc`.
+//! The result of a run, medians over several runs, and functions that read CPU and memory usage
+//! from `/proc`.
 
 use std::collections::BTreeMap;
 
@@ -20,20 +21,22 @@ pub(crate) struct RunResult {
     pub(crate) rate: Option<f64>,
     pub(crate) warm_up_seconds: f64,
     pub(crate) seconds: f64,
-    /// The number of operations that completed in the measured period. A batch counts once for each of its messages.
+    /// The number of operations that completed in the measured period. A batch counts once for each
+    /// of its messages.
     pub(crate) operations: u64,
     pub(crate) per_second: f64,
     /// The number of failures in the whole run, including the warm-up.
     pub(crate) failed: u64,
     /// The messages of the first few failures.
     pub(crate) failures: Vec<String>,
-    /// The latencies by step: `use`, `put`, `reserve`, `delete`, `cycle` or `delivery`. A step without samples is
-    /// absent.
+    /// The latencies by step: `use`, `put`, `reserve`, `delete`, `cycle` or `delivery`. A step
+    /// without samples is absent.
     pub(crate) latency: BTreeMap<&'static str, Latency>,
-    /// The CPU usage of each load generator thread in the measured period, as a fraction of one core.
+    /// The CPU usage of each load generator thread in the measured period, as a fraction of one
+    /// core.
     pub(crate) own_cpu_by_thread: Vec<f64>,
-    /// The total CPU usage of the watched processes in the measured period, in cores. `None` if no process is watched
-    /// or one has exited.
+    /// The total CPU usage of the watched processes in the measured period, in cores. `None` if no
+    /// process is watched or one has exited.
     pub(crate) server_cpu_cores: Option<f64>,
     /// The CPU usage of the busiest watched process, in cores.
     pub(crate) busiest_cpu_cores: Option<f64>,
@@ -92,8 +95,8 @@ pub(crate) fn median_by(rounds: &[RunResult], metric: impl Fn(&RunResult) -> f64
     median(rounds.iter().map(metric).collect())
 }
 
-/// Returns the median, or NaN if `values` is empty. For an even number of values it returns the lower of the middle
-/// two.
+/// Returns the median, or NaN if `values` is empty. For an even number of values it returns the
+/// lower of the middle two.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values
@@ -129,10 +132,12 @@ pub(crate) fn load_average() -> f64 {
         .unwrap_or(0.0)
 }
 
-/// Returns the user and system CPU time that a process has used, or `None` if the process no longer exists.
+/// Returns the user and system CPU time that a process has used, or `None` if the process no longer
+/// exists.
 pub(crate) fn cpu_seconds(pid: u32) -> Option<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name is in parentheses and may contain any character, so count the fields from the last `)`.
+    // The command name is in parentheses and may contain any character, so count the fields from
+    // the last `)`.
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     let user: u64 = fields.nth(11)?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;

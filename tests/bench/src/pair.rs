@@ -1,5 +1,5 @@
-//! `trellis-bench pair`: measures two running servers in alternating rounds, so that other activity on the machine
-//! affects both alike.
+//! `trellis-bench pair`: measures two running servers in alternating rounds, so that other activity
+//! on the machine affects both alike.
 
 use std::path::PathBuf;
 
@@ -29,8 +29,8 @@ pub(crate) struct PairArgs {
     json: Option<PathBuf>,
 }
 
-/// Measures A and B alternately, and prints every round, the medians and the ratio of the median rates. Returns false
-/// if an operation failed.
+/// Measures A and B alternately, and prints every round, the medians and the ratio of the median
+/// rates. Returns false if an operation failed.
 pub(crate) fn run(args: &PairArgs) -> anyhow::Result<bool> {
     let plans = [("A", &args.a), ("B", &args.b)].map(|(name, target)| {
         Plan::new(std::slice::from_ref(target), &args.load, &[]).map(|plan| (name, plan))

@@ -29,31 +29,35 @@ pub(crate) struct Load {
     /// The commands that make up one operation.
     #[arg(long, value_enum, default_value_t = Mix::Put)]
     pub(crate) mix: Mix,
-    /// Number of connections, distributed round-robin over the addresses. With `delivery`, the number of producer and
-    /// worker pairs.
+    /// Number of connections, distributed round-robin over the addresses. With `delivery`, the
+    /// number of producer and worker pairs.
     #[arg(long, short = 'c', default_value_t = 64)]
     pub(crate) connections: usize,
     /// Operations in flight per connection. It is always 1 with `delivery`.
     #[arg(long, default_value_t = 1)]
     pub(crate) depth: usize,
-    /// Messages per request, with the protocols `http`, `sqs` and `nats`. Results count messages; --rate counts batches.
+    /// Messages per request, with the protocols `http`, `sqs` and `nats`. Results count messages;
+    /// --rate counts batches.
     #[arg(long, default_value_t = 1)]
     pub(crate) batch: usize,
     /// Size of a job's body in bytes. The content is pseudorandom.
     #[arg(long, default_value_t = 256)]
     pub(crate) body_bytes: usize,
-    /// Number of tubes, assigned round-robin to the connections. With `delivery`, each pair has its own tube.
+    /// Number of tubes, assigned round-robin to the connections. With `delivery`, each pair has its
+    /// own tube.
     #[arg(long, default_value_t = 1)]
     pub(crate) tubes: usize,
-    /// Use this tube or queue instead of a new one. With `delivery`, this requires `--connections 1`.
+    /// Use this tube or queue instead of a new one. With `delivery`, this requires
+    /// `--connections 1`.
     #[arg(long, conflicts_with = "tubes")]
     pub(crate) tube: Option<String>,
-    /// Switch tubes before each put, among this many named roam-0, roam-1, and so on. 0 disables this. Requires `--mix
-    /// put`.
+    /// Switch tubes before each put, among this many named roam-0, roam-1, and so on. 0 disables
+    /// this. Requires `--mix put`.
     #[arg(long, default_value_t = 0, alias = "roam")]
     pub(crate) rotate_tubes: usize,
-    /// Total operations per second, in an open loop: latency is measured from each operation's scheduled time. Without
-    /// this option the loop is closed: a connection starts an operation when an earlier one finishes.
+    /// Total operations per second, in an open loop: latency is measured from each operation's
+    /// scheduled time. Without this option the loop is closed: a connection starts an operation
+    /// when an earlier one finishes.
     #[arg(long)]
     pub(crate) rate: Option<f64>,
     /// Seconds of warm-up before the measurement.
@@ -80,7 +84,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Validates the load and resolves the addresses. Each of `targets` may be a comma-separated list.
+    /// Validates the load and resolves the addresses. Each of `targets` may be a comma-separated
+    /// list.
     pub(crate) fn new(
         targets: &[String],
         load: &Load,

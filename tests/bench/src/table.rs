@@ -111,7 +111,8 @@ pub(crate) fn format_table(header: &[&str], rows: impl Iterator<Item = Vec<Strin
         let mut text = String::from("|");
         for (column, width) in widths.iter().enumerate() {
             let cell = cells.get(column).map_or("", String::as_str);
-            // The first column is a name and is left-aligned. The others are right-aligned, like numbers.
+            // The first column is a name and is left-aligned. The others are right-aligned, like
+            // numbers.
             let _ = if column == 0 {
                 write!(text, " {cell:<width$} |")
             } else {
@@ -138,8 +139,8 @@ pub(crate) fn format_table(header: &[&str], rows: impl Iterator<Item = Vec<Strin
     text
 }
 
-/// Returns four table cells, each a median over `rounds`: operations per second, and the p50, p99 and p99.9 latency of
-/// a whole operation.
+/// Returns four table cells, each a median over `rounds`: operations per second, and the p50, p99
+/// and p99.9 latency of a whole operation.
 pub(crate) fn median_cells(rounds: &[RunResult]) -> Vec<String> {
     let latency = |metric: fn(&Latency) -> f64| {
         format_micros(median_by(rounds, |round| {

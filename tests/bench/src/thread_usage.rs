@@ -1,7 +1,8 @@
 //! Reads the CPU time and the sleeps of every thread of some processes from `/proc`.
 //!
-//! `/proc/PID/stat` counts CPU time in ticks of 10 ms, which is too coarse for an idle node, and `/proc/PID/status`
-//! counts only the main thread's context switches. The files of each thread have neither limit.
+//! `/proc/PID/stat` counts CPU time in ticks of 10 ms, which is too coarse for an idle node, and
+//! `/proc/PID/status` counts only the main thread's context switches. The files of each thread have
+//! neither limit.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ pub(crate) struct Usage {
 pub(crate) struct ThreadUsage(BTreeMap<PathBuf, Usage>);
 
 impl ThreadUsage {
-    /// Returns `None` if `pids` is empty, a process no longer exists, or the kernel has no scheduler statistics.
+    /// Returns `None` if `pids` is empty, a process no longer exists, or the kernel has no
+    /// scheduler statistics.
     pub(crate) fn read(pids: &[u32]) -> Option<Self> {
         let mut threads = BTreeMap::new();
         for pid in pids {
@@ -40,7 +42,8 @@ impl ThreadUsage {
         self.0.len()
     }
 
-    /// Returns the total usage since `earlier`. It omits threads that have exited, because their files are gone.
+    /// Returns the total usage since `earlier`. It omits threads that have exited, because their
+    /// files are gone.
     pub(crate) fn since(&self, earlier: &Self) -> Usage {
         let mut total = Usage::default();
         for (thread, after) in &self.0 {

@@ -1,4 +1,5 @@
-//! Runs `trellis-bench run` against a real beanstalkd, and checks the results against beanstalkd's own statistics.
+//! Runs `trellis-bench run` against a real beanstalkd, and checks the results against beanstalkd's
+//! own statistics.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -93,7 +94,8 @@ fn every_counted_put_reached_the_server() {
 
     let counted = result["latency"]["put"]["count"].as_u64().expect("a count");
     let inserted = server.stat("total-jobs");
-    // Up to 8 × 4 puts are in flight when the measured period ends. They reach the server but are not counted.
+    // Up to 8 × 4 puts are in flight when the measured period ends. They reach the server but are
+    // not counted.
     assert!(
         counted > 0 && counted <= inserted && inserted <= counted + 8 * 4,
         "counted {counted}, made {inserted}"

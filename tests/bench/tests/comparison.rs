@@ -1,5 +1,5 @@
-//! Tests that `trellis-bench peers` cleans up however it ends, and continues after a failed load. The peer is
-//! beanstalkd, and a script that also runs beanstalkd stands in for Trellis.
+//! Tests that `trellis-bench peers` cleans up however it ends, and continues after a failed load.
+//! The peer is beanstalkd, and a script that also runs beanstalkd stands in for Trellis.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Output, Stdio};
@@ -56,7 +56,8 @@ impl Fixture {
         command
     }
 
-    /// Returns the command lines of the beanstalkd processes that use this fixture's working directories.
+    /// Returns the command lines of the beanstalkd processes that use this fixture's working
+    /// directories.
     fn running_servers(&self) -> Vec<String> {
         let work_dir_prefix = format!("{}/run-", self.data_dir().display());
         let processes = std::fs::read_dir("/proc").expect("/proc").flatten();

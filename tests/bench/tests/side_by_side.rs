@@ -1,5 +1,6 @@
-//! Runs the tables of `trellis-bench side-by-side` very briefly against Trellis and beanstalkd, and checks their shape
-//! and their counts. Rates and CPU times are not checked, because they depend on the machine.
+//! Runs the tables of `trellis-bench side-by-side` very briefly against Trellis and beanstalkd, and
+//! checks their shape and their counts. Rates and CPU times are not checked, because they depend on
+//! the machine.
 
 use std::fs::File;
 use std::process::{Command, Output};
@@ -7,8 +8,8 @@ use std::process::{Command, Output};
 use trellis_testkit::process::trellis_binary;
 
 fn side_by_side(args: &[&str]) -> Output {
-    // The benchmark does not reserve its ports, so two that start clusters at the same time could choose the same ones.
-    // The lock is a file because each test may run in its own process.
+    // The benchmark does not reserve its ports, so two that start clusters at the same time could
+    // choose the same ones. The lock is a file because each test may run in its own process.
     let lock = File::create(concat!(env!("CARGO_TARGET_TMPDIR"), "/side-by-side.lock"))
         .expect("the lock file is created");
     lock.lock().expect("the file is locked");
@@ -78,7 +79,8 @@ fn the_framework_table_counts_the_commands_and_entries_of_each_pattern() {
         assert_is_ratio(&row[5]);
         assert_is_ratio(&row[7]);
     }
-    // These patterns send nothing else. Rounding allows for an entry that the cluster writes by itself.
+    // These patterns send nothing else. Rounding allows for an entry that the cluster writes by
+    // itself.
     let entries = [0, 2].map(|row| number(&rows[row][2]).round());
     assert_eq!(entries, [1.0, 2.0], "{rows:?}");
 }

@@ -1,4 +1,5 @@
-//! Maps nodes, tubes and operations to Raft groups (shards). Without sharding, everything belongs to group 0.
+//! Maps nodes, tubes and operations to Raft groups (shards). Without sharding, everything belongs
+//! to group 0.
 
 use std::collections::HashMap;
 
@@ -57,14 +58,16 @@ impl GroupMap {
         }
     }
 
-    /// Returns the groups that owned `tube` at some time. A tube that the header does not list belongs to group 0.
+    /// Returns the groups that owned `tube` at some time. A tube that the header does not list
+    /// belongs to group 0.
     pub(crate) fn owners(&self, tube: &TubeName) -> &[GroupId] {
         self.tube_owners
             .get(tube)
             .map_or(&self.all[..1], Vec::as_slice)
     }
 
-    /// Whether a reserve on `tubes` certainly involves several groups. Tubes that changed their owner are ignored.
+    /// Whether a reserve on `tubes` certainly involves several groups. Tubes that changed their
+    /// owner are ignored.
     pub(crate) fn spans_groups(&self, tubes: &[TubeName]) -> bool {
         let sole_owners = tubes.iter().filter_map(|tube| match self.owners(tube) {
             [owner] => Some(*owner),
@@ -74,8 +77,8 @@ impl GroupMap {
         sole_owners.iter().any(|group| *group != sole_owners[0])
     }
 
-    /// Returns the groups that may have served `op`: that of its job if it has one, and otherwise the owners of its
-    /// tubes.
+    /// Returns the groups that may have served `op`: that of its job if it has one, and otherwise
+    /// the owners of its tubes.
     pub(crate) fn involved(&self, op: &Operation) -> Vec<GroupId> {
         if !self.is_sharded() {
             return self.all.clone();
@@ -98,11 +101,11 @@ impl GroupMap {
         groups
     }
 
-    /// Returns the group whose log contains `op`, if that is certain. The caller passes only acknowledged operations
-    /// that cannot bypass the log.
+    /// Returns the group whose log contains `op`, if that is certain. The caller passes only
+    /// acknowledged operations that cannot bypass the log.
     pub(crate) fn committed_by(&self, op: &Operation) -> Option<GroupId> {
-        // With sharding, a reserve that got no job may only have polled the groups, which writes no entry (design
-        // 17.4).
+        // With sharding, a reserve that got no job may only have polled the groups, which writes no
+        // entry (design 17.4).
         let is_empty_reserve =
             matches!(op.call, Call::Reserve { .. }) && job_in_reply(op).is_none();
         match &*self.involved(op) {

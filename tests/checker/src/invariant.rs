@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A guarantee that a history can violate. The `I` invariants apply to every run, `G` to sharded clusters and `M` to
-/// managed queues.
+/// A guarantee that a history can violate. The `I` invariants apply to every run, `G` to sharded
+/// clusters and `M` to managed queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs)] // described by `description`
 pub enum Invariant {

@@ -21,8 +21,8 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Returns the reply, or `None` if the outcome is unknown. `INTERNAL_ERROR` counts as unknown, because the command
-    /// may still be applied.
+    /// Returns the reply, or `None` if the outcome is unknown. `INTERNAL_ERROR` counts as unknown,
+    /// because the command may still be applied.
     pub fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
             Outcome::Replied(Reply::InternalError) | Outcome::Unknown(_) => None,
@@ -30,7 +30,8 @@ impl Operation {
         }
     }
 
-    /// The latest time at which the operation can have taken effect. It is `Nanos::MAX` if the outcome is unknown.
+    /// The latest time at which the operation can have taken effect. It is `Nanos::MAX` if the
+    /// outcome is unknown.
     pub fn latest_effect(&self) -> Nanos {
         if self.reply().is_some() {
             self.completed_at
@@ -49,7 +50,8 @@ impl Operation {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     Replied(Reply),
-    /// No reply arrived, for the given reason. The request may have taken effect, may do so later, or may never.
+    /// No reply arrived, for the given reason. The request may have taken effect, may do so later,
+    /// or may never.
     Unknown(String),
 }
 

@@ -1,12 +1,13 @@
-//! Splits a history by job and by tube, so that each part is small enough to search, and converts operations into
-//! search steps.
+//! Splits a history by job and by tube, so that each part is small enough to search, and converts
+//! operations into search steps.
 //!
-//! Operations are identified by their index in `Run::ops`. Two kinds of operation may have had an effect that no client
-//! saw:
+//! Operations are identified by their index in `Run::ops`. Two kinds of operation may have had an
+//! effect that no client saw:
 //!
-//! - An *unseen reserve* may have reserved a job without its client learning of it. Its outcome is unknown, or the
-//!   cluster may have revoked its first reservation (design 7.9).
-//! - An *unseen put* has an unknown outcome, and no later reply showed its body, so the ID of its job is unknown.
+//! - An *unseen reserve* may have reserved a job without its client learning of it. Its outcome is
+//!   unknown, or the cluster may have revoked its first reservation (design 7.9).
+//! - An *unseen put* has an unknown outcome, and no later reply showed its body, so the ID of its
+//!   job is unknown.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -26,7 +27,8 @@ pub(crate) struct JobHistory {
     pub(crate) tube: TubeName,
     /// The index of the put that created the job.
     pub(crate) put: usize,
-    /// The index of the put, followed by those of the operations that name or return the job, in order of invocation.
+    /// The index of the put, followed by those of the operations that name or return the job, in
+    /// order of invocation.
     pub(crate) ops: Vec<usize>,
 }
 
@@ -35,7 +37,8 @@ pub(crate) struct JobHistory {
 pub(crate) struct TubeHistory {
     /// Indexes into [`Partition::jobs`].
     pub(crate) jobs: Vec<usize>,
-    /// The indexes of the tube's kicks, pauses, peeks at its lists, `stats-tube` requests and reserves that timed out.
+    /// The indexes of the tube's kicks, pauses, peeks at its lists, `stats-tube` requests and
+    /// reserves that timed out.
     pub(crate) ops: Vec<usize>,
     /// The invocation times of the unseen reserves that watched this tube, in ascending order.
     pub(crate) unseen_reserves: Vec<Nanos>,
@@ -87,8 +90,8 @@ impl Partition {
         partition
     }
 
-    /// Creates a [`JobHistory`] for each put whose job ID is known, from its own reply or from a later reply with its
-    /// body.
+    /// Creates a [`JobHistory`] for each put whose job ID is known, from its own reply or from a
+    /// later reply with its body.
     fn collect_jobs(&mut self, run: &Run) {
         let mut ids_by_key: HashMap<&str, JobId> = HashMap::new();
         for op in &run.ops {
@@ -193,8 +196,8 @@ impl Partition {
         )
     }
 
-    /// Returns the steps for the search of one job: its operations, the kicks that may have affected it, and its final
-    /// states.
+    /// Returns the steps for the search of one job: its operations, the kicks that may have
+    /// affected it, and its final states.
     pub(crate) fn job_steps(&self, run: &Run, job: usize) -> Vec<Step> {
         let job_history = &self.jobs[job];
         let mut steps: Vec<Step> = job_history
@@ -216,8 +219,8 @@ impl Partition {
         steps
     }
 
-    /// Returns a `stats-job` step for each final state that covers the job. `job_index` is the job's index in the
-    /// model.
+    /// Returns a `stats-job` step for each final state that covers the job. `job_index` is the
+    /// job's index in the model.
     fn final_steps(&self, run: &Run, job: usize, job_index: usize) -> Vec<Step> {
         let id = self.jobs[job].params.id;
         run.final_states
@@ -238,8 +241,8 @@ impl Partition {
             .collect()
     }
 
-    /// Returns the steps for the search of a tube, restricted to `jobs`. A step identifies a job by its position in
-    /// `jobs`.
+    /// Returns the steps for the search of a tube, restricted to `jobs`. A step identifies a job by
+    /// its position in `jobs`.
     pub(crate) fn tube_steps(&self, run: &Run, tube: &TubeHistory, jobs: &[usize]) -> Vec<Step> {
         let job_indexes: HashMap<u64, usize> = jobs
             .iter()
@@ -263,9 +266,10 @@ impl Partition {
 
 /// Whether a completed reserve may have held a job that its client never saw.
 ///
-/// A node that loses contact with the leader withholds new reservations. The cluster revokes them, and the reserve is
-/// retried (design 7.9). That takes a fault and some time. If the reserve was forwarded to another group, the loss of
-/// the node that served it there can cause the same at once.
+/// A node that loses contact with the leader withholds new reservations. The cluster revokes them,
+/// and the reserve is retried (design 7.9). That takes a fault and some time. If the reserve was
+/// forwarded to another group, the loss of the node that served it there can cause the same at
+/// once.
 fn may_have_been_revoked(run: &Run, op: &Operation) -> bool {
     /// A loss of contact that is shorter than this does not end a delivery lease.
     const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
@@ -297,8 +301,8 @@ fn makes_kickable(model_op: &ModelOp) -> bool {
     }
 }
 
-/// Converts an operation on one job into a step. Returns `None` if it constrains nothing, like a refused request or a
-/// read that may be stale.
+/// Converts an operation on one job into a step. Returns `None` if it constrains nothing, like a
+/// refused request or a read that may be stale.
 fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
     let op = &run.ops[index];
     let session = op.connection;
@@ -358,8 +362,9 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
             succeeded: response.is_none_or(|reply| *reply == Reply::KickedJob),
         },
         (call, Some(reply)) if call.is_read() && !run.header.local_reads => match (call, reply) {
-            // A node answers `stats-job` for a session's own reservation without a read index (design 8.4). The reply
-            // may miss only an operator's purge or deletion. No tube in this model gets one, so it must be linearizable.
+            // A node answers `stats-job` for a session's own reservation without a read index
+            // (design 8.4). The reply may miss only an operator's purge or deletion. No tube in
+            // this model gets one, so it must be linearizable.
             (Call::StatsJob { .. }, Reply::JobStats(stats)) => ModelOp::StatsJob {
                 job,
                 stats: Some(stats.clone()),
@@ -399,8 +404,8 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
     })
 }
 
-/// Converts an operation on a whole tube into a step, or returns `None` if it constrains nothing. `index_of` maps a job
-/// ID to its index in the model.
+/// Converts an operation on a whole tube into a step, or returns `None` if it constrains nothing.
+/// `index_of` maps a job ID to its index in the model.
 fn tube_step(run: &Run, index: usize, index_of: impl Fn(JobId) -> Option<usize>) -> Option<Step> {
     let op = &run.ops[index];
     let reads_are_linearizable = !run.header.local_reads;

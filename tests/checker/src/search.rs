@@ -1,14 +1,16 @@
 //! The linearizability search of Wing and Gong, with Lowe's cache of visited configurations.
 //!
-//! The search is depth-first. It *places* one step after another into a sequential order, applies each to the model,
-//! and backtracks when no step fits. A step may be placed next if no other pending step returned before it was invoked.
-//! Candidates are tried in order of invocation, each with every outcome that the model allows.
+//! The search is depth-first. It *places* one step after another into a sequential order, applies
+//! each to the model, and backtracks when no step fits. A step may be placed next if no other
+//! pending step returned before it was invoked. Candidates are tried in order of invocation, each
+//! with every outcome that the model allows.
 //!
-//! A *configuration* is the set of placed steps together with the model's state. Each is explored only once, and is
-//! identified by a 128-bit hash.
+//! A *configuration* is the set of placed steps together with the model's state. Each is explored
+//! only once, and is identified by a 128-bit hash.
 //!
-//! A step with an unknown outcome is *optional*: the order may omit it. Unless it is marked [`Step::try_first`], it is
-//! tried only after the completed candidates, and only if it can affect them.
+//! A step with an unknown outcome is *optional*: the order may omit it. Unless it is marked
+//! [`Step::try_first`], it is tried only after the completed candidates, and only if it can affect
+//! them.
 
 use std::collections::HashSet;
 
@@ -26,7 +28,8 @@ pub(crate) struct Step {
     /// The time of the reply, or `Nanos::MAX` for an optional step.
     pub(crate) to: Nanos,
     pub(crate) model_op: ModelOp,
-    /// Marks an optional step that probably took effect. The search tries to place it as early as possible.
+    /// Marks an optional step that probably took effect. The search tries to place it as early as
+    /// possible.
     pub(crate) try_first: bool,
 }
 
@@ -49,15 +52,16 @@ pub(crate) struct DeadEnd {
     pub(crate) suspects: Vec<usize>,
 }
 
-/// A doubly linked list of the calls and returns of the steps that are not placed yet, in order of time. It omits
-/// optional steps.
+/// A doubly linked list of the calls and returns of the steps that are not placed yet, in order of
+/// time. It omits optional steps.
 struct PendingSteps {
     next: Vec<usize>,
     prev: Vec<usize>,
     /// The position in `entries` of each step's call. `return_entry` has that of its return.
     call_entry: Vec<usize>,
     return_entry: Vec<usize>,
-    /// Each entry holds a step's index and whether it is the return. The entry at [`HEAD`] is a sentinel.
+    /// Each entry holds a step's index and whether it is the return. The entry at [`HEAD`] is a
+    /// sentinel.
     entries: Vec<(usize, bool)>,
     /// The number of steps in the list.
     len: usize,
@@ -70,7 +74,8 @@ impl PendingSteps {
         let mut times = Vec::new();
         for (index, step) in steps.iter().enumerate() {
             if step.to != Nanos::MAX {
-                // A call sorts before a return with the same timestamp, because the two operations may have overlapped.
+                // A call sorts before a return with the same timestamp, because the two operations
+                // may have overlapped.
                 times.push((step.from, false, index));
                 times.push((step.to, true, index));
             }
@@ -124,8 +129,8 @@ impl PendingSteps {
         self.len += 1;
     }
 
-    /// Returns the pending step with the earliest return. It must be placed before any step that was invoked later than
-    /// that.
+    /// Returns the pending step with the earliest return. It must be placed before any step that
+    /// was invoked later than that.
     fn first_to_return(&self) -> Option<usize> {
         let mut index = self.next[HEAD];
         loop {
@@ -137,9 +142,11 @@ impl PendingSteps {
     }
 }
 
-/// One level of the depth-first search: the candidates for the next position, and how many have been tried.
+/// One level of the depth-first search: the candidates for the next position, and how many have
+/// been tried.
 struct Frame {
-    /// The latest invocation among the placed steps that are not optional. The next step cannot take effect before it.
+    /// The latest invocation among the placed steps that are not optional. The next step cannot
+    /// take effect before it.
     earliest: Nanos,
     /// The return time of `due_step`. The next step cannot take effect after it.
     latest: Nanos,
@@ -155,14 +162,16 @@ struct Frame {
     /// The optional steps to try last. It is computed once the other candidates are exhausted.
     optional: Option<Vec<usize>>,
     optional_index: usize,
-    /// The jobs of the completed candidates, and the jobs that conflicted with them. They select the optional steps.
+    /// The jobs of the completed candidates, and the jobs that conflicted with them. They select
+    /// the optional steps.
     relevant_jobs: Vec<usize>,
-    /// The jobs known to prevent `due_step`, or a deeper step, from being placed. Backjumping uses them.
+    /// The jobs known to prevent `due_step`, or a deeper step, from being placed. Backjumping uses
+    /// them.
     conflicts: Option<Vec<usize>>,
     /// Whether the result of a candidate can depend on any job of the tube.
     all_jobs_relevant: bool,
-    /// Whether a candidate is a bury. Optional buries of other jobs then matter too, because they determine the order
-    /// of buried jobs.
+    /// Whether a candidate is a bury. Optional buries of other jobs then matter too, because they
+    /// determine the order of buried jobs.
     has_bury: bool,
 }
 
@@ -200,8 +209,9 @@ fn involves(placed: &PlacedStep, jobs: &[usize]) -> bool {
 
 /// Searches for a valid order of `steps`. `budget` limits the number of attempts to place a step.
 ///
-/// With `backjump`, a dead end backtracks directly to the latest step that involves a conflicting job. That finds most
-/// orders sooner but can miss one, so [`SearchResult::NoOrder`] then proves nothing.
+/// With `backjump`, a dead end backtracks directly to the latest step that involves a conflicting
+/// job. That finds most orders sooner but can miss one, so [`SearchResult::NoOrder`] then proves
+/// nothing.
 pub(crate) fn search(
     tube: &mut Tube<'_>,
     job_count: usize,
@@ -284,8 +294,8 @@ impl Search<'_, '_> {
             let conflicts = frame.conflicts.take().filter(|_| self.backjump);
             let mut last = placed.pop();
             if let Some(conflicts) = &conflicts {
-                // Backjump over the steps that involve none of the conflicting jobs, since reordering them is unlikely
-                // to help.
+                // Backjump over the steps that involve none of the conflicting jobs, since
+                // reordering them is unlikely to help.
                 while let Some(unrelated) = last.take_if(|last| !involves(last, conflicts)) {
                     self.undo(unrelated);
                     last = placed.pop();
@@ -347,8 +357,8 @@ impl Search<'_, '_> {
         })
     }
 
-    /// Applies the frame's next candidate that leads to an unvisited configuration. Returns its index, the undo records
-    /// of the timers and of the step, and the jobs involved.
+    /// Applies the frame's next candidate that leads to an unvisited configuration. Returns its
+    /// index, the undo records of the timers and of the step, and the jobs involved.
     fn advance(&mut self, frame: &mut Frame) -> Option<(usize, Undo, Undo, Vec<usize>)> {
         loop {
             let preferred = frame.try_first.get(frame.try_first_index).copied();
@@ -378,8 +388,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Applies expired timers, and then the next outcome of `step` that leads to an unvisited configuration. If there
-    /// is none, it leaves the model unchanged.
+    /// Applies expired timers, and then the next outcome of `step` that leads to an unvisited
+    /// configuration. If there is none, it leaves the model unchanged.
     fn place(&mut self, step: usize, frame: &mut Frame) -> Option<(Undo, Undo, Vec<usize>)> {
         self.budget = self.budget.saturating_sub(1);
         let Step {
@@ -387,8 +397,8 @@ impl Search<'_, '_> {
         } = &self.steps[step];
         let now = frame.earliest.max(*from);
         let window = TimeWindow {
-            // An optional step is placed where a later step needs it, but it may have taken effect at any time since
-            // its invocation.
+            // An optional step is placed where a later step needs it, but it may have taken effect
+            // at any time since its invocation.
             from: if *to == Nanos::MAX { *from } else { now },
             to: frame.latest,
             op_interval: (*from, *to),
@@ -430,7 +440,8 @@ impl Search<'_, '_> {
         None
     }
 
-    /// Returns the optional steps that are not placed yet, were invoked in time, and can affect the frame's candidates.
+    /// Returns the optional steps that are not placed yet, were invoked in time, and can affect the
+    /// frame's candidates.
     fn relevant_optional_steps(&self, frame: &mut Frame) -> Vec<usize> {
         frame.relevant_jobs.sort_unstable();
         frame.relevant_jobs.dedup();

@@ -1,12 +1,13 @@
 //! Estimates when a group's log was stalled, so that the checker can excuse timers that fired late.
 //!
-//! A timer fires only when an entry with a later timestamp is committed. While a group cannot commit, a due timer
-//! therefore stays pending, however long that takes.
+//! A timer fires only when an entry with a later timestamp is committed. While a group cannot
+//! commit, a due timer therefore stays pending, however long that takes.
 //!
-//! An acknowledged write that was invoked at or after a deadline proves that cluster time had passed the deadline when
-//! its reply arrived. Between the deadline and the first such reply, the log counts as stalled whenever a client was
-//! waiting for a write or was reconnecting. An idle cluster is thus not stalled, and neither is one that still serves
-//! some clients. Reads prove nothing, because a leader may serve them before its log advances again.
+//! An acknowledged write that was invoked at or after a deadline proves that cluster time had
+//! passed the deadline when its reply arrived. Between the deadline and the first such reply, the
+//! log counts as stalled whenever a client was waiting for a write or was reconnecting. An idle
+//! cluster is thus not stalled, and neither is one that still serves some clients. Reads prove
+//! nothing, because a leader may serve them before its log advances again.
 
 use std::collections::HashMap;
 
@@ -21,10 +22,11 @@ use crate::{
 /// The evidence of stalls in one group's log.
 #[derive(Debug, Default)]
 pub(crate) struct LogStalls {
-    /// One pair per acknowledged write, in order of invocation: its invocation time, and the earliest reply to it or to
-    /// a later write.
+    /// One pair per acknowledged write, in order of invocation: its invocation time, and the
+    /// earliest reply to it or to a later write.
     commits: Vec<(Nanos, Nanos)>,
-    /// The intervals in which some client was waiting for a write or was reconnecting. They are sorted and disjoint.
+    /// The intervals in which some client was waiting for a write or was reconnecting. They are
+    /// sorted and disjoint.
     waits: Vec<WaitInterval>,
 }
 
@@ -54,7 +56,8 @@ impl LogStalls {
             earliest_reply = earliest_reply.min(*completed_at);
             *completed_at = earliest_reply;
         }
-        // Exclude reserves, which may be waiting for a job, and operations that were still open when the history ended.
+        // Exclude reserves, which may be waiting for a job, and operations that were still open
+        // when the history ended.
         let mut intervals: Vec<_> = logged()
             .filter(|op| !matches!(op.call, Call::Reserve { .. }) && op.completed_at < Nanos::MAX)
             .filter(|op| groups.involved(op).contains(&group))
@@ -112,8 +115,8 @@ impl GroupStalls<'_> {
     }
 }
 
-/// Returns the intervals from the loss of a connection to that client's next request. In such an interval, the client
-/// may have found no node that accepts connections or completes their setup.
+/// Returns the intervals from the loss of a connection to that client's next request. In such an
+/// interval, the client may have found no node that accepts connections or completes their setup.
 fn reconnect_intervals(
     ops: &[Operation],
     connections: &HashMap<u64, Connection>,

@@ -39,8 +39,8 @@ pub struct Coverage {
     pub jobs_unfinished: u64,
     /// The tubes whose linearizability search finished, each with its number of steps.
     pub tubes_searched: BTreeMap<String, u64>,
-    /// The tubes whose search ran out of budget, each with its number of steps. Only the per-job searches and the
-    /// necessary conditions cover them.
+    /// The tubes whose search ran out of budget, each with its number of steps. Only the per-job
+    /// searches and the necessary conditions cover them.
     pub tubes_unfinished: BTreeMap<String, u64>,
     /// Statistics of the necessary conditions by label, such as the number of bodies compared.
     pub conditions: BTreeMap<String, u64>,
@@ -59,8 +59,8 @@ impl Coverage {
 /// The result of checking a history: passed, failed (it has findings) or inconclusive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// The requirements that the run did not meet, such as a minimum number of faults. Without findings, they make it
-    /// inconclusive.
+    /// The requirements that the run did not meet, such as a minimum number of faults. Without
+    /// findings, they make it inconclusive.
     #[serde(rename = "rejected")]
     pub unmet_requirements: Vec<String>,
     /// The earliest violations, in order of time.

@@ -146,8 +146,8 @@ fn a_settlement_whose_token_cannot_be_checked_costs_no_attempt() {
         client.expect_ok("POST", "/queues/far/pull", request)["messages"][0].clone()
     };
 
-    // The start of the outage counts as a cluster fault, which excuses a timeout. Wait until a timeout counts again and
-    // drops the message.
+    // The start of the outage counts as a cluster fault, which excuses a timeout. Wait until a
+    // timeout counts again and drops the message.
     client.expect_ok("POST", "/queues/far/messages", json!({"body": 1}));
     wait_until("a timeout that counts as a failure", || {
         pull().as_null().ok_or("the timeout was not counted")

@@ -1,4 +1,5 @@
-//! Tests the Adf frontend of real nodes, with a client that was written only from the Adf.QueueServer specification.
+//! Tests the Adf frontend of real nodes, with a client that was written only from the
+//! Adf.QueueServer specification.
 
 #[path = "../../../crates/wire/tests/codecs/support/adf_client.rs"]
 mod client;
@@ -320,7 +321,8 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     }
     assert_eq!(worker.pull("third", queue), ("2".to_owned(), 1));
 
-    // A killed node cannot return its clients' messages. The cluster does so when the node lease expires.
+    // A killed node cannot return its clients' messages. The cluster does so when the node lease
+    // expires.
     nodes.start_node(leader);
     nodes.wait_until_ready();
     nodes.kill(other);

@@ -1,6 +1,7 @@
 //! The HTTP API of a sharded cluster, in which any node serves the queues of all groups.
 //!
-//! A single test runs all checks in order on one cluster, and later checks rely on what earlier ones have created.
+//! A single test runs all checks in order on one cluster, and later checks rely on what earlier
+//! ones have created.
 
 use std::{fs, io::Write, net::TcpStream, process::Command, thread, time::Instant};
 
@@ -13,7 +14,8 @@ use trellis_testkit::{
 };
 use tungstenite::Message;
 
-/// Nodes 0 to 2 form group 0. Nodes 3 to 5 form group 1, which owns the queues whose names start with `b.`.
+/// Nodes 0 to 2 form group 0. Nodes 3 to 5 form group 1, which owns the queues whose names start
+/// with `b.`.
 fn start_cluster() -> Cluster {
     let settings = [("TRELLIS_API_AUTH", "remote")];
     let cluster = Cluster::builder()
@@ -273,7 +275,8 @@ fn proxied_headers(bearer: &str) -> [(&str, &str); 2] {
     [("X-Forwarded-For", "10.0.0.7"), ("Authorization", bearer)]
 }
 
-/// The receiving node authenticates the token, and its permissions also apply in the group that executes the request.
+/// The receiving node authenticates the token, and its permissions also apply in the group that
+/// executes the request.
 fn check_permissions(cluster: &Cluster) {
     let client = user(cluster, 0);
     let (_, bearer) = create_token(client, &["produce:b.mail", "admin:b.own"]);
@@ -399,7 +402,8 @@ fn check_websocket_worker(cluster: &Cluster) {
     assert_eq!(failures, 1);
 }
 
-/// Lets a worker abandon one of two batches, and returns the failures of that message when it is delivered again.
+/// Lets a worker abandon one of two batches, and returns the failures of that message when it is
+/// delivered again.
 fn failures_after_disconnect(cluster: &Cluster, round: u64) -> Value {
     let client = user(cluster, 1);
     for queue in ["b.work", "work"] {
@@ -621,8 +625,8 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         }
     });
     assert_eq!(send("mail").0, 200);
-    // The unreachable group already has a schedule with this name. Creating it in group 0 must be refused, or both
-    // would run.
+    // The unreachable group already has a schedule with this name. Creating it in group 0 must be
+    // refused, or both would run.
     let schedule = json!({"cron": "@yearly", "queue": "mail"});
     for headers in [&[][..], &[("If-None-Match", "*")]] {
         let (status, response) =
@@ -634,7 +638,8 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         );
     }
     client.expect_ok("PUT", "/schedules/yearly?dry_run=true", schedule);
-    // Lists respond promptly without the unreachable group's queues, and name that group in `silent_groups`.
+    // Lists respond promptly without the unreachable group's queues, and name that group in
+    // `silent_groups`.
     let started_at = Instant::now();
     let list = client.expect_ok("GET", "/queues?prefix=b.", Value::Null);
     assert_eq!(
@@ -650,7 +655,8 @@ fn check_loss_of_a_group(cluster: &Cluster) {
     );
 }
 
-/// Returns a list to which all groups contributed. A list omits a group that responds slowly, as on a busy machine.
+/// Returns a list to which all groups contributed. A list omits a group that responds slowly, as on
+/// a busy machine.
 fn complete_list(client: User<'_>, path: &str) -> Value {
     wait_until("a list from both groups", || {
         let list = client.expect_ok("GET", path, Value::Null);

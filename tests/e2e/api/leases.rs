@@ -1,8 +1,8 @@
-//! Sends and processes messages over HTTP while nodes are killed. Clients retry each failed request, and every message
-//! must be acknowledged exactly once.
+//! Sends and processes messages over HTTP while nodes are killed. Clients retry each failed
+//! request, and every message must be acknowledged exactly once.
 //!
-//! `TRELLIS_MESSAGES` sets the number of messages (100,000 in `make soak`). `TRELLIS_SEED` seeds the workers' choices
-//! and the order of the kills.
+//! `TRELLIS_MESSAGES` sets the number of messages (100,000 in `make soak`). `TRELLIS_SEED` seeds
+//! the workers' choices and the order of the kills.
 
 use std::{
     collections::HashMap,
@@ -41,8 +41,8 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Retries until the request succeeds. Returns the response, and whether an earlier attempt may also have taken
-    /// effect.
+    /// Retries until the request succeeds. Returns the response, and whether an earlier attempt may
+    /// also have taken effect.
     fn post_with_retries(&mut self, path: &str, key: Option<&str>, body: &Value) -> (Value, bool) {
         let (body, started_at) = (body.to_string(), Instant::now());
         let mut maybe_applied = false;
@@ -95,8 +95,8 @@ struct MessageState {
     attempt: u64,
     /// The number of acknowledgements that the cluster confirmed.
     acks: u32,
-    /// An acknowledgement may have taken effect unconfirmed: its response was lost, and the retry no longer found the
-    /// message.
+    /// An acknowledgement may have taken effect unconfirmed: its response was lost, and the retry
+    /// no longer found the message.
     maybe_done: bool,
 }
 
@@ -209,8 +209,8 @@ impl Ledger {
     }
 }
 
-/// Kills one random node at a time until `should_stop` is set, and waits for all nodes to be ready after each kill.
-/// Returns the number of kills.
+/// Kills one random node at a time until `should_stop` is set, and waits for all nodes to be ready
+/// after each kill. Returns the number of kills.
 fn kill_nodes_until(cluster: &Cluster, should_stop: &AtomicBool, seed: u64) -> usize {
     let mut random = StdRng::seed_from_u64(seed);
     let mut killed = 0;

@@ -1,5 +1,5 @@
-//! The HTTP API for managed queues on a single group: sending, pulling, settling, listing, deleting, tokens and error
-//! codes.
+//! The HTTP API for managed queues on a single group: sending, pulling, settling, listing,
+//! deleting, tokens and error codes.
 
 use std::{
     io::Write,
@@ -44,7 +44,8 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
             let queue = producer.expect_ok("GET", "/queues/emails", Value::Null);
             (queue["waiting"] == 1).then_some(()).ok_or(queue)
         });
-        // The body must be stored byte for byte, without rounding its numbers or changing its whitespace.
+        // The body must be stored byte for byte, without rounding its numbers or changing its
+        // whitespace.
         let exact_body = r#"{"n": 123456789012345678901234567890, "a":  [1.10]}"#;
         let message =
             format!(r#"{{"body": {exact_body}, "key": "k", "labels": {{"kind": "welcome"}}}}"#);
@@ -119,7 +120,8 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
     );
 }
 
-/// A client that gets no response can repeat its request on any node, with the same idempotency key.
+/// A client that gets no response can repeat its request on any node, with the same idempotency
+/// key.
 #[test]
 fn a_retried_request_takes_effect_once_across_a_failover() {
     let cluster = start_cluster(3);
@@ -278,7 +280,8 @@ fn deleting_a_selection_spares_later_messages_even_in_a_plain_tube() {
         (&json!(1), &json!(0))
     );
 
-    // Once the tube is a managed queue, it can be deleted together with its messages, but only with a selection.
+    // Once the tube is a managed queue, it can be deleted together with its messages, but only with
+    // a selection.
     api.expect_ok("PUT", "/queues/plain", json!({}));
     assert_eq!(
         api.expect_error("DELETE", "/queues/plain", Value::Null),
@@ -345,7 +348,8 @@ fn paginated_lists_miss_no_message() {
     assert_eq!(usage["queues"], json!([{"name": "q", "operations": 300}]));
 }
 
-/// Programs rely on these codes. The codes for an unavailable cluster are tested in `cluster/api_errors.rs`.
+/// Programs rely on these codes. The codes for an unavailable cluster are tested in
+/// `cluster/api_errors.rs`.
 #[test]
 fn each_client_error_has_its_code() {
     let cluster = start_cluster(1);
@@ -707,7 +711,8 @@ fn a_deletion_finishes_although_its_client_disconnects() {
     });
 }
 
-/// A client without an idempotency key must be able to distinguish "not applied" from "possibly applied".
+/// A client without an idempotency key must be able to distinguish "not applied" from "possibly
+/// applied".
 #[test]
 fn without_a_majority_a_request_says_whether_it_may_have_been_done() {
     let cluster = start_cluster(3);

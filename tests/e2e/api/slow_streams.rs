@@ -21,7 +21,8 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
     );
     assert_eq!(placed.expect("a response").status, 200);
     far.expect_ok("PUT", "/queues/far", json!({"processing_timeout_s": 600}));
-    // Send more data than the socket buffers and the flow-control window of a Raft connection can hold.
+    // Send more data than the socket buffers and the flow-control window of a Raft connection can
+    // hold.
     let batch = json!({"messages": vec![json!({"body": "x".repeat(120_000)}); 2]});
     for _ in 0..300 {
         far.expect_ok("POST", "/queues/far/messages", batch.clone());
@@ -43,8 +44,8 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
         Some(in_flight()).filter(|count| *count == 600).ok_or(())
     });
 
-    // If the link were blocked, a response could arrive only after the workers are disconnected, and their messages
-    // would no longer be in flight.
+    // If the link were blocked, a response could arrive only after the workers are disconnected,
+    // and their messages would no longer be in flight.
     for _ in 0..100 {
         assert_eq!(
             near.expect_ok("GET", "/queues/far", Value::Null)["in_flight"],

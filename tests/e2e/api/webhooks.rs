@@ -1,6 +1,7 @@
 //! Webhook delivery to real HTTP receivers, and schedules.
 //!
-//! In the first test, `TRELLIS_MESSAGES` sets the number of messages, and `TRELLIS_SEED` seeds the receiver's failures.
+//! In the first test, `TRELLIS_MESSAGES` sets the number of messages, and `TRELLIS_SEED` seeds the
+//! receiver's failures.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,7 +76,8 @@ fn totals(cluster: &Cluster, node: u16, queue: &str) -> Value {
         .take()
 }
 
-/// Verifies the signature with the third-party `standardwebhooks` library, as a real receiver would.
+/// Verifies the signature with the third-party `standardwebhooks` library, as a real receiver
+/// would.
 fn verify_signature(secret: &str, delivery: &Delivery) {
     let mut headers = HeaderMap::new();
     for (name, value) in &delivery.headers {
@@ -181,7 +183,8 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
     let failed = counts["failed"].as_u64().expect("a number") as usize;
     assert!(failed < messages, "{counts}");
 
-    // `queue-retry: no` dead-letters a message with the receiver's error text, and a 410 response stops the webhook.
+    // `queue-retry: no` dead-letters a message with the receiver's error text, and a 410 response
+    // stops the webhook.
     let rejecting = Receiver::start(|delivery| match &delivery.body[..] {
         b"0" => Reaction::Respond(422, "queue-retry: no\r\n"),
         _ => Reaction::Respond(410, ""),
@@ -224,8 +227,8 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
 
 #[test]
 fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
-    // By default, 200 queues with 10 hanging requests each fill the delivery slots that all queues share (2,000 with 4
-    // GiB of memory). Another queue then has only its one reserved slot.
+    // By default, 200 queues with 10 hanging requests each fill the delivery slots that all queues
+    // share (2,000 with 4 GiB of memory). Another queue then has only its one reserved slot.
     let hanging_queues = env_or("TRELLIS_HANGING", 200);
     let cluster = Cluster::builder()
         .settings(ALLOW_LOOPBACK)
@@ -279,7 +282,8 @@ fn a_hanging_receiver_delays_no_other_and_disallowed_urls_are_refused() {
         started_at.elapsed()
     );
 
-    // After a rotation, requests are signed with both secrets, so that the receiver has time to switch.
+    // After a rotation, requests are signed with both secrets, so that the receiver has time to
+    // switch.
     let old = created["secret"].as_str().expect("a secret");
     let rotated = expect_ok(
         &cluster,
@@ -409,8 +413,8 @@ fn any_node_allows_pulls_as_soon_as_the_webhook_is_removed() {
     }
 }
 
-/// Failures do not count while the circuit breaker is open. Two *poison* messages always fail, and they are the oldest,
-/// so they are tried first.
+/// Failures do not count while the circuit breaker is open. Two *poison* messages always fail, and
+/// they are the oldest, so they are tried first.
 #[test]
 fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
     let cluster = Cluster::builder()
@@ -448,7 +452,8 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
         let counts = totals(&cluster, 0, "hooks");
         (counts["done"] == 8).then_some(()).ok_or(counts)
     });
-    // Now that other messages have succeeded, the failures of the poison messages count against them.
+    // Now that other messages have succeeded, the failures of the poison messages count against
+    // them.
     wait_until("a dead letter", || {
         let queue = queue();
         (queue["buried"].as_u64() >= Some(1))
@@ -495,8 +500,8 @@ fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
     assert_eq!(status, 404, "a dry run stores nothing");
 
     let count = 40;
-    // Measure how long it takes to create a schedule, and choose a due time by which all of them exist, even on a slow
-    // machine.
+    // Measure how long it takes to create a schedule, and choose a due time by which all of them
+    // exist, even on a slow machine.
     let started_at = Instant::now();
     for _ in 0..count / 4 {
         expect_ok(&cluster, follower, "PUT", "/v1/schedules/daily", &daily);

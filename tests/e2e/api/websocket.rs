@@ -83,7 +83,8 @@ impl Worker {
         self.0.send(text).expect("the socket is open");
     }
 
-    /// Returns the next text frame as JSON. If the connection ends, returns its close code, if it has one.
+    /// Returns the next text frame as JSON. If the connection ends, returns its close code, if it
+    /// has one.
     fn try_receive(&mut self) -> Result<Value, Option<CloseCode>> {
         loop {
             match self.0.read() {
@@ -222,8 +223,8 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
         json!({"max_retries": 9, "retry_delay_s": 0}),
     );
     send(&cluster, "q", 0..5);
-    // Wait for the batch to fill. Otherwise a waiting worker could get the first returned message in a batch of its
-    // own.
+    // Wait for the batch to fill. Otherwise a waiting worker could get the first returned message
+    // in a batch of its own.
     let subscription = [json!({"queue": "q", "max_batch_size": 5, "max_batch_wait_ms": 2_000})];
     let all: Vec<u64> = (0..5).collect();
     let bodies = |worker: &mut Worker| worker.next_batch().2.into_keys().collect::<Vec<_>>();
@@ -266,8 +267,8 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
     assert_eq!(totals(&cluster, "q"), [5, 5]);
 }
 
-/// Sends SIGTERM to the node while the worker has a batch. The worker can still settle it, and the node then closes the
-/// connection.
+/// Sends SIGTERM to the node while the worker has a batch. The worker can still settle it, and the
+/// node then closes the connection.
 fn finish_batch_during_stop(cluster: &Cluster, worker: &mut Worker, node: u16) {
     let (batch, ..) = worker.next_batch();
     kill_process(cluster.pid(node).expect("a process"), Signal::TERM).expect("the node is running");

@@ -84,7 +84,8 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
     assert!(printed.contains("project.toml: line "), "{printed}");
 }
 
-/// Whichever entry is refused, each queue is either absent or has the settings that the file declares.
+/// Whichever entry is refused, each queue is either absent or has the settings that the file
+/// declares.
 #[test]
 fn a_partly_refused_file_leaves_no_queue_with_the_wrong_settings() {
     let binary = trellis_binary().expect("the binary was built");
@@ -234,7 +235,8 @@ fn receivers_and_schedules_are_applied_too_and_a_secret_is_shown_once() {
     let expected = "schedule report: changed: cron 0 9 * * * -> 0 10 * * *\n";
     assert!(later.contains(expected), "{later}");
 
-    // Fields that were set through the API and that the file omits keep their values when other fields change.
+    // Fields that were set through the API and that the file omits keep their values when other
+    // fields change.
     let manual_schedule = r#"{"cron": "0 9 * * *", "zone": "Asia/Tokyo", "queue": "reports",
         "body": {"n": 12345678901234567890123}, "priority": 7, "missed": "skip", "paused": true}"#;
     let client = user(&cluster, 0);

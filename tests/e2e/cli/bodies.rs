@@ -27,8 +27,8 @@ fn send_all(shell: &Shell) {
     }
 }
 
-/// Runs `trellis worker` until `count` messages are done. Returns the bodies that its command received, each followed
-/// by `|`.
+/// Runs `trellis worker` until `count` messages are done. Returns the bodies that its command
+/// received, each followed by `|`.
 fn run_worker(shell: &Shell, count: usize) -> Vec<u8> {
     let mut worker = shell.start("worker --queue q --exec cat>>got;printf\t'|'>>got", "");
     wait_until("processed messages", || {

@@ -1,4 +1,5 @@
-//! Commands that change or discard data: confirmation prompts, dry runs, and what they report after an interruption.
+//! Commands that change or discard data: confirmation prompts, dry runs, and what they report after
+//! an interruption.
 
 use std::{fs, path::Path};
 

@@ -1,4 +1,5 @@
-//! The CLI's failover through a list of addresses, and its behavior with proxies and later releases.
+//! The CLI's failover through a list of addresses, and its behavior with proxies and later
+//! releases.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -54,8 +55,8 @@ impl Mock {
     }
 }
 
-/// Returns a socket that is bound but not listening, and its address. Connections are refused for as long as the socket
-/// exists.
+/// Returns a socket that is bound but not listening, and its address. Connections are refused for
+/// as long as the socket exists.
 pub(super) fn closed_port() -> (OwnedFd, SocketAddr) {
     let socket =
         net::socket(net::AddressFamily::INET, net::SocketType::STREAM, None).expect("a socket");

@@ -21,8 +21,8 @@ fn import_line(source: &Shell, target: &Shell) -> String {
     )
 }
 
-/// Returns a cluster whose queue `ledger` has two dead letters, a key that is blocked by a retry, and a redriven
-/// message that is queued after a newer one.
+/// Returns a cluster whose queue `ledger` has two dead letters, a key that is blocked by a retry,
+/// and a redriven message that is queued after a newer one.
 fn ledger_fixture() -> Shell {
     let shell = Shell::new();
     shell.ok("queues create ledger --per-key-ordered --retry-delay 1h --dead-letter-queue failed --create-dead-letter-queue");
@@ -86,7 +86,8 @@ fn queues_are_restored_with_settings_history_and_order_in_another_group() {
             "",
         )
         .expect_exit(1, "does not belong");
-    // In the source's shell, `TRELLIS_API` names the source cluster. The import must still use the target's API.
+    // In the source's shell, `TRELLIS_API` names the source cluster. The import must still use the
+    // target's API.
     for queue in ["failed", "ledger"] {
         let report = source.ok(&format!("{import} --tube {queue} --json")).json();
         assert_eq!(

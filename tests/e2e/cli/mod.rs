@@ -1,4 +1,5 @@
-//! The command line against real nodes: interruptions, confirmations, exact bodies, and restoring single queues.
+//! The command line against real nodes: interruptions, confirmations, exact bodies, and restoring
+//! single queues.
 
 mod aliases;
 mod apply;
@@ -126,8 +127,8 @@ impl Shell {
         command
     }
 
-    /// Starts `trellis` with `line` as its arguments. The line is split at spaces, or as a shell would if it has an
-    /// argument in single quotes.
+    /// Starts `trellis` with `line` as its arguments. The line is split at spaces, or as a shell
+    /// would if it has an argument in single quotes.
     fn start(&self, line: &str, input: impl AsRef<[u8]>) -> Child {
         self.command(&binary(), input.as_ref())
             .args(if line.contains(" '") {
@@ -143,7 +144,8 @@ impl Shell {
         Outcome::wait_for(self.start(line, input))
     }
 
-    /// Starts `trellis` in the background, with `line` split as a shell would. Its standard input is a pipe.
+    /// Starts `trellis` in the background, with `line` split as a shell would. Its standard input
+    /// is a pipe.
     fn spawn(&self, line: &str) -> ChildGuard {
         let mut command = self.command(&binary(), b"");
         command.args(shlex::split(line).expect("balanced quotes"));

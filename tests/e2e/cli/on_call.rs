@@ -1,5 +1,5 @@
-//! The questions of an on-call engineer: why a queue is not moving, what its dead letters have in common, where a
-//! message came from, and who changed the queue.
+//! The questions of an on-call engineer: why a queue is not moving, what its dead letters have in
+//! common, where a message came from, and who changed the queue.
 
 use serde_json::{Value, json};
 use trellis_testkit::{
@@ -23,7 +23,8 @@ impl Shell {
         })
     }
 
-    /// Pulls and fails all ready messages of a queue. `error` maps a message's body to its error text.
+    /// Pulls and fails all ready messages of a queue. `error` maps a message's body to its error
+    /// text.
     fn fail_all(&self, queue: &str, error: impl Fn(u64) -> String) {
         loop {
             let pulled = self.api().expect_ok(
@@ -385,7 +386,8 @@ fn a_selection_by_error_does_not_grow_when_more_messages_fail() {
     assert_eq!(shell.get("q")["delayed"], 8);
 }
 
-/// A load balancer may send the action to a node that has not been upgraded, and which would ignore the filter.
+/// A load balancer may send the action to a node that has not been upgraded, and which would ignore
+/// the filter.
 #[test]
 fn release_1f0abf3_refuses_a_selection_by_error() {
     let [new, old] = [Shell::new(), Shell::old_release()];

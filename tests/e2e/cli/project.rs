@@ -1,4 +1,5 @@
-//! `trellis apply` detects every difference between a project file and the cluster, and reports errors with their line.
+//! `trellis apply` detects every difference between a project file and the cluster, and reports
+//! errors with their line.
 
 use std::fs;
 

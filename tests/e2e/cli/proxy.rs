@@ -36,7 +36,8 @@ struct FaultProxy {
 }
 
 impl Shell {
-    /// Runs `trellis` through the proxy, and injects `fault` at the `nth` request that starts with `request`.
+    /// Runs `trellis` through the proxy, and injects `fault` at the `nth` request that starts with
+    /// `request`.
     pub(crate) fn interrupt(
         &self,
         line: &str,

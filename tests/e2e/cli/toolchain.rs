@@ -1,4 +1,5 @@
-//! Tests the installation script behind `make run` and `make test`, with a fake rustup server and a fake `apt-get`.
+//! Tests the installation script behind `make run` and `make test`, with a fake rustup server and a
+//! fake `apt-get`.
 
 use std::{
     env::consts::ARCH,
@@ -13,8 +14,8 @@ use std::{
 
 use trellis_testkit::{process::temporary_dir, repository_path};
 
-/// A fake `rustup-init`. It writes to the same places as the real one, including `~/.profile` unless it gets
-/// `--no-modify-path`.
+/// A fake `rustup-init`. It writes to the same places as the real one, including `~/.profile`
+/// unless it gets `--no-modify-path`.
 const INSTALLER: &str = r#"#!/bin/sh
 case "$*" in *--no-modify-path*) ;; *) touch "$HOME/.profile" ;; esac
 for word; do
@@ -71,8 +72,9 @@ fn write_script(path: &Path, body: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("a file");
 }
 
-/// Runs the installation script for the test tiers as user `user_id`, with only a few basic programs on the path and
-/// `apt_get` as the script for `apt-get`. The installation must fail. Returns its standard error.
+/// Runs the installation script for the test tiers as user `user_id`, with only a few basic
+/// programs on the path and `apt_get` as the script for `apt-get`. The installation must fail.
+/// Returns its standard error.
 fn install_on_bare_system(user_id: u32, apt_get: &str) -> String {
     let home = temporary_dir().expect("a directory");
     let bin = home.path().join("bin");
@@ -103,8 +105,8 @@ fn a_non_root_user_gets_one_message_with_all_missing_packages() {
 
 #[test]
 fn packages_cannot_start_or_enable_a_service() {
-    // This fake `apt-get` reports which service commands a package's maintainer script would find disabled. It then
-    // fails, which ends the installation.
+    // This fake `apt-get` reports which service commands a package's maintainer script would find
+    // disabled. It then fails, which ends the installation.
     let apt_get = r#"[ "$1" = install ] || exit 0
         for word; do case $word in DPkg::Path=*) PATH=${word#*=} ;; esac; done
         for helper in deb-systemd-helper deb-systemd-invoke invoke-rc.d update-rc.d; do

@@ -16,8 +16,8 @@ use trellis_testkit::{
 
 const MESSAGES: usize = 200;
 
-/// Runs `trellis queues` against `api`, asserts that it succeeds, and returns its output as JSON, or null if it is not
-/// JSON.
+/// Runs `trellis queues` against `api`, asserts that it succeeds, and returns its output as JSON,
+/// or null if it is not JSON.
 fn queues(api: &str, args: &[&str], input: Option<&Path>) -> Value {
     let stdin = match input {
         Some(path) => fs::File::open(path).expect("a file").into(),
@@ -45,7 +45,8 @@ fn a_script_processes_each_message_once_although_the_leader_is_killed() {
     check_processed_once_despite(Cluster::kill);
 }
 
-/// A frozen node behaves like a machine that is switched off: requests on its open connections get no response.
+/// A frozen node behaves like a machine that is switched off: requests on its open connections get
+/// no response.
 #[test]
 fn a_script_processes_each_message_once_although_the_leader_is_frozen() {
     check_processed_once_despite(Cluster::freeze);
@@ -80,7 +81,8 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
         }
     });
     inject_fault(&cluster, leader).expect("the node was running");
-    // Wait in steps, because each failover waits for a timeout, and a busy machine is slow in between.
+    // Wait in steps, because each failover waits for a timeout, and a busy machine is slow in
+    // between.
     for expected in [MESSAGES / 2, MESSAGES - 4, MESSAGES] {
         wait_until("more processed messages", || {
             match read_done().lines().count() {
@@ -101,8 +103,8 @@ fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Resu
     assert_eq!(totals(&api[1], "work"), [MESSAGES as u64, 0]);
 }
 
-/// When its terminal closes, a worker finishes the running command, reports the outcome and exits. If SIGHUP is
-/// ignored, as under `nohup`, it keeps running.
+/// When its terminal closes, a worker finishes the running command, reports the outcome and exits.
+/// If SIGHUP is ignored, as under `nohup`, it keeps running.
 #[test]
 fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     let binary = trellis_binary().expect("the binary was built");
@@ -110,7 +112,8 @@ fn sighup_stops_a_worker_gracefully_unless_it_is_ignored() {
     let api = cluster.api_address(0).to_string();
     let dir = temporary_dir().expect("a directory");
     let [started_file, may_end_file] = ["begun", "may-end"].map(|name| dir.path().join(name));
-    // The first attempt fails, so that the worker has something to write to its closed standard error.
+    // The first attempt fails, so that the worker has something to write to its closed standard
+    // error.
     let script = format!(
         "touch {}; until [ -e {} ]; do sleep 0.02; done; [ $TRELLIS_ATTEMPT != 1 ]",
         started_file.display(),

@@ -1,5 +1,5 @@
-//! Nodes that restart with a different peer address. A DNS name is resolved again for each connection, so these tests
-//! change the configured address itself.
+//! Nodes that restart with a different peer address. A DNS name is resolved again for each
+//! connection, so these tests change the configured address itself.
 
 use serde_json::Value;
 use trellis_testkit::{
@@ -37,15 +37,16 @@ fn the_current_leader_learns_the_new_address_of_a_member() {
     );
 }
 
-/// With the old address there is no majority, so no leader can be elected to record the new one. The nodes must
-/// reconnect first.
+/// With the old address there is no majority, so no leader can be elected to record the new one.
+/// The nodes must reconnect first.
 #[test]
 fn a_moved_node_of_a_two_node_cluster_announces_its_new_address() {
     let mut nodes = Nodes::start(2);
     let (leader, new_base_port) = (nodes.leader(), free_base_port().expect("ports"));
     let moved_node = 1 - leader;
     nodes.kill(moved_node);
-    // The leader may append entries meanwhile. Its log is then the longer one, and the moved node cannot be elected.
+    // The leader may append entries meanwhile. Its log is then the longer one, and the moved node
+    // cannot be elected.
     wait_until("the leader to become unready", || {
         let status = nodes.status(leader);
         if status["ready"] == false {

@@ -1,5 +1,5 @@
-//! The error codes that the HTTP API returns when a real cluster is not serving, has no majority, or is low on disk or
-//! memory.
+//! The error codes that the HTTP API returns when a real cluster is not serving, has no majority,
+//! or is low on disk or memory.
 
 use std::{process::Command, time::Duration};
 
@@ -78,7 +78,8 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
     expect_ok(&nodes, 0, "PUT", "/queues/q", json!({}));
     assert_eq!(send_message(&nodes, 0).0, 200);
 
-    // SIGUSR1 puts a follower in drain mode. It refuses messages, while the leader still accepts them.
+    // SIGUSR1 puts a follower in drain mode. It refuses messages, while the leader still accepts
+    // them.
     let leader = nodes.leader();
     let [one, other] = [1, 2].map(|next| (leader + next) % 3);
     nodes.nodes[one]
@@ -92,8 +93,8 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
 
     nodes.kill(leader);
     nodes.kill(one);
-    // A request that is in flight when the majority is lost has an unknown outcome. Later ones report that nothing was
-    // done.
+    // A request that is in flight when the majority is lost has an unknown outcome. Later ones
+    // report that nothing was done.
     wait_until("the error no_majority", || {
         match send_message(&nodes, other) {
             (503, code) if code == "no_majority" => Ok(()),
@@ -104,7 +105,8 @@ fn a_node_that_is_not_serving_or_has_no_majority_reports_that_nothing_was_done()
 
 #[test]
 fn a_cluster_that_is_low_on_disk_or_memory_reports_it() {
-    // The smaller of the two thresholds applies, so the disk counts as low unless 90% of it is free.
+    // The smaller of the two thresholds applies, so the disk counts as low unless 90% of it is
+    // free.
     let low_disk_settings = [
         ("TRELLIS_DISK_LOW_BYTES", "1152921504606846976"),
         ("TRELLIS_DISK_LOW_PERCENT", "90"),

@@ -1,4 +1,5 @@
-//! Disaster recovery: saving and restoring backups, and recovering a cluster from its last surviving node.
+//! Disaster recovery: saving and restoring backups, and recovering a cluster from its last
+//! surviving node.
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +19,8 @@ use trellis_testkit::{
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// Runs `trellis` against node 0's admin port. Returns the exit code, and standard output followed by standard error.
+/// Runs `trellis` against node 0's admin port. Returns the exit code, and standard output followed
+/// by standard error.
 fn trellis(nodes: &Nodes, args: &[&str]) -> (i32, String) {
     let mut command: Command = clean_command(&trellis_binary().expect("the binary was built"));
     let url = format!("http://{}", nodes.admin_address(0));
@@ -119,7 +121,8 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
     ledger.assert_no_error();
     println!("{saved:#}");
 
-    // The backup is readable only by its owner, is not overwritten without `--force`, and passes verification.
+    // The backup is readable only by its owner, is not overwritten without `--force`, and passes
+    // verification.
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &fs::metadata(&file).expect("it exists").permissions(),
     );
@@ -162,8 +165,8 @@ fn a_cluster_backed_up_under_load_is_fully_restored_and_empty_nodes_join_it() {
         "{new_job} may collide with an ID of the old cluster"
     );
 
-    // Every job that was acknowledged before the backup began is restored, unless it was delivered before the backup
-    // ended.
+    // Every job that was acknowledged before the backup began is restored, unless it was delivered
+    // before the backup ended.
     let mut worker = self::client(&nodes, 0, "busy");
     let mut found = BTreeSet::new();
     while let Some((job, body)) = worker.reserve(0).expect("a reserve") {
@@ -212,8 +215,8 @@ fn saving_with_keep_deletes_the_oldest_backups_and_no_unrelated_file() {
     let first = trellis_json(&nodes, &["backup", "save", &dir_arg]);
     let first = PathBuf::from(first["file"].as_str().expect("a name"));
     let backup = fs::read(&first).expect("a backup");
-    // Add three older backups of this cluster, a partial one, and files whose name or content is not that of a
-    // generated backup.
+    // Add three older backups of this cluster, a partial one, and files whose name or content is
+    // not that of a generated backup.
     for day in 1..=3 {
         write(&format!("trellis-2020010{day}T000000Z.trellis"), &backup);
     }
@@ -318,7 +321,8 @@ fn one_survivor_recovers_the_cluster_and_an_old_member_stops() {
         Reply::NotFound
     );
 
-    // An old member that returns with its old data directory must exit instead of continuing the replaced cluster.
+    // An old member that returns with its old data directory must exit instead of continuing the
+    // replaced cluster.
     let copied = Command::new("cp")
         .arg("-r")
         .args([old.data_dir(1), nodes.data_dir(1)])
@@ -474,7 +478,8 @@ fn restored_shards_are_reunited_in_any_order_and_no_other_copy_joins() {
     replace(&first, "1", &two_shards()[1], 1, "unrelated");
     drop(original);
 
-    // The second time, shard 0 is restored from a backup of its first copy, and shard 1 from the original's.
+    // The second time, shard 0 is restored from a backup of its first copy, and shard 1 from the
+    // original's.
     expect(
         &first,
         &["backup", "save", &format!("{directory}/group-0")],

@@ -1,5 +1,5 @@
-//! Basic behavior of a cluster: serving through any node, file permissions, documented metrics, staying idle, and
-//! replacing a lost disk.
+//! Basic behavior of a cluster: serving through any node, file permissions, documented metrics,
+//! staying idle, and replacing a lost disk.
 
 use std::{
     fs, io,
@@ -21,8 +21,8 @@ use trellis_testkit::{
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// Sends `lines` to a server with netcat and returns its replies. The last line must be `quit`, so that the server
-/// closes the connection.
+/// Sends `lines` to a server with netcat and returns its replies. The last line must be `quit`, so
+/// that the server closes the connection.
 fn netcat(address: SocketAddr, lines: &str) -> String {
     use io::Write;
 
@@ -63,8 +63,8 @@ fn a_job_put_on_one_node_is_reserved_on_another_and_gone_on_the_third() {
     );
 }
 
-/// A node also tightens the permissions of an existing data directory, which an older version or a copy may have left
-/// readable.
+/// A node also tightens the permissions of an existing data directory, which an older version or a
+/// copy may have left readable.
 #[test]
 fn no_other_user_of_the_machine_can_read_jobs() {
     let mut cluster = Cluster::builder().start().expect("a cluster");
@@ -87,7 +87,8 @@ fn no_other_user_of_the_machine_can_read_jobs() {
     assert_eq!(accessible_to_others(&dir), [] as [PathBuf; 0]);
 }
 
-/// Returns the files and directories under `path` that grant any permission to the group or to others.
+/// Returns the files and directories under `path` that grant any permission to the group or to
+/// others.
 fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
     // RocksDB may remove a file during the walk.
     let Ok(metadata) = fs::symlink_metadata(path) else {

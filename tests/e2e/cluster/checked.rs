@@ -1,8 +1,8 @@
-//! Records a workload on a cluster of real processes while nodes are killed or frozen, then runs the checker on the
-//! history.
+//! Records a workload on a cluster of real processes while nodes are killed or frozen, then runs
+//! the checker on the history.
 //!
-//! `CHECKED_SECONDS`, `CHECKED_SEED` and `CHECKED_PROFILE` set the duration, seed and workload profile. The history
-//! file is kept if the check fails or `CHECKED_KEEP` is set.
+//! `CHECKED_SECONDS`, `CHECKED_SEED` and `CHECKED_PROFILE` set the duration, seed and workload
+//! profile. The history file is kept if the check fails or `CHECKED_KEEP` is set.
 
 use std::{
     cell::RefCell,
@@ -184,8 +184,8 @@ fn nodes_are_killed_in_turn_and_no_invariant_is_violated() {
     run.finish().expect("a history that can be read");
 }
 
-/// One node is frozen for longer than an election takes, and another is killed meanwhile. The third freeze also
-/// outlasts the node lease.
+/// One node is frozen for longer than an election takes, and another is killed meanwhile. The third
+/// freeze also outlasts the node lease.
 #[test]
 fn a_node_is_frozen_while_another_is_killed_and_no_invariant_is_violated() {
     let run = CheckedRun::start("a_node_is_frozen", 2);

@@ -19,14 +19,16 @@ use trellis_testkit::{
 };
 use trellis_types::TubeName;
 
-/// Builds a `trellis` command that runs in `directory`, with `line` split at spaces as its arguments.
+/// Builds a `trellis` command that runs in `directory`, with `line` split at spaces as its
+/// arguments.
 fn command(directory: &Path, line: &str) -> Command {
     let mut command = clean_command(&trellis_binary().expect("the binary was built"));
     command.args(line.split(' ')).current_dir(directory);
     command
 }
 
-/// Runs `trellis`, and asserts its exit code and that its output contains `expected_text`. Returns standard output.
+/// Runs `trellis`, and asserts its exit code and that its output contains `expected_text`. Returns
+/// standard output.
 #[track_caller]
 fn expect_output(directory: &Path, line: &str, code: i32, expected_text: &str) -> Vec<u8> {
     let output = command(directory, line).output().expect("it runs");
@@ -172,7 +174,8 @@ fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
     check("--allow-missing", 0, "warning");
 
     nodes.kill(1);
-    // A leader that loses its majority judges by reports again, so a dead node may briefly count as present.
+    // A leader that loses its majority judges by reports again, so a dead node may briefly count as
+    // present.
     wait_until("node 0 to stop leading", || {
         let status = nodes.status(0);
         (status["leads"] == false).then_some(()).ok_or(status)

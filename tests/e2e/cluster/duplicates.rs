@@ -1,4 +1,5 @@
-//! Node identity when data directories are copied, lost or moved. Two processes must not serve as the same node.
+//! Node identity when data directories are copied, lost or moved. Two processes must not serve as
+//! the same node.
 
 use std::{fs, process::Command, thread, time::Duration};
 
@@ -11,8 +12,8 @@ use trellis_testkit::{
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// Runs `trellis` against node 0's admin port. Returns whether it succeeded, and standard output followed by standard
-/// error.
+/// Runs `trellis` against node 0's admin port. Returns whether it succeeded, and standard output
+/// followed by standard error.
 fn trellis(nodes: &Nodes, args: &[&str]) -> (bool, String) {
     let mut command: Command = clean_command(&trellis_binary().expect("the binary was built"));
     let url = format!("http://{}", nodes.admin_address(0));
@@ -28,7 +29,8 @@ fn assert_stops_as_duplicate(nodes: &mut Nodes, node: usize) {
     let code = nodes.wait_for_exit(node).code();
     let log = nodes.log(node);
     assert_eq!(code, Some(76), "{log}");
-    // The node may be rejected as an outdated copy first, if its peers have seen the original make progress since.
+    // The node may be rejected as an outdated copy first, if its peers have seen the original make
+    // progress since.
     let messages = ["unbind --new-cluster", "outdated copy"];
     assert!(
         messages.iter().any(|message| log.contains(message)),
@@ -37,8 +39,8 @@ fn assert_stops_as_duplicate(nodes: &mut Nodes, node: usize) {
     assert!(!log.contains("listening for clients"), "{log}");
 }
 
-/// Waits until the `waits_for` field of the node's status contains `expected`, and returns that field. The node must
-/// not become ready meanwhile.
+/// Waits until the `waits_for` field of the node's status contains `expected`, and returns that
+/// field. The node must not become ready meanwhile.
 fn wait_until_blocked_on(nodes: &Nodes, node: usize, expected: &str) -> String {
     wait_until(expected, || {
         let status = nodes.status(node);
@@ -70,8 +72,8 @@ fn a_copied_cluster_stops_and_the_original_keeps_serving() {
     originals.put_and_reserve(1, 2, "after");
 }
 
-/// A frozen process keeps its sockets open, so the copy gets no response and cannot rule out that the original is
-/// running.
+/// A frozen process keeps its sockets open, so the copy gets no response and cannot rule out that
+/// the original is running.
 #[test]
 fn a_copy_waits_for_the_frozen_original_and_stops_when_it_resumes() {
     let originals = Nodes::start(3);
@@ -155,8 +157,8 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     nodes.launch(1).flags.push(join.clone());
     nodes.launch(2).flags.push(join);
     nodes.start_all();
-    // Wait for the joins to finish. During a membership change, a majority may depend on the node that is about to lose
-    // its disk.
+    // Wait for the joins to finish. During a membership change, a majority may depend on the node
+    // that is about to lose its disk.
     wait_until("the log to stop growing", || {
         let before = nodes.status(1)["last_log"].clone();
         thread::sleep(Duration::from_secs(1));
@@ -187,7 +189,8 @@ fn a_first_node_that_lost_its_disk_does_not_serve_an_empty_cluster() {
     assert_eq!(nodes.status(0)["cluster"], cluster);
 }
 
-/// Follows the manual: only the node's peer address changes, and its `initial_members` stays as it was.
+/// Follows the manual: only the node's peer address changes, and its `initial_members` stays as it
+/// was.
 #[test]
 fn a_node_moves_although_its_initial_members_have_the_old_address() {
     let mut nodes = Nodes::start(3);
@@ -235,7 +238,8 @@ fn a_dead_node_is_replaced_by_one_with_another_name() {
     let join = format!("--join={}", nodes.launch(0).peers);
     nodes.launch(2).flags.push(join);
     nodes.start_node(2);
-    // The status reports that the change is waiting for the dead node, and suggests the command that removes it.
+    // The status reports that the change is waiting for the dead node, and suggests the command
+    // that removes it.
     wait_until("the replacement to be blocked by the dead node", || {
         let changes = [0, 1].map(|node| nodes.status(node)["changes"].to_string());
         if changes

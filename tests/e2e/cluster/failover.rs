@@ -12,7 +12,8 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Checks P4: clients of the surviving nodes see no error, and keep their reservations and blocked reserves.
+/// Checks P4: clients of the surviving nodes see no error, and keep their reservations and blocked
+/// reserves.
 #[test]
 fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
     let mut gaps = Vec::new();
@@ -25,7 +26,8 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
             .map(|node| cluster.address(*node))
             .collect();
 
-        // A reservation on one follower and a blocked reserve on the other must both survive the failover.
+        // A reservation on one follower and a blocked reserve on the other must both survive the
+        // failover.
         let mut holder = Client::for_tube(survivors[0], &tube("held")).expect("a client");
         let reserved_job = holder.put("held", 0).expect("a put");
         assert_eq!(
@@ -80,7 +82,8 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
             .map(|node| cluster.address(node))
             .collect();
 
-        // Prepare a deleted, a buried and a delayed job. These states do not depend on a connection.
+        // Prepare a deleted, a buried and a delayed job. These states do not depend on a
+        // connection.
         let states = tube("states");
         let mut client = Client::for_tube(addresses[0], &states).expect("a client");
         let mut put = |body: &str, delay| client.put(body, delay).expect("a put");

@@ -66,10 +66,11 @@ impl Deployment {
         }
     }
 
-    /// Asserts what one `round` costs in steady state, with `jobs` jobs per round waiting in the tube `low`.
+    /// Asserts what one `round` costs in steady state, with `jobs` jobs per round waiting in the
+    /// tube `low`.
     ///
-    /// The first use of a tube costs an entry, and the cluster writes some by itself after its start. The measurement
-    /// is therefore repeated until it is free of those.
+    /// The first use of a tube costs an entry, and the cluster writes some by itself after its
+    /// start. The measurement is therefore repeated until it is free of those.
     fn assert_cost(&self, jobs: u64, (entries, read_indexes): (u64, u64), mut round: impl FnMut()) {
         let expected = Cost {
             entries: entries * ROUNDS,
@@ -100,7 +101,8 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Polls one queue as Laravel does: it watches that tube, ignores the previous one, and does not wait.
+/// Polls one queue as Laravel does: it watches that tube, ignores the previous one, and does not
+/// wait.
 fn poll(worker: &mut Client, watched: &mut TubeName, queue: &str) -> Option<JobId> {
     let previous = std::mem::replace(watched, tube(queue));
     worker

@@ -22,7 +22,8 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a name")
 }
 
-/// Assigns the tubes that match `pattern` to `groups`, a comma-separated list. An empty list removes the rule.
+/// Assigns the tubes that match `pattern` to `groups`, a comma-separated list. An empty list
+/// removes the rule.
 fn place(cluster: &Cluster, node: u16, pattern: &str, groups: &str) -> HttpResponse {
     try_place(cluster, node, pattern, groups).expect("a response")
 }
@@ -168,7 +169,8 @@ fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     }
     println!("longest put while the other group was unavailable: {longest:?}");
     assert_latency_below(longest, Duration::from_secs(1));
-    // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have a job (design 17.5).
+    // A reserve that finds nothing in group 0 must not reply `TIMED_OUT`, because group 1 may have
+    // a job (design 17.5).
     let poll = Request::ReserveWithTimeout(trellis_types::Seconds(0));
     assert_eq!(
         two_group_worker.request(&poll).expect("a response"),
@@ -191,7 +193,8 @@ fn watching_clients(cluster: &Cluster) -> Vec<Client> {
         .collect()
 }
 
-/// An unfinished placement blocks puts to its tubes, so the next leader must complete it or roll it back.
+/// An unfinished placement blocks puts to its tubes, so the next leader must complete it or roll it
+/// back.
 #[test]
 fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     let cluster = Cluster::builder()
@@ -274,7 +277,8 @@ fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
         .expect_reply(&Request::Touch(job), &Reply::NotFound)
         .expect("a live worker's job cannot be taken over");
     cluster.kill(0).expect("a running node");
-    // A worker retries after it has lost its connection. Until then the dying process also holds its link to group 1.
+    // A worker retries after it has lost its connection. Until then the dying process also holds
+    // its link to group 1.
     worker.receive().expect_err("the connection is closed");
     retry
         .expect_reply(&Request::Touch(job), &Reply::Touched)

@@ -1,7 +1,7 @@
 //! Runs the protocol scripts in `tests/protocol` against beanstalkd and several Trellis topologies.
 //!
-//! It also checks that the scripts cover the edge cases of `docs/internals/beanstalkd-protocol.md`, and that `docs/reference/beanstalkd-compatibility.md` lists the
-//! differences that they mark.
+//! It also checks that the scripts cover the edge cases of `docs/internals/beanstalkd-protocol.md`,
+//! and that `docs/reference/beanstalkd-compatibility.md` lists the differences that they mark.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of edge cases in `docs/internals/beanstalkd-protocol.md`.
 const EDGE_CASES: u32 = 147;
 
-/// Loads all scripts, or only those whose title or file name contains `TRELLIS_TALK` if that is set.
+/// Loads all scripts, or only those whose title or file name contains `TRELLIS_TALK` if that is
+/// set.
 fn load_scripts() -> Vec<Script> {
     let dir = repository_path("tests/protocol");
     let mut files: Vec<PathBuf> = fs::read_dir(&dir)
@@ -53,8 +54,8 @@ fn load_scripts() -> Vec<Script> {
     scripts
 }
 
-/// How late a reply may be: `TRELLIS_TALK_LATE_MS`, or three seconds. Timers are accurate to milliseconds on an idle
-/// machine, but the default allows for a busy one.
+/// How late a reply may be: `TRELLIS_TALK_LATE_MS`, or three seconds. Timers are accurate to
+/// milliseconds on an idle machine, but the default allows for a busy one.
 fn late_tolerance() -> Duration {
     let ms = env::var("TRELLIS_TALK_LATE_MS")
         .ok()
@@ -101,8 +102,8 @@ fn debians_beanstalkd_conforms() {
     assert_conforms(&Backend {
         name: "Debian's beanstalkd".into(),
         server_kind: ServerKind::Beanstalkd,
-        // Without addresses, each script gets its own server. In beanstalkd 1.12, busy clients disturb the timers of
-        // other clients.
+        // Without addresses, each script gets its own server. In beanstalkd 1.12, busy clients
+        // disturb the timers of other clients.
         addresses: Vec::new(),
         start_server: Some(Box::new(start_beanstalkd)),
         late_tolerance: late_tolerance(),
@@ -122,8 +123,8 @@ fn one_node_conforms() {
     });
 }
 
-/// The scripts reach the node through a TLS proxy and must see the same bytes, including with half-closed connections
-/// and pipelining.
+/// The scripts reach the node through a TLS proxy and must see the same bytes, including with
+/// half-closed connections and pipelining.
 #[test]
 fn one_node_conforms_over_tls() {
     let binary = trellis_binary().expect("a binary to test");
@@ -211,8 +212,8 @@ fn a_cluster_conforms_through_the_proxy() {
     assert!(!proxy.log().contains("without failover"), "{}", proxy.log());
 }
 
-/// Runs the scripts on two single-node groups with these routing rules. The clients of a script are spread over both
-/// nodes, and every third goes through the proxy.
+/// Runs the scripts on two single-node groups with these routing rules. The clients of a script are
+/// spread over both nodes, and every third goes through the proxy.
 fn assert_two_groups_conform(name: &str, rules: &[(&str, &str)]) {
     let cluster = Cluster::builder()
         .groups(2)
@@ -293,8 +294,8 @@ fn every_edge_case_has_a_script_or_an_exemption() {
     assert!(both.is_empty(), "both covered and exempt: {both:?}");
 }
 
-/// Prints every difference from beanstalkd that the scripts mark, and checks that `docs/reference/beanstalkd-compatibility.md` lists each with the
-/// same reason.
+/// Prints every difference from beanstalkd that the scripts mark, and checks that
+/// `docs/reference/beanstalkd-compatibility.md` lists each with the same reason.
 #[test]
 fn compat_lists_every_difference_with_its_reason() {
     let scripts = load_scripts();

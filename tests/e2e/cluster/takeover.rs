@@ -1,5 +1,5 @@
-//! Workers finish their jobs although their node stops or crashes. After reconnecting to another node, a worker *takes
-//! over* its reservation (design 7.10).
+//! Workers finish their jobs although their node stops or crashes. After reconnecting to another
+//! node, a worker *takes over* its reservation (design 7.10).
 
 use std::net::SocketAddr;
 
@@ -76,7 +76,8 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_are_kept() {
         (waiting == "1").then_some(()).ok_or(waiting)
     });
     nodes.kill(victim);
-    // By the time the leader replies to this, it has noticed that the dead node's forward stream has closed.
+    // By the time the leader replies to this, it has noticed that the dead node's forward stream
+    // has closed.
     assert_eq!(statistic(&mut client, &Request::Stats, "cmd-put"), "1");
     let job = client.put("work", 0).expect("a job");
     assert_eq!(

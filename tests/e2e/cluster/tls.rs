@@ -1,4 +1,5 @@
-//! TLS between nodes and on the API port: enabling it on a running cluster, and rejecting untrusted peers.
+//! TLS between nodes and on the API port: enabling it on a running cluster, and rejecting untrusted
+//! peers.
 
 use std::{fs, net::SocketAddr, path::PathBuf, process::Command, time::Duration};
 
@@ -12,7 +13,8 @@ use trellis_testkit::{
 };
 use trellis_types::TubeName;
 
-/// Puts a job through node `from` and reserves it through node `to`. `name` is both its tube and its body.
+/// Puts a job through node `from` and reserves it through node `to`. `name` is both its tube and
+/// its body.
 fn assert_job_crosses_nodes(nodes: &Nodes, from: usize, to: usize, name: &str) {
     let tube = TubeName::parse(name.as_bytes()).expect("a name");
     let client = |node| Client::for_tube(nodes.address(node), &tube).expect("a client");
@@ -54,8 +56,8 @@ impl Certificates {
     }
 }
 
-/// Restarts the nodes one at a time, first with `peer_tls` set to `both` and then to `required`. With
-/// `TRELLIS_ROUNDS=2` it also switches back.
+/// Restarts the nodes one at a time, first with `peer_tls` set to `both` and then to `required`.
+/// With `TRELLIS_ROUNDS=2` it also switches back.
 #[test]
 fn a_cluster_switches_to_tls_under_load() {
     let certificates = Certificates::new();
@@ -101,7 +103,8 @@ fn a_cluster_switches_to_tls_under_load() {
     }
 }
 
-/// The API uses the certificate in `tls_dir`. `trellis queues` works over HTTPS, and plain HTTP is refused.
+/// The API uses the certificate in `tls_dir`. `trellis queues` works over HTTPS, and plain HTTP is
+/// refused.
 #[test]
 fn the_api_accepts_only_tls_when_it_is_required() {
     let certificates = Certificates::new();
@@ -135,8 +138,8 @@ fn the_api_accepts_only_tls_when_it_is_required() {
     );
 }
 
-/// Node 2 restarts without TLS, and then with a certificate from another CA. The other nodes keep serving and log why
-/// they reject it.
+/// Node 2 restarts without TLS, and then with a certificate from another CA. The other nodes keep
+/// serving and log why they reject it.
 #[test]
 fn a_peer_without_a_trusted_certificate_is_rejected() {
     let certificates = Certificates::new();

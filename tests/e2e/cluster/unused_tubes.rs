@@ -1,4 +1,5 @@
-//! A tube that no client uses is gone for every node's clients, although a node still keeps an idle reference to it.
+//! A tube that no client uses is gone for every node's clients, although a node still keeps an idle
+//! reference to it.
 
 use trellis_testkit::{Client, admin::get, process::Cluster};
 use trellis_types::{Seconds, TubeName};

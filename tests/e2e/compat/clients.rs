@@ -1,7 +1,7 @@
 //! Runs the scenario in `tests/clients/README.md` with real client libraries in six languages.
 //!
-//! It runs through the followers of a cluster and through the proxy, and also against beanstalkd, which shows that the programs expect the
-//! reference behavior.
+//! It runs through the followers of a cluster and through the proxy, and also against beanstalkd,
+//! which shows that the programs expect the reference behavior.
 
 use std::{
     io::Read,
@@ -68,7 +68,8 @@ fn every_client_library_works_with_beanstalkd() {
     run_all_clients(server.address(), server.address());
 }
 
-/// Runs all client programs, [`CONCURRENCY`] at a time, and panics with the output of those that failed.
+/// Runs all client programs, [`CONCURRENCY`] at a time, and panics with the output of those that
+/// failed.
 fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
     let mut waiting = CLIENTS.iter();
     let mut running: Vec<ClientProcess> = Vec::new();
@@ -120,7 +121,8 @@ impl ClientProcess {
         }
     }
 
-    /// Returns `None` while the program runs, and then its output, which is an error if it failed or timed out.
+    /// Returns `None` while the program runs, and then its output, which is an error if it failed
+    /// or timed out.
     fn try_finish(&mut self) -> Option<Result<String, String>> {
         let status = match self.child.try_wait() {
             Ok(Some(status)) => status,
@@ -143,7 +145,8 @@ impl ClientProcess {
         }
     }
 
-    /// Reads the output after the program has exited. It is only a few lines, so the pipes cannot fill up before that.
+    /// Reads the output after the program has exited. It is only a few lines, so the pipes cannot
+    /// fill up before that.
     fn read_output(&mut self) -> String {
         let mut output = String::new();
         if let Some(out) = &mut self.child.stdout {

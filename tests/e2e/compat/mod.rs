@@ -1,4 +1,5 @@
-//! Third-party software against real nodes: client libraries, SDKs, a browser, nginx and the documented examples.
+//! Third-party software against real nodes: client libraries, SDKs, a browser, nginx and the
+//! documented examples.
 
 mod applications;
 mod clients;

@@ -1,6 +1,6 @@
-//! Runs unmodified beanstalkd workers in three languages (`tests/clients/README.md`) on managed queues. Each worker
-//! fails its job on every attempt, in its own way. The cluster, not the worker, must count the failures and dead-letter
-//! the job.
+//! Runs unmodified beanstalkd workers in three languages (`tests/clients/README.md`) on managed
+//! queues. Each worker fails its job on every attempt, in its own way. The cluster, not the worker,
+//! must count the failures and dead-letter the job.
 
 use std::{
     fs::{self, File},
@@ -19,7 +19,8 @@ use trellis_testkit::{
     repository_path, wait_until,
 };
 
-/// The client programs. They fail by releasing the job, by crashing, and by letting its TTR expire, respectively.
+/// The client programs. They fail by releasing the job, by crashing, and by letting its TTR expire,
+/// respectively.
 const WORKERS: [&str; 3] = [
     "failing-laravel",
     "crashing-greenstalk",
@@ -68,9 +69,9 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
             .map(|pair| pair[1] - pair[0])
             .collect();
         println!("{}: pauses of {pauses:.2?} s", worker.name);
-        // The backoffs are 1 s and 2 s, minus up to 20% jitter, and a busy machine can lengthen them. There may be
-        // extra attempts, because the election, the suspension and the expiry of the dead node can each excuse a
-        // failure.
+        // The backoffs are 1 s and 2 s, minus up to 20% jitter, and a busy machine can lengthen
+        // them. There may be extra attempts, because the election, the suspension and the expiry of
+        // the dead node can each excuse a failure.
         let mut backoffs = pauses.iter();
         assert!(
             backoffs.any(|first| *first > 0.79)
@@ -93,7 +94,8 @@ fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redr
     }
 }
 
-/// Runs `trellis queues` with these arguments. Returns its JSON output, or its standard error if it fails.
+/// Runs `trellis queues` with these arguments. Returns its JSON output, or its standard error if it
+/// fails.
 fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> {
     let output = Command::new(binary)
         .arg("queues")
@@ -109,7 +111,8 @@ fn trellis(binary: &Path, api: SocketAddr, line: &str) -> Result<Value, String> 
     }
 }
 
-/// A client program that puts a job into the tube with its own name, and fails that job on every attempt.
+/// A client program that puts a job into the tube with its own name, and fails that job on every
+/// attempt.
 struct Worker {
     name: &'static str,
     child: Child,

@@ -15,7 +15,8 @@ fn the_python_suite_passes_over_the_query_protocol() {
 }
 
 fn run_suite(protocol: &str) {
-    // The suite's output is not captured here, so that it is shown even if the test runner kills a hung suite.
+    // The suite's output is not captured here, so that it is shown even if the test runner kills a
+    // hung suite.
     let status = Command::new("sh")
         .arg(repository_path("tests/sqs/run.sh"))
         .arg(trellis_binary().expect("the binary was built"))

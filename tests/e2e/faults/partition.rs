@@ -1,5 +1,5 @@
-//! Cuts the leader off from the network while its process keeps running. Each node has its own network namespace, so
-//! this requires root.
+//! Cuts the leader off from the network while its process keeps running. Each node has its own
+//! network namespace, so this requires root.
 
 use std::time::{Duration, Instant};
 

@@ -17,8 +17,8 @@ const MIB: usize = 1024 * 1024;
 /// The number of puts that [`put_batch`] pipelines.
 const BATCH_JOBS: usize = 250;
 
-/// Puts a batch of jobs through `node`, each with `size` incompressible bytes. Returns the IDs of the accepted jobs, or
-/// an error if the connection fails.
+/// Puts a batch of jobs through `node`, each with `size` incompressible bytes. Returns the IDs of
+/// the accepted jobs, or an error if the connection fails.
 fn put_batch(
     machines: &ResourceLimitedCluster,
     node: usize,
@@ -56,8 +56,8 @@ fn pipeline(
     requests.iter().map(|_| client.receive()).collect()
 }
 
-/// Puts batches through the nodes in turn until a job is refused, and returns the IDs of the accepted jobs. Panics if
-/// it reaches `jobs_max` jobs without a refusal.
+/// Puts batches through the nodes in turn until a job is refused, and returns the IDs of the
+/// accepted jobs. Panics if it reaches `jobs_max` jobs without a refusal.
 fn fill_until_refused(
     machines: &mut ResourceLimitedCluster,
     size: usize,
@@ -66,8 +66,8 @@ fn fill_until_refused(
     let mut jobs = Vec::new();
     for node in (0..3).cycle() {
         assert_all_running(machines);
-        // The disks do not fill at quite the same rate. A node may be excluded, and serve no clients, until a second
-        // disk is low too.
+        // The disks do not fill at quite the same rate. A node may be excluded, and serve no
+        // clients, until a second disk is low too.
         let Ok(accepted) = put_batch(machines, node, size) else {
             continue;
         };
@@ -89,7 +89,8 @@ fn fill_until_refused(
 fn fill_to(machines: &ResourceLimitedCluster, bytes: usize) -> Vec<JobId> {
     let mut jobs = Vec::new();
     while jobs.len() * 16 * 1024 < bytes {
-        // Puts may be refused while the log occupies the free space, until the next snapshot lets it be purged.
+        // Puts may be refused while the log occupies the free space, until the next snapshot lets
+        // it be purged.
         jobs.extend(wait_until("capacity for more jobs", || {
             match put_batch(machines, 0, 16 * 1024) {
                 Ok(accepted) if !accepted.is_empty() => Ok(accepted),
@@ -169,8 +170,8 @@ fn history_is_deleted_to_make_space_for_jobs() {
     restart_and_empty(&mut machines, &jobs);
 }
 
-/// The node's disk has no space for a snapshot in addition to its state, so the leader must keep the log entries that
-/// the node lacks.
+/// The node's disk has no space for a snapshot in addition to its state, so the leader must keep
+/// the log entries that the node lacks.
 #[test]
 fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let binary = trellis_binary().expect("the binary was built");
@@ -178,7 +179,8 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
     let jobs = fill_to(&machines, 136 * MIB);
     let leader = machines.nodes.leader();
     let stopped_node = (leader + 1) % 3;
-    // A node replies after it has applied the command, so this ensures that it has applied all the puts.
+    // A node replies after it has applied the command, so this ensures that it has applied all the
+    // puts.
     delete(&machines, stopped_node, &jobs[..1]);
     machines.nodes.kill(stopped_node);
     delete(&machines, leader, &jobs[1..2]);
@@ -196,8 +198,8 @@ fn a_node_of_a_nearly_full_cluster_rejoins_after_a_restart() {
             .ok_or(log)
     });
 
-    // Low disk space makes the leader take snapshots and purge its log. It purges after one snapshot before it takes
-    // the next, so wait for two.
+    // Low disk space makes the leader take snapshots and purge its log. It purges after one
+    // snapshot before it takes the next, so wait for two.
     let disk = machines.nodes.data_dir(leader);
     let mut fillers = Vec::new();
     let mut covered_index = missing_index - 1;
@@ -287,8 +289,8 @@ fn a_brief_shortage_of_disk_space_disconnects_no_client() {
     }
 }
 
-/// An excluded node accepts no log entries, so it does not learn in the normal way that the jobs on its disk have been
-/// deleted.
+/// An excluded node accepts no log entries, so it does not learn in the normal way that the jobs on
+/// its disk have been deleted.
 #[test]
 fn the_smallest_disk_rejoins_after_its_jobs_are_deleted() {
     let binary = trellis_binary().expect("the binary was built");

@@ -228,7 +228,8 @@ fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
     assert_eq!(placed.expect("a response").status, 200);
     let first_group: Vec<_> = (0..3).map(|node| (node, cluster.address(node))).collect();
     let followers = Roles::discover_among(&first_group).followers;
-    // The first connection of a proxy goes to the first node. The second node is in the other shard.
+    // The first connection of a proxy goes to the first node. The second node is in the other
+    // shard.
     let start = || {
         start_proxy(
             [followers[0], 3, followers[1]].map(|node| cluster.address(node)),

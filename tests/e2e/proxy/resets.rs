@@ -1,4 +1,5 @@
-//! A load balancer that resets the proxy's connections at random points, in the middle of pipelines.
+//! A load balancer that resets the proxy's connections at random points, in the middle of
+//! pipelines.
 
 use std::{
     env,
@@ -16,7 +17,8 @@ use super::*;
 const ROUNDS: u64 = 8;
 const PIPELINE: u64 = 150;
 
-/// Relays each connection to a random node, and closes it after a random number of bytes in either direction.
+/// Relays each connection to a random node, and closes it after a random number of bytes in either
+/// direction.
 fn start_balancer(nodes: Vec<SocketAddr>, seed: u64) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");

@@ -18,8 +18,8 @@ use trellis_testkit::{
 };
 use tungstenite::{Message, WebSocket};
 
-/// A send request with unusual formatting. Re-encoding it would change its spacing and field order, and with them its
-/// idempotency fingerprint.
+/// A send request with unusual formatting. Re-encoding it would change its spacing and field order,
+/// and with them its idempotency fingerprint.
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
 #[test]
@@ -98,7 +98,8 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         }
         client.check_tokens();
         client.check_deletion();
-        // This check runs last, because release 0.1.0 keeps taking messages briefly after a webhook is removed.
+        // This check runs last, because release 0.1.0 keeps taking messages briefly after a webhook
+        // is removed.
         client.check_consumer();
         assert_eq!(client.untested.take(), BTreeSet::new(), "untested routes");
     }

@@ -1,5 +1,5 @@
-//! Runs nodes of an earlier release and of the current build in one cluster, under a checked workload that includes
-//! managed queues.
+//! Runs nodes of an earlier release and of the current build in one cluster, under a checked
+//! workload that includes managed queues.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -40,8 +40,8 @@ fn wait_for_scenarios(recording: &Recording, count: u32) {
     });
 }
 
-/// Asserts that nodes 0 and 1, and nodes 1 and 2, have equal digests. Each pair is polled until both report the same
-/// log index.
+/// Asserts that nodes 0 and 1, and nodes 1 and 2, have equal digests. Each pair is polled until
+/// both report the same log index.
 fn assert_equal_digests(nodes: &Nodes) {
     for pair in [[0, 1], [1, 2]] {
         wait_until("digests of the same index", || {

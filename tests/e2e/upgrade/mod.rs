@@ -8,7 +8,8 @@ mod rolling;
 
 use trellis_testkit::{process::Nodes, wait_until};
 
-/// Waits until node 0 knows that all nodes run the current version. It learns that from their periodic reports.
+/// Waits until node 0 knows that all nodes run the current version. It learns that from their
+/// periodic reports.
 fn wait_until_upgrade_is_reported(nodes: &Nodes) {
     wait_until("node 0 to see that all nodes are upgraded", || {
         let upgrade = nodes.status(0)["upgrade"].take();

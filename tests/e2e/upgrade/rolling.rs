@@ -16,8 +16,8 @@ fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a valid name")
 }
 
-/// Restarts one node with another binary, while clients of the other nodes run a load. They must see no error, and each
-/// job once.
+/// Restarts one node with another binary, while clients of the other nodes run a load. They must
+/// see no error, and each job once.
 fn replace_binary(nodes: &mut Nodes, node: usize, program: &Path) {
     let others = (0..3).filter(|other| *other != node);
     let others: Vec<_> = others.map(|other| nodes.address(other)).collect();
@@ -86,7 +86,8 @@ impl SampleJobs {
     }
 }
 
-/// Asserts that creating a queue is refused, and that the error names a node whose binary lacks managed queues.
+/// Asserts that creating a queue is refused, and that the error names a node whose binary lacks
+/// managed queues.
 fn assert_queues_unavailable(api: SocketAddr) {
     let timeout = Duration::from_secs(60);
     let refused = http_request(api, "PUT", "/v1/queues/q", "{}", timeout).expect("a response");
@@ -114,7 +115,8 @@ fn release_500ebc8_is_upgraded_rolled_back_and_upgraded_again_under_load() {
     check_upgrade_from(Release::FIRST);
 }
 
-/// Upgrades the nodes one at a time, rolls them back, upgrades them again, and finishes the upgrade.
+/// Upgrades the nodes one at a time, rolls them back, upgrades them again, and finishes the
+/// upgrade.
 fn check_upgrade_from(release: Release) {
     let old = release.binary();
     let new = trellis_binary().expect("the binary was built");
@@ -165,7 +167,8 @@ fn check_upgrade_from(release: Release) {
     sample_jobs.assert_unchanged(nodes.address(2));
     nodes.put_and_reserve(0, 1, "at the new level");
 
-    // At the new feature level, the old binary refuses to start and leaves the data directory usable.
+    // At the new feature level, the old binary refuses to start and leaves the data directory
+    // usable.
     assert!(nodes.stop(2).success());
     nodes.launch(2).binary = old;
     nodes.start_node(2);
@@ -176,8 +179,8 @@ fn check_upgrade_from(release: Release) {
     sample_jobs.assert_unchanged(nodes.address(2));
 }
 
-/// `tests/folders/write.sh` created the directory. It has jobs in every state, some in a snapshot and some only in the
-/// log.
+/// `tests/folders/write.sh` created the directory. It has jobs in every state, some in a snapshot
+/// and some only in the log.
 #[test]
 fn a_data_directory_of_the_first_release_opens_intact() {
     let program = trellis_binary().expect("the binary was built");

@@ -1,4 +1,5 @@
-//! A test client that submits beanstalkd requests directly to a data plane and receives the replies as text.
+//! A test client that submits beanstalkd requests directly to a data plane and receives the replies
+//! as text.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! An in-process cluster of data planes for the integration tests. The Raft log, the stored state and the network are
-//! in memory.
+//! An in-process cluster of data planes for the integration tests. The Raft log, the stored state
+//! and the network are in memory.
 
 use std::{
     collections::BTreeMap,
@@ -203,7 +203,8 @@ impl Cluster {
             .expect("more than one node")
     }
 
-    /// Stops a node as if its process had died. The returned value can be passed to [`Self::restart`].
+    /// Stops a node as if its process had died. The returned value can be passed to
+    /// [`Self::restart`].
     pub async fn kill(&mut self, id: u64) -> TestNode {
         self.raft.detach(NodeId(id));
         self.peers.detach(NodeId(id));

@@ -102,7 +102,8 @@ pub struct PeerEndpoint {
 }
 
 impl PeerEndpoint {
-    /// Relays a stream until either node is detached. Messages are held back while the direction is cut.
+    /// Relays a stream until either node is detached. Messages are held back while the direction is
+    /// cut.
     fn relay<T: Send + 'static>(
         &self,
         from: NodeId,

@@ -1,7 +1,7 @@
 //! Clusters that run inside a test's process, with their storage in memory.
 //!
-//! - [`data_planes`] runs only Raft and the data plane of each node, on an in-memory network that a test can partition.
-//!   It also works on tokio's paused clock.
+//! - [`data_planes`] runs only Raft and the data plane of each node, on an in-memory network that a
+//!   test can partition. It also works on tokio's paused clock.
 //! - [`nodes`] runs whole nodes, which bootstrap their cluster over gRPC on the loopback interface.
 
 pub mod client;

@@ -1,7 +1,7 @@
 //! A test cluster of whole nodes that communicate over gRPC on the loopback interface.
 //!
-//! Each node has its own runtime, so that it can be killed without its cooperation. Its storage is in memory and
-//! survives the kill.
+//! Each node has its own runtime, so that it can be killed without its cooperation. Its storage is
+//! in memory and survives the kill.
 
 use std::{
     collections::BTreeMap,
@@ -48,7 +48,8 @@ struct Host {
     dir: DataDir,
     initial_members: Vec<String>,
     join: Vec<String>,
-    /// The host whose data directory was copied to this one. The node starts under that host's name.
+    /// The host whose data directory was copied to this one. The node starts under that host's
+    /// name.
     copy_of: Option<String>,
     process: Option<RunningNode>,
 }
@@ -136,7 +137,8 @@ impl Cluster {
         self.hosts.insert(name.to_owned(), host);
     }
 
-    /// Adds the host `name` with a copy of the current data directory of `original`, which keeps running.
+    /// Adds the host `name` with a copy of the current data directory of `original`, which keeps
+    /// running.
     pub fn clone_host(&mut self, original: &str, name: &str) {
         let Host {
             dir,
@@ -314,7 +316,8 @@ impl Cluster {
         }
     }
 
-    /// Calls `poll` until it returns a value. After [`WAIT_TIMEOUT`], panics with the status of all running nodes.
+    /// Calls `poll` until it returns a value. After [`WAIT_TIMEOUT`], panics with the status of all
+    /// running nodes.
     pub fn wait<T>(&self, description: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> T {
         let start = Instant::now();
         loop {

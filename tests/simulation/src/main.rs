@@ -1,5 +1,5 @@
-//! The `trellis-sim` command. Its subcommand `model` runs the model checker (`trellis_sim::model`), and `cluster` runs
-//! the cluster simulation (`trellis_sim::cluster`).
+//! The `trellis-sim` command. Its subcommand `model` runs the model checker (`trellis_sim::model`),
+//! and `cluster` runs the cluster simulation (`trellis_sim::cluster`).
 
 use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -21,7 +21,8 @@ enum Mode {
     /// Run the model checker
     #[command(subcommand)]
     Model(ModelCommand),
-    /// Simulate a cluster with faults. Exits with 1 for a violation, and with 2 if a single run is inconclusive
+    /// Simulate a cluster with faults. Exits with 1 for a violation, and with 2 if a single run is
+    /// inconclusive
     #[command(alias = "whole")]
     Cluster(ClusterArgs),
 }
@@ -189,8 +190,8 @@ fn git_head() -> String {
     head.unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// Runs the same command in a child process with `TRELLIS_SIM_SEED` set, so that the seed determines all randomness
-/// from the start of the process.
+/// Runs the same command in a child process with `TRELLIS_SIM_SEED` set, so that the seed
+/// determines all randomness from the start of the process.
 fn rerun_deterministically(seed: u64) -> ExitCode {
     let result = std::env::current_exe().and_then(|program| {
         let mut command = std::process::Command::new(program);

@@ -29,8 +29,8 @@ pub struct HttpResponse {
     pub body: String,
 }
 
-/// Sends one request on a new connection. `body` is JSON or empty. `timeout` applies to each read, not to the whole
-/// response.
+/// Sends one request on a new connection. `body` is JSON or empty. `timeout` applies to each read,
+/// not to the whole response.
 pub fn http_request(
     address: SocketAddr,
     method: &str,
@@ -90,7 +90,8 @@ pub fn status(address: SocketAddr) -> io::Result<serde_json::Value> {
     serde_json::from_str(&get(address, "/v1/status")?).map_err(io::Error::other)
 }
 
-/// Decodes a body in chunked transfer encoding. Each chunk is a hexadecimal length, CRLF, the data and CRLF.
+/// Decodes a body in chunked transfer encoding. Each chunk is a hexadecimal length, CRLF, the data
+/// and CRLF.
 fn decode_chunked(mut body: &str) -> String {
     let mut decoded = String::new();
     while let Some((length, rest)) = body.split_once("\r\n") {

@@ -90,7 +90,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// Issues a certificate and writes the files that a TLS port reads into `dir`: `tls.crt`, `tls.key` and `ca.crt`.
+    /// Issues a certificate and writes the files that a TLS port reads into `dir`: `tls.crt`,
+    /// `tls.key` and `ca.crt`.
     pub fn write_tls_dir(
         &self,
         dir: &Path,
@@ -105,8 +106,8 @@ impl CertificateAuthority {
     }
 }
 
-/// Starts a proxy that forwards plaintext connections to the TLS port `server`, like stunnel, and returns the proxy's
-/// address.
+/// Starts a proxy that forwards plaintext connections to the TLS port `server`, like stunnel, and
+/// returns the proxy's address.
 ///
 /// The proxy trusts `ca`, presents `client_certificate` if given, and runs until the process exits.
 #[expect(deprecated, reason = "the default cipher suites are usable")]

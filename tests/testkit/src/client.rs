@@ -78,8 +78,8 @@ impl Client {
         }
     }
 
-    /// Returns whether any bytes of a reply have been read already or arrive within `timeout`, and leaves them for
-    /// [`Self::receive`]. Fails if the server closes the connection.
+    /// Returns whether any bytes of a reply have been read already or arrive within `timeout`, and
+    /// leaves them for [`Self::receive`]. Fails if the server closes the connection.
     pub fn reply_arrives_within(&mut self, timeout: Duration) -> io::Result<bool> {
         if !self.decoder.buffer_mut().is_empty() {
             return Ok(true);
@@ -117,8 +117,8 @@ impl Client {
         }
     }
 
-    /// Sends `reserve-with-timeout`, and returns the job's ID and body, or `None` for `TIMED_OUT`. Any other reply is
-    /// an error.
+    /// Sends `reserve-with-timeout`, and returns the job's ID and body, or `None` for `TIMED_OUT`.
+    /// Any other reply is an error.
     pub fn reserve(&mut self, seconds: u32) -> io::Result<Option<(JobId, String)>> {
         let request = Request::ReserveWithTimeout(Seconds(seconds));
         match self.request(&request)? {

@@ -1,5 +1,6 @@
-//! Tools that the tests of several crates share: servers and clusters as child processes, network namespaces, blocking
-//! clients, a load generator, protocol scripts, certificates, and clients that record histories for the checker.
+//! Tools that the tests of several crates share: servers and clusters as child processes, network
+//! namespaces, blocking clients, a load generator, protocol scripts, certificates, and clients that
+//! record histories for the checker.
 //!
 //! Architecture invariant: product crates depend on this crate only in their tests.
 

@@ -1,7 +1,8 @@
-//! Background load for process tests: producers and workers that record their results in a [`Ledger`].
+//! Background load for process tests: producers and workers that record their results in a
+//! [`Ledger`].
 //!
-//! Each put has a unique body, so the ledger can show afterwards whether a job was lost or delivered twice. A client
-//! does not reconnect; it stops at its first error.
+//! Each put has a unique body, so the ledger can show afterwards whether a job was lost or
+//! delivered twice. A client does not reconnect; it stops at its first error.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,8 @@ use crate::{Client, wait_until};
 pub struct Ledger {
     /// The job ID of each put that got `INSERTED`, by body.
     pub acknowledged: BTreeMap<String, JobId>,
-    /// The bodies of the puts that got no reply, or an error. Such a job may be delivered once or not at all.
+    /// The bodies of the puts that got no reply, or an error. Such a job may be delivered once or
+    /// not at all.
     pub unknown: BTreeSet<String>,
     /// How many times each body was delivered to a worker.
     pub delivered: BTreeMap<String, u32>,
@@ -38,7 +40,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// Returns the longest interval without an acknowledged put between `start` and the end of the load.
+    /// Returns the longest interval without an acknowledged put between `start` and the end of the
+    /// load.
     pub fn longest_gap_since(&self, start: Instant) -> Duration {
         let mut last = start;
         let mut gap = Duration::ZERO;
@@ -50,8 +53,8 @@ impl Ledger {
         gap
     }
 
-    /// Asserts that each acknowledged job was delivered, that no job was delivered twice, and that each delivered job
-    /// was put. A failure lists up to ten bodies.
+    /// Asserts that each acknowledged job was delivered, that no job was delivered twice, and that
+    /// each delivered job was put. A failure lists up to ten bodies.
     pub fn assert_each_delivered_once(&self) {
         let is_delivered = |body: &&String| self.delivered.contains_key(*body);
         let lost: Vec<_> = self
@@ -111,8 +114,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `producers` producers and `workers` workers for each of `addresses`. Returns when all of them are
-    /// connected.
+    /// Starts `producers` producers and `workers` workers for each of `addresses`. Returns when all
+    /// of them are connected.
     pub fn start(
         addresses: &[SocketAddr],
         tube: &str,
@@ -164,8 +167,8 @@ impl Load {
         });
     }
 
-    /// Stops the producers, lets the workers empty the tube, and returns the ledger. A worker that had an error has
-    /// already stopped.
+    /// Stops the producers, lets the workers empty the tube, and returns the ledger. A worker that
+    /// had an error has already stopped.
     pub fn finish(self) -> Ledger {
         self.stop_putting.store(true, Ordering::Relaxed);
         for producer in self.producers {

@@ -2,7 +2,8 @@
 
 use std::{env, time::Duration};
 
-/// Returns how many rounds a repeated test runs: `TRELLIS_ROUNDS` if it is set to a number, otherwise `default`.
+/// Returns how many rounds a repeated test runs: `TRELLIS_ROUNDS` if it is set to a number,
+/// otherwise `default`.
 pub fn rounds(default: usize) -> usize {
     let configured = env::var("TRELLIS_ROUNDS").ok();
     configured
@@ -24,8 +25,9 @@ pub fn print_summary(label: &str, times: &mut [Duration]) -> (Duration, Duration
     (median, longest)
 }
 
-/// Asserts that `measured` is below `bound`, but only if `TRELLIS_LATENCY_BOUNDS` is set. `make soak` sets it, because
-/// it runs an optimized server and one test at a time; elsewhere, latency reflects the machine's load.
+/// Asserts that `measured` is below `bound`, but only if `TRELLIS_LATENCY_BOUNDS` is set.
+/// `make soak` sets it, because it runs an optimized server and one test at a time; elsewhere,
+/// latency reflects the machine's load.
 #[track_caller]
 pub fn assert_latency_below(measured: Duration, bound: Duration) {
     if env::var_os("TRELLIS_LATENCY_BOUNDS").is_some() {

@@ -30,7 +30,8 @@ impl Delivery {
 /// What the receiver does with a request.
 #[derive(Clone, Debug)]
 pub enum Reaction {
-    /// Responds with this status code. The string is either empty or an extra header line that ends in CRLF.
+    /// Responds with this status code. The string is either empty or an extra header line that ends
+    /// in CRLF.
     Respond(u16, &'static str),
     /// Sends nothing for this long, then closes the connection.
     Hang(Duration),

@@ -38,7 +38,8 @@ impl Release {
         level: 4,
     };
 
-    /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if the build fails.
+    /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if
+    /// the build fails.
     pub fn binary(self) -> PathBuf {
         let built = Command::new("sh")
             .arg(repository_path("tests/scripts/old.sh"))
@@ -53,8 +54,8 @@ impl Release {
         String::from_utf8_lossy(&built.stdout).trim().into()
     }
 
-    /// Extracts the release's archived data files (`tests/folders`) into `directory`. Panics if there is no such
-    /// archive.
+    /// Extracts the release's archived data files (`tests/folders`) into `directory`. Panics if
+    /// there is no such archive.
     pub fn unpack(self, directory: &Path) {
         let archive = repository_path(&format!("tests/folders/{}.tar.gz", self.commit));
         let unpacked = Command::new("tar")

@@ -10,8 +10,8 @@ use std::{
 
 /// Holds a name until it is dropped.
 ///
-/// The lock is an abstract Unix socket: like ports, it is scoped to the network namespace, and the kernel releases it
-/// when a test is killed.
+/// The lock is an abstract Unix socket: like ports, it is scoped to the network namespace, and the
+/// kernel releases it when a test is killed.
 #[derive(Debug)]
 pub(crate) struct ResourceLock {
     _socket: UnixDatagram,

@@ -14,15 +14,15 @@ pub struct Roles {
 }
 
 impl Roles {
-    /// Polls `stats` on every node until all of them respond and exactly one names itself as the leader. Panics after
-    /// 30 s with the last responses.
+    /// Polls `stats` on every node until all of them respond and exactly one names itself as the
+    /// leader. Panics after 30 s with the last responses.
     pub fn discover(cluster: &Cluster) -> Self {
         let nodes = (0..cluster.nodes()).map(|node| (node, cluster.address(node)));
         Self::discover_among(&nodes.collect::<Vec<_>>())
     }
 
-    /// Like [`Self::discover`], but queries only `nodes`. Use it when other nodes are dead or partitioned, or when
-    /// there is no [`Cluster`].
+    /// Like [`Self::discover`], but queries only `nodes`. Use it when other nodes are dead or
+    /// partitioned, or when there is no [`Cluster`].
     pub fn discover_among(nodes: &[(u16, SocketAddr)]) -> Self {
         wait_until("one leader", || {
             let responses: Vec<_> = nodes

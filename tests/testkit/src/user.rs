@@ -18,7 +18,8 @@ pub struct User<'a> {
 }
 
 impl User<'_> {
-    /// Sends a request to `path` under `/v1`, and returns the response whatever its status. Panics if there is none.
+    /// Sends a request to `path` under `/v1`, and returns the response whatever its status. Panics
+    /// if there is none.
     pub fn request_raw(
         self,
         method: &str,
@@ -43,8 +44,8 @@ impl User<'_> {
         })
     }
 
-    /// Sends a JSON request and returns the status code and the JSON response. `Value::Null` stands for an empty
-    /// request body, or a response that is not JSON.
+    /// Sends a JSON request and returns the status code and the JSON response. `Value::Null` stands
+    /// for an empty request body, or a response that is not JSON.
     pub fn request(self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         self.request_with_headers(method, path, &[], body)
     }

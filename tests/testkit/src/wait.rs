@@ -1,4 +1,5 @@
-//! Polls for a condition. A poll returns the state that it saw as its error, so that a timeout can report it.
+//! Polls for a condition. A poll returns the state that it saw as its error, so that a timeout can
+//! report it.
 
 use std::{
     fmt::Debug,
@@ -32,8 +33,8 @@ pub fn wait_until_within<T, E: Debug>(
     }
 }
 
-/// Calls `poll` at least once, with `interval` between calls, until it returns `Ok`. After `timeout`, returns the last
-/// error.
+/// Calls `poll` at least once, with `interval` between calls, until it returns `Ok`. After
+/// `timeout`, returns the last error.
 pub fn poll_until<T, E>(
     timeout: Duration,
     interval: Duration,

@@ -41,8 +41,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the root of the checkout that contains the current directory. It is not fixed at build time, because
-/// checkouts that share a target directory share this binary.
+/// Returns the root of the checkout that contains the current directory. It is not fixed at build
+/// time, because checkouts that share a target directory share this binary.
 fn root() -> PathBuf {
     let current_dir = std::env::current_dir().unwrap_or_default();
     let root = current_dir

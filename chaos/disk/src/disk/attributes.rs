@@ -44,7 +44,8 @@ impl Disk {
         })
     }
 
-    /// Changes an inode's permissions and owner. The change is durable at once, because no test depends on losing it.
+    /// Changes an inode's permissions and owner. The change is durable at once, because no test
+    /// depends on losing it.
     pub fn set_attributes(&mut self, ino: u64, changes: AttributeChanges) -> Result<(), Errno> {
         let inode = self.inode_mut(ino)?;
         if let Some(mode) = changes.mode {

@@ -1,4 +1,5 @@
-//! The contents of one file: its durable bytes, its unsynced changes, and what a power cut leaves of them.
+//! The contents of one file: its durable bytes, its unsynced changes, and what a power cut leaves
+//! of them.
 
 use std::{
     collections::BTreeMap,
@@ -11,10 +12,12 @@ use std::{
 
 use rand::{RngExt, rngs::StdRng};
 
-/// The unit of the simulated page cache. With [`KeepData::Pages`], a page survives entirely or not at all.
+/// The unit of the simulated page cache. With [`KeepData::Pages`], a page survives entirely or not
+/// at all.
 const PAGE_BYTES: usize = 4096;
 
-/// The unit that a disk writes atomically. An overwrite of durable data is torn only at a sector boundary.
+/// The unit that a disk writes atomically. An overwrite of durable data is torn only at a sector
+/// boundary.
 const SECTOR_BYTES: u64 = 512;
 
 /// Selects which of a file's unsynced writes survive a power cut.
@@ -29,8 +32,9 @@ pub enum KeepData {
 
 /// The durable and unsynced contents of a file.
 ///
-/// The durable bytes are stored in a real file, the backing file. Changes since the last sync are kept in memory in two
-/// forms: as dirty pages, which reads use, and as an ordered list, of which a power cut can replay a prefix.
+/// The durable bytes are stored in a real file, the backing file. Changes since the last sync are
+/// kept in memory in two forms: as dirty pages, which reads use, and as an ordered list, of which a
+/// power cut can replay a prefix.
 pub(super) struct FileContent {
     backing_file: Arc<File>,
     backing_path: PathBuf,
@@ -38,7 +42,8 @@ pub(super) struct FileContent {
     synced_size: u64,
     /// The size that readers see.
     size: u64,
-    /// Reads use the backing file only below this offset. It is less than `synced_size` after an unsynced truncation.
+    /// Reads use the backing file only below this offset. It is less than `synced_size` after an
+    /// unsynced truncation.
     valid_backing_bytes: u64,
     dirty_pages: BTreeMap<u64, Box<[u8; PAGE_BYTES]>>,
     changes: Vec<FileChange>,
@@ -202,8 +207,8 @@ impl FileContent {
         self.unsynced_bytes = 0;
     }
 
-    /// Simulates a power cut. It makes the unsynced changes that `keep` and `random` select durable, and discards the
-    /// rest.
+    /// Simulates a power cut. It makes the unsynced changes that `keep` and `random` select
+    /// durable, and discards the rest.
     pub(super) fn power_cut(
         &mut self,
         keep: KeepData,
@@ -223,7 +228,8 @@ impl FileContent {
             KeepData::Nothing => {}
             KeepData::Prefix if changes.is_empty() => {}
             KeepData::Prefix => {
-                // Replay a random number of complete changes. If the next one is a write, replay a random part of it.
+                // Replay a random number of complete changes. If the next one is a write, replay a
+                // random part of it.
                 let complete_changes = random.random_range(0..=changes.len());
                 for (index, change) in changes.into_iter().enumerate().take(complete_changes + 1) {
                     match change {
@@ -266,8 +272,8 @@ impl FileContent {
         })
     }
 
-    /// Returns how many bytes survive of a write that was interrupted after `len` bytes. If they end within the durable
-    /// data, the end is rounded down to a sector boundary.
+    /// Returns how many bytes survive of a write that was interrupted after `len` bytes. If they
+    /// end within the durable data, the end is rounded down to a sector boundary.
     fn torn_write_len(&self, offset: u64, len: usize) -> usize {
         let end = offset + len as u64;
         if end <= self.synced_size {
@@ -277,8 +283,8 @@ impl FileContent {
         }
     }
 
-    /// Flips one bit in both the dirty page and the backing file, wherever the byte is stored. Returns false if
-    /// `offset` or `bit` is out of range.
+    /// Flips one bit in both the dirty page and the backing file, wherever the byte is stored.
+    /// Returns false if `offset` or `bit` is out of range.
     pub(super) fn flip_bit(&mut self, offset: u64, bit: u8) -> io::Result<bool> {
         if offset >= self.size || bit > 7 {
             return Ok(false);

@@ -1,4 +1,5 @@
-//! The contents of one directory: its visible entries, its durable ones, and the unsynced changes between them.
+//! The contents of one directory: its visible entries, its durable ones, and the unsynced changes
+//! between them.
 
 use std::{collections::BTreeMap, ffi::OsString};
 
@@ -12,8 +13,8 @@ pub(super) struct DirEntries {
 }
 
 impl DirEntries {
-    /// Returns the inode number of every visible and every durable entry, including duplicates, because each holds a
-    /// reference.
+    /// Returns the inode number of every visible and every durable entry, including duplicates,
+    /// because each holds a reference.
     pub(super) fn inodes(&self) -> Vec<u64> {
         let inodes = self.visible.values().chain(self.synced.values());
         inodes.copied().collect()
@@ -22,7 +23,8 @@ impl DirEntries {
 
 /// The addition, replacement or removal of one directory entry, which is not yet durable.
 pub(super) struct EntryChange {
-    /// A power cut keeps or loses pending changes with the same number together, such as the two halves of a rename.
+    /// A power cut keeps or loses pending changes with the same number together, such as the two
+    /// halves of a rename.
     pub(super) seq: u64,
     pub(super) dir: u64,
     pub(super) name: OsString,

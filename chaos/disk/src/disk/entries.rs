@@ -47,8 +47,8 @@ impl Disk {
         Ok(listing)
     }
 
-    /// Creates an empty file or directory and returns its inode number. A power cut can lose its entry until that is
-    /// synced.
+    /// Creates an empty file or directory and returns its inode number. A power cut can lose its
+    /// entry until that is synced.
     pub fn create(
         &mut self,
         dir: u64,
@@ -102,7 +102,8 @@ impl Disk {
         self.set_entry(dir, name, Some(ino))
     }
 
-    /// Removes a file's entry or an empty directory. `kind` is the type that the caller expects to remove.
+    /// Removes a file's entry or an empty directory. `kind` is the type that the caller expects to
+    /// remove.
     pub fn unlink(&mut self, dir: u64, name: &OsStr, kind: FileType) -> Result<(), Errno> {
         let ino = self.lookup(dir, name)?;
         match (&self.inode(ino)?.data, kind) {
@@ -117,11 +118,11 @@ impl Disk {
         self.set_entry(dir, name, None)
     }
 
-    /// Moves an entry. It replaces an existing target, unless `no_replace` is set, in which case it fails with
-    /// `EEXIST`.
+    /// Moves an entry. It replaces an existing target, unless `no_replace` is set, in which case it
+    /// fails with `EEXIST`.
     ///
-    /// A power cut keeps both halves of the rename or neither, unless they are in two directories and only one was
-    /// synced.
+    /// A power cut keeps both halves of the rename or neither, unless they are in two directories
+    /// and only one was synced.
     pub fn rename(
         &mut self,
         from: (u64, &OsStr),
@@ -151,7 +152,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Points a visible entry at `target`, or removes it if that is `None`, and records the change as unsynced.
+    /// Points a visible entry at `target`, or removes it if that is `None`, and records the change
+    /// as unsynced.
     fn set_entry(&mut self, dir: u64, name: &OsStr, target: Option<u64>) -> Result<(), Errno> {
         if let Some(ino) = target {
             let inode = self.inode_mut(ino)?;
@@ -179,7 +181,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes the unsynced entry changes of `dir` durable, or those of all directories if it is `None`.
+    /// Makes the unsynced entry changes of `dir` durable, or those of all directories if it is
+    /// `None`.
     pub(super) fn sync_entries(&mut self, dir: Option<u64>) {
         let pending = std::mem::take(&mut self.unsynced_entries);
         for change in pending {
@@ -209,8 +212,8 @@ impl Disk {
         }
     }
 
-    /// Replaces the visible entries of every directory with its durable ones, and updates the link and reference
-    /// counts.
+    /// Replaces the visible entries of every directory with its durable ones, and updates the link
+    /// and reference counts.
     pub(super) fn revert_to_synced_entries(&mut self) {
         let dirs: Vec<u64> = self.inodes.keys().copied().collect();
         let mut released = Vec::new();

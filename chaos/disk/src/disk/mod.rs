@@ -1,14 +1,14 @@
-//! A model of a file system with a page cache, which can simulate a power cut. It handles no FUSE requests and applies
-//! no fault rules.
+//! A model of a file system with a page cache, which can simulate a power cut. It handles no FUSE
+//! requests and applies no fault rules.
 //!
-//! Every file and directory has a visible state and a durable state. Operations change the visible state and record the
-//! change. A sync makes recorded changes durable. A power cut keeps a subset of them, chosen by a seed, and then resets
-//! the visible state to the durable one.
+//! Every file and directory has a visible state and a durable state. Operations change the visible
+//! state and record the change. A sync makes recorded changes durable. A power cut keeps a subset
+//! of them, chosen by a seed, and then resets the visible state to the durable one.
 //!
 //! Invariants:
 //! - Inode numbers and handles are never reused, so a handle from before a power cut stays invalid.
-//! - An inode is kept while a visible entry, a durable entry, an unsynced change or an open handle refers to it. A
-//!   power cut can therefore restore a file whose removal was not synced.
+//! - An inode is kept while a visible entry, a durable entry, an unsynced change or an open handle
+//!   refers to it. A power cut can therefore restore a file whose removal was not synced.
 
 mod attributes;
 mod content;
@@ -39,13 +39,15 @@ pub use power::{KeepEntries, PowerCutLoss};
 /// The inode number of the root directory.
 pub const ROOT: u64 = 1;
 
-/// A file with more unsynced bytes than this is synced automatically, which imitates the kernel's writeback.
+/// A file with more unsynced bytes than this is synced automatically, which imitates the kernel's
+/// writeback.
 const UNSYNCED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Determines when changes to directory entries become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntrySyncMode {
-    /// Only a sync of the directory itself makes its entries durable. POSIX guarantees no more than this.
+    /// Only a sync of the directory itself makes its entries durable. POSIX guarantees no more than
+    /// this.
     Strict,
     /// Any sync makes all earlier changes to entries durable, as with the journal of ext4.
     Journal,
@@ -75,13 +77,13 @@ struct Inode {
     mode: u16,
     owner: (u32, u32),
     modified_at: SystemTime,
-    /// The parent directory and the name, from which the path is built for matching rules. A file with several hard
-    /// links has only one of them here.
+    /// The parent directory and the name, from which the path is built for matching rules. A file
+    /// with several hard links has only one of them here.
     location: (u64, OsString),
     /// The number of visible directory entries that refer to this inode.
     links: u32,
-    /// The number of visible entries, durable entries, unsynced entry changes and open handles that refer to this
-    /// inode. The inode is removed at zero.
+    /// The number of visible entries, durable entries, unsynced entry changes and open handles that
+    /// refer to this inode. The inode is removed at zero.
     ref_count: u64,
 }
 
@@ -91,7 +93,8 @@ enum InodeData {
 }
 
 impl Disk {
-    /// Creates an empty file system. `backing_dir` must be empty, and is created if it does not exist.
+    /// Creates an empty file system. `backing_dir` must be empty, and is created if it does not
+    /// exist.
     pub fn new(backing_dir: &Path, entry_sync_mode: EntrySyncMode) -> io::Result<Self> {
         std::fs::create_dir_all(backing_dir)?;
         let root = Inode {
@@ -139,7 +142,8 @@ impl Disk {
         Some((capacity, capacity.saturating_sub(self.used())))
     }
 
-    /// Returns the bytes in use. Each file is rounded up to a multiple of 4 KiB, and each directory counts as 4 KiB.
+    /// Returns the bytes in use. Each file is rounded up to a multiple of 4 KiB, and each directory
+    /// counts as 4 KiB.
     pub fn used(&self) -> u64 {
         let sizes = self.inodes.values().map(|inode| match &inode.data {
             InodeData::Dir(_) => 4096,
@@ -148,7 +152,8 @@ impl Disk {
         sizes.sum()
     }
 
-    /// Returns the number of unsynced bytes and the number of unsynced entry changes, which a power cut could lose.
+    /// Returns the number of unsynced bytes and the number of unsynced entry changes, which a power
+    /// cut could lose.
     pub fn unsynced(&self) -> (u64, u64) {
         let bytes = self.inodes.values().map(|inode| match &inode.data {
             InodeData::Dir(_) => 0,
@@ -212,7 +217,8 @@ impl Disk {
         Ok(current)
     }
 
-    /// Opens a file or directory. The returned handle is valid until [`Self::close`] or a power cut.
+    /// Opens a file or directory. The returned handle is valid until [`Self::close`] or a power
+    /// cut.
     pub fn open(&mut self, ino: u64) -> Result<u64, Errno> {
         self.inode_mut(ino)?.ref_count += 1;
         let handle = self.next_handle;
@@ -228,7 +234,8 @@ impl Disk {
         }
     }
 
-    /// Fails with `EIO` unless the handle is still open. This rejects handles from before a power cut.
+    /// Fails with `EIO` unless the handle is still open. This rejects handles from before a power
+    /// cut.
     pub fn check_handle(&self, handle: u64) -> Result<(), Errno> {
         if self.open_handles.contains_key(&handle) {
             Ok(())
@@ -274,9 +281,11 @@ impl Disk {
         Ok(())
     }
 
-    /// Syncs a file or directory. [`EntrySyncMode`] determines which directory entries become durable with it.
+    /// Syncs a file or directory. [`EntrySyncMode`] determines which directory entries become
+    /// durable with it.
     ///
-    /// For a file, this returns the backing file, so that the caller can also sync it to the real disk.
+    /// For a file, this returns the backing file, so that the caller can also sync it to the real
+    /// disk.
     pub fn sync(&mut self, ino: u64) -> Result<Option<Arc<File>>, Errno> {
         let backing_file = match &mut self.inode_mut(ino)?.data {
             InodeData::Dir(_) => {
@@ -313,7 +322,8 @@ impl Disk {
         Ok(self.content_mut(ino)?.flip_bit(offset, bit)?)
     }
 
-    /// Decrements an inode's reference count. At zero, it removes the inode with its backing file or its entries.
+    /// Decrements an inode's reference count. At zero, it removes the inode with its backing file
+    /// or its entries.
     fn drop_ref(&mut self, ino: u64) {
         let Some(inode) = self.inodes.get_mut(&ino) else {
             return;

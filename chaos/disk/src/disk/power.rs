@@ -34,7 +34,8 @@ pub struct PowerCutLoss {
 impl Disk {
     /// Simulates a power cut and a restart, which invalidates all open handles.
     ///
-    /// Unsynced changes are lost, except those that `keep_data` and `keep_entries` select at random from `seed`.
+    /// Unsynced changes are lost, except those that `keep_data` and `keep_entries` select at random
+    /// from `seed`.
     pub fn power_cut(
         &mut self,
         keep_data: KeepData,

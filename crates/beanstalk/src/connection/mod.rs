@@ -1,4 +1,5 @@
-//! One client connection: the task that reads its requests, and the outbox and buffer that write its replies.
+//! One client connection: the task that reads its requests, and the outbox and buffer that write
+//! its replies.
 
 pub(crate) mod outbox;
 mod proxied;

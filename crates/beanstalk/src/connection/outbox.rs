@@ -1,12 +1,13 @@
 //! The sending side of a connection.
 //!
-//! The node delivers replies on whichever thread produced them, usually in its apply task. [`Outbox`] encodes them and
-//! writes to the socket right there, without blocking, which saves a task switch. Anything that cannot be written at
-//! once is buffered for [`Outbox::run_writer`], which runs in the connection's task and also fetches bodies from disk.
-//! On a TLS connection, that task does all the writing.
+//! The node delivers replies on whichever thread produced them, usually in its apply task.
+//! [`Outbox`] encodes them and writes to the socket right there, without blocking, which saves a
+//! task switch. Anything that cannot be written at once is buffered for [`Outbox::run_writer`],
+//! which runs in the connection's task and also fetches bodies from disk. On a TLS connection, that
+//! task does all the writing.
 //!
-//! The outbox also counts unanswered requests and buffered bytes, and thereby tells the reader when to stop. Lock
-//! order: outbox state, then memory budget.
+//! The outbox also counts unanswered requests and buffered bytes, and thereby tells the reader when
+//! to stop. Lock order: outbox state, then memory budget.
 
 use std::{
     io,
@@ -39,7 +40,8 @@ use crate::{
     socket::Socket,
 };
 
-/// How long the last replies of a finished session may make no progress before the connection is dropped.
+/// How long the last replies of a finished session may make no progress before the connection is
+/// dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Receives the replies of one connection and writes them to its socket, in order.
@@ -159,8 +161,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so the list can exceed
-    /// the limit by the length of the pipeline.
+    /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so
+    /// the list can exceed the limit by the length of the pipeline.
     pub(crate) fn may_watch(&self) -> bool {
         self.state.lock().watches.available() > 0
     }
@@ -172,7 +174,8 @@ impl Outbox {
                 let mut state = self.state.lock();
                 let full = state.available() == 0;
                 state.reader_waits = full;
-                // Once the session has ended, this never returns. The writer then closes the connection.
+                // Once the session has ended, this never returns. The writer then closes the
+                // connection.
                 if !full && state.close_reason.is_none() {
                     return;
                 }
@@ -181,8 +184,8 @@ impl Outbox {
         }
     }
 
-    /// Records that `count` requests are about to be submitted. If the last one has a reply of unbounded size, no more
-    /// may be submitted until it is answered.
+    /// Records that `count` requests are about to be submitted. If the last one has a reply of
+    /// unbounded size, no more may be submitted until it is answered.
     pub(crate) fn on_submit(&self, count: usize, has_unbounded_reply: bool) {
         let mut state = self.state.lock();
         state.unanswered += count;
@@ -190,7 +193,8 @@ impl Outbox {
         state.update_pipeline();
     }
 
-    /// Records that the client has sent its last request. The connection closes once all replies are written.
+    /// Records that the client has sent its last request. The connection closes once all replies
+    /// are written.
     pub(crate) fn on_input_ended(&self) {
         self.state.lock().input_ended = true;
         self.writer_wakeup.notify_one();
@@ -201,8 +205,8 @@ impl Outbox {
         self.proxied_address.get_or_init(|| address);
     }
 
-    /// Sends a line to a proxy, after the replies so far. A heartbeat is dropped if other output is waiting, so that a
-    /// proxy that does not read causes no growth.
+    /// Sends a line to a proxy, after the replies so far. A heartbeat is dropped if other output is
+    /// waiting, so that a proxy that does not read causes no growth.
     pub(crate) fn send_notice(&self, notice: &Notice) {
         let state = self.state.lock();
         if state.buffer.is_empty() || !matches!(notice, Notice::Heartbeat(_)) {
@@ -210,7 +214,8 @@ impl Outbox {
         }
     }
 
-    /// Lets `encode` append to the output, writes what the socket accepts, and leaves the rest to the writer.
+    /// Lets `encode` append to the output, writes what the socket accepts, and leaves the rest to
+    /// the writer.
     fn write(
         &self,
         mut state: MutexGuard<'_, OutboxState>,
@@ -246,7 +251,8 @@ impl Outbox {
         }
     }
 
-    /// Writes buffered replies, fetching their bodies from disk where necessary, until the connection ends.
+    /// Writes buffered replies, fetching their bodies from disk where necessary, until the
+    /// connection ends.
     pub(crate) async fn run_writer(&self, socket: &Socket) -> WriteEnd {
         loop {
             let (step, is_finished) = {
@@ -288,7 +294,8 @@ impl Outbox {
         }
     }
 
-    /// Waits until the memory budget admits a fetch of `bytes`. Returns false if the connection is evicted first.
+    /// Waits until the memory budget admits a fetch of `bytes`. Returns false if the connection is
+    /// evicted first.
     async fn wait_for_fetch_budget(&self, bytes: usize) -> bool {
         let budget = {
             let mut state = self.state.lock();
@@ -353,8 +360,8 @@ impl Outbox {
         read.await.map_err(io::Error::other)?
     }
 
-    /// Updates the pipeline count and the memory budget after a change to the buffer, and wakes the reader if it may
-    /// continue.
+    /// Updates the pipeline count and the memory budget after a change to the buffer, and wakes the
+    /// reader if it may continue.
     fn update_accounting(&self, state: &mut OutboxState) {
         state.update_pipeline();
         let (memory_bytes, progressed) =
@@ -373,7 +380,8 @@ impl Outbox {
         self.evicted.load(Ordering::Relaxed)
     }
 
-    /// Drops the socket and the buffered replies now, because the node may keep the outbox alive for longer.
+    /// Drops the socket and the buffered replies now, because the node may keep the outbox alive
+    /// for longer.
     pub(crate) fn disconnect(&self) {
         let mut state = self.state.lock();
         state.buffer.close();
@@ -390,7 +398,8 @@ impl ReplySink for Outbox {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
         let mut state = self.state.lock();
         state.unanswered = state.unanswered.saturating_sub(replies.len());
-        // Only the last request can have an unbounded reply, so the flag clears when all are answered.
+        // Only the last request can have an unbounded reply, so the flag clears when all are
+        // answered.
         state.has_unbounded_reply &= state.unanswered > 0;
         let replies = replies.drain(..);
         self.write(state, |state, scratch| {
@@ -406,7 +415,8 @@ impl ReplySink for Outbox {
 
     fn close(&self, reason: CloseReason) {
         let mut state = self.state.lock();
-        // After a half-close, some input may still be unread. The connection ends once that has been answered too.
+        // After a half-close, some input may still be unread. The connection ends once that has
+        // been answered too.
         if reason == CloseReason::HalfClosed && !state.input_ended {
             return;
         }
@@ -424,9 +434,9 @@ impl ReplySink for Outbox {
 impl Evictable for Outbox {
     fn evict(&self) {
         self.evicted.store(true, Ordering::Relaxed);
-        // The budget counts these bytes as free from now on, but one round of replies can evict thousands of
-        // connections before any of their tasks runs. The buffer is therefore freed here if possible. Waiting for the
-        // lock could deadlock.
+        // The budget counts these bytes as free from now on, but one round of replies can evict
+        // thousands of connections before any of their tasks runs. The buffer is therefore freed
+        // here if possible. Waiting for the lock could deadlock.
         if let Some(mut state) = self.state.try_lock() {
             state.buffer.close();
         }
@@ -435,7 +445,8 @@ impl Evictable for Outbox {
 }
 
 thread_local! {
-    /// The buffer in which replies are encoded, so that a connection needs none of its own while its client keeps up.
+    /// The buffer in which replies are encoded, so that a connection needs none of its own while
+    /// its client keeps up.
     static SCRATCH: std::cell::RefCell<BytesMut> = std::cell::RefCell::new(BytesMut::new());
 }
 

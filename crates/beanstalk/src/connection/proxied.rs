@@ -32,7 +32,8 @@ pub(super) enum ProxyAction {
 }
 
 impl Proxied {
-    /// Handles a line of a connection, whose `proxied` state is `None` until its hello has been accepted.
+    /// Handles a line of a connection, whose `proxied` state is `None` until its hello has been
+    /// accepted.
     pub(super) fn on_message<B: NodeHandle>(
         proxied: &mut Option<Box<Self>>,
         message: ProxyMessage,

@@ -1,9 +1,9 @@
-//! The task of one connection. It reads, decodes and submits requests, and concurrently runs the writer of its
-//! [`Outbox`].
+//! The task of one connection. It reads, decodes and submits requests, and concurrently runs the
+//! writer of its [`Outbox`].
 //!
-//! Backpressure leaves input in the kernel: the reader stops while the session's pipeline, the outbox or the node's
-//! budget is full. It still watches for a half-close or reset meanwhile, because a blocked reserve must end when its
-//! client goes away.
+//! Backpressure leaves input in the kernel: the reader stops while the session's pipeline, the
+//! outbox or the node's budget is full. It still watches for a half-close or reset meanwhile,
+//! because a blocked reserve must end when its client goes away.
 
 use std::{future::Future, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -53,7 +53,8 @@ pub(crate) struct Connection<B: NodeHandle> {
 }
 
 impl<B: NodeHandle> Connection<B> {
-    /// Opens a session for a socket. If the node refuses, this logs the reason and closes the socket.
+    /// Opens a session for a socket. If the node refuses, this logs the reason and closes the
+    /// socket.
     pub(crate) fn open(
         node: &B,
         socket: Socket,
@@ -135,7 +136,8 @@ pub(crate) async fn serve<B: NodeHandle>(
                     context.refusal_log.record(&describe_foreign(protocol, address));
                     WriteEnd::Broken
                 }
-                // Earlier requests may still be unanswered, and one of them may be a blocked reserve.
+                // Earlier requests may still be unanswered, and one of them may be a blocked
+                // reserve.
                 ReadEnd::Quit => tokio::select! {
                     () = closed.cancelled() => WriteEnd::Broken,
                     write_end = writing => write_end,
@@ -166,8 +168,8 @@ fn describe_foreign(protocol: ForeignProtocol, address: Option<IpAddr>) -> Strin
     }
 }
 
-/// Watches a client whose input is no longer read, and returns once its connection is broken. A half-close is reported
-/// to the session.
+/// Watches a client whose input is no longer read, and returns once its connection is broken. A
+/// half-close is reported to the session.
 async fn wait_for_disconnect<S: SessionHandle>(socket: &Socket, session: &S) {
     if let Ok(false) = socket.wait_hung_up().await {
         session.on_hang_up();
@@ -228,8 +230,8 @@ enum DecodeOutcome {
 }
 
 impl<B: NodeHandle> Reader<'_, B> {
-    /// Reads and submits requests until the input ends. After that it returns only if the connection breaks; otherwise
-    /// the writer ends the connection once all requests are answered.
+    /// Reads and submits requests until the input ends. After that it returns only if the
+    /// connection breaks; otherwise the writer ends the connection once all requests are answered.
     async fn run(mut self) -> ReadEnd {
         loop {
             match self.submit_buffered() {
@@ -246,8 +248,9 @@ impl<B: NodeHandle> Reader<'_, B> {
                 }
                 DecodeOutcome::NeedMore => self.count_input(),
             }
-            // A client that always has more to send must not monopolize its thread. Yielding between a read and its
-            // submission would let every connection fill its buffer before the node has counted any of them.
+            // A client that always has more to send must not monopolize its thread. Yielding
+            // between a read and its submission would let every connection fill its buffer before
+            // the node has counted any of them.
             if std::mem::take(&mut self.must_yield) {
                 self.shrink();
                 yield_now().await;
@@ -356,8 +359,8 @@ impl<B: NodeHandle> Reader<'_, B> {
         .await
     }
 
-    /// Awaits `future` without reading, and fails if the connection breaks first. It watches for a half-close
-    /// explicitly, because unread input would hide the end of the stream.
+    /// Awaits `future` without reading, and fails if the connection breaks first. It watches for a
+    /// half-close explicitly, because unread input would hide the end of the stream.
     async fn while_connected<T>(&mut self, future: impl Future<Output = T>) -> io::Result<T> {
         tokio::pin!(future);
         if !self.hung_up {
@@ -368,8 +371,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                     if is_broken? || self.proxied.is_some() {
                         return Err(io::ErrorKind::ConnectionReset.into());
                     }
-                    // A blocked reserve ends now (protocol 1.10). The unread requests are still read and executed
-                    // later.
+                    // A blocked reserve ends now (protocol 1.10). The unread requests are still
+                    // read and executed later.
                     self.hung_up = true;
                     self.session.on_hang_up();
                 }
@@ -397,7 +400,8 @@ impl<B: NodeHandle> Reader<'_, B> {
         };
         let mut waited = false;
         loop {
-            // The node may have filled up since the last round. Until it has capacity, input stays in the kernel.
+            // The node may have filled up since the last round. Until it has capacity, input stays
+            // in the kernel.
             if !self.session.may_read() {
                 self.shrink();
                 self.wait_for_capacity().await?;
@@ -425,8 +429,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                             (self.read_bytes * 2).min(READ_BYTES_MAX)
                         };
                     }
-                    // After a short read of a body, the next read waits anyway. A waiting task also frees its buffer
-                    // sooner when it is evicted.
+                    // After a short read of a body, the next read waits anyway. A waiting task also
+                    // frees its buffer sooner when it is evicted.
                     let is_short =
                         missing.is_some_and(|remaining| count < remaining.min(READ_BYTES_MAX));
                     self.must_yield = !waited && !is_short;
@@ -451,7 +455,8 @@ impl<B: NodeHandle> Reader<'_, B> {
         self.input_budget.set(bytes, true, self.outbox.evictable());
     }
 
-    /// Waits until the node has capacity for the body that is being received. A large body also needs a permit.
+    /// Waits until the node has capacity for the body that is being received. A large body also
+    /// needs a permit.
     async fn admit_body(&mut self) -> io::Result<()> {
         let (session, body_bytes) = (
             self.session,
@@ -469,8 +474,8 @@ impl<B: NodeHandle> Reader<'_, B> {
         Ok(())
     }
 
-    /// Waits until the socket is readable. Fails if a large body is overdue while other connections are waiting for a
-    /// permit.
+    /// Waits until the socket is readable. Fails if a large body is overdue while other connections
+    /// are waiting for a permit.
     async fn readable(&self) -> io::Result<()> {
         let Some(permit) = &self.large_body_permit else {
             return self.socket.readable().await;
@@ -491,8 +496,8 @@ impl<B: NodeHandle> Reader<'_, B> {
         self.read_bytes = READ_BYTES_MIN;
     }
 
-    /// Shrinks a mostly empty input buffer, because the budget counts only its contents. The buffer of a partly
-    /// received body is kept, since the rest will fill it.
+    /// Shrinks a mostly empty input buffer, because the budget counts only its contents. The buffer
+    /// of a partly received body is kept, since the rest will fill it.
     fn shrink(&mut self) {
         let is_body = self.decoder.pending_body_bytes().is_some();
         let buffer = self.decoder.buffer_mut();

@@ -1,8 +1,8 @@
 //! Buffers the replies that a connection's socket has not accepted yet.
 //!
-//! Replies are encoded into a scratch buffer and, if nothing is waiting, written directly from there. The remainder is
-//! queued as [`WriteChunk`]s. A reply whose body is on disk stays unencoded until it reaches the front of the queue, so
-//! a client that does not read uses little memory.
+//! Replies are encoded into a scratch buffer and, if nothing is waiting, written directly from
+//! there. The remainder is queued as [`WriteChunk`]s. A reply whose body is on disk stays unencoded
+//! until it reaches the front of the queue, so a client that does not read uses little memory.
 
 use std::{
     collections::VecDeque,
@@ -19,20 +19,22 @@ use crate::{
     socket::Socket,
 };
 
-/// The reader stops submitting requests while this many bytes of replies are unwritten. Together with the pipeline
-/// limit, this bounds the memory of a client that does not read.
+/// The reader stops submitting requests while this many bytes of replies are unwritten. Together
+/// with the pipeline limit, this bounds the memory of a client that does not read.
 pub(crate) const BUFFERED_BYTES_MAX: usize = 64 * 1024;
 
-/// The most body bytes that one connection fetches from disk at a time. A single body may be larger.
+/// The most body bytes that one connection fetches from disk at a time. A single body may be
+/// larger.
 const FETCH_BYTES_MAX: usize = 256 * 1024;
 
 /// The most slices in one vectored write.
 const WRITE_SLICES_MAX: usize = 16;
 
-/// The unwritten replies of one connection, in order. No method blocks; [`Self::next_step`] returns what the caller
-/// must wait for.
+/// The unwritten replies of one connection, in order. No method blocks; [`Self::next_step`] returns
+/// what the caller must wait for.
 pub(crate) struct WriteBuffer {
-    /// Cleared when the connection ends, because the node may keep the reply sink, and thus this buffer, for longer.
+    /// Cleared when the connection ends, because the node may keep the reply sink, and thus this
+    /// buffer, for longer.
     socket: Option<Arc<Socket>>,
     chunks: VecDeque<WriteChunk>,
     /// All unwritten bytes, including bodies that are on disk or being fetched.
@@ -41,8 +43,8 @@ pub(crate) struct WriteBuffer {
     memory_bytes: usize,
     /// Whether the connection has made progress since the last call of [`Self::take_progress`].
     progressed: bool,
-    /// The size of the bodies that were removed from the front to be read from disk. Nothing may be written until they
-    /// are back.
+    /// The size of the bodies that were removed from the front to be read from disk. Nothing may be
+    /// written until they are back.
     fetching_bytes: Option<usize>,
     /// The memory budget has admitted the current fetch.
     fetch_admitted: bool,
@@ -53,7 +55,8 @@ pub(crate) struct WriteBuffer {
 /// A part of the buffered output.
 pub(crate) enum WriteChunk {
     Encoded(BytesMut),
-    /// A large body, which is not copied. Its reply line and trailing CRLF are in the adjacent chunks.
+    /// A large body, which is not copied. Its reply line and trailing CRLF are in the adjacent
+    /// chunks.
     Body(Bytes),
     /// A reply that is not encoded yet, and the bytes of memory that are counted for its body.
     Pending(PendingBodyReply, usize),
@@ -113,8 +116,8 @@ impl WriteBuffer {
         self.bytes
     }
 
-    /// Returns the number of chunks, which approximates the number of buffered replies with a body. Each uses some
-    /// memory even if its body is on disk.
+    /// Returns the number of chunks, which approximates the number of buffered replies with a body.
+    /// Each uses some memory even if its body is on disk.
     pub(crate) fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
@@ -156,7 +159,8 @@ impl WriteBuffer {
         self.fetching_bytes = None;
     }
 
-    /// Appends a reply. Encoded bytes collect in `scratch`, which logically follows the queued chunks.
+    /// Appends a reply. Encoded bytes collect in `scratch`, which logically follows the queued
+    /// chunks.
     pub(crate) fn push_reply(&mut self, session_reply: SessionReply, scratch: &mut BytesMut) {
         match encode::to_wire(session_reply) {
             EncodedReply::Complete(reply) => self.append(&reply, scratch),
@@ -166,8 +170,8 @@ impl WriteBuffer {
                     self.push_reply(reply, scratch);
                 }
             }
-            // A body in memory is encoded at once only while little is buffered. Otherwise it stays pinned, so that
-            // memory does not fill with copies for a client that is not reading.
+            // A body in memory is encoded at once only while little is buffered. Otherwise it stays
+            // pinned, so that memory does not fill with copies for a client that is not reading.
             EncodedReply::NeedsBody(pending) => {
                 match pending
                     .in_memory()
@@ -176,8 +180,9 @@ impl WriteBuffer {
                     Some(reply) => self.append(&reply, scratch),
                     None => {
                         self.push_scratch(scratch);
-                        // Consecutive replies for one job share the body's memory, so only the first counts it. The
-                        // next one is counted when it reaches the front and is encoded.
+                        // Consecutive replies for one job share the body's memory, so only the
+                        // first counts it. The next one is counted when it reaches the front and is
+                        // encoded.
                         let same_job = matches!(
                             self.chunks.back(),
                             Some(WriteChunk::Pending(last, _)) if last.job() == pending.job()
@@ -282,7 +287,8 @@ impl WriteBuffer {
         Ok(())
     }
 
-    /// Returns whether the first chunk can be written. A pending reply is encoded first if its body is in memory.
+    /// Returns whether the first chunk can be written. A pending reply is encoded first if its body
+    /// is in memory.
     fn prepare_front(&mut self) -> bool {
         let Some(WriteChunk::Pending(pending, memory_bytes)) = self.chunks.front() else {
             return !self.chunks.is_empty();
@@ -346,7 +352,8 @@ impl WriteBuffer {
     pub(crate) fn complete_fetch(&mut self, chunks: Vec<WriteChunk>) {
         self.bytes -= self.fetching_bytes.take().unwrap_or(0);
         self.fetch_admitted = false;
-        // This counts as progress, so that the time spent on the disk does not make the client look stalled.
+        // This counts as progress, so that the time spent on the disk does not make the client look
+        // stalled.
         self.progressed = true;
         chunks
             .into_iter()
@@ -354,8 +361,8 @@ impl WriteBuffer {
             .for_each(|chunk| self.push_front(chunk));
     }
 
-    /// Removes pending replies from the front, up to [`FETCH_BYTES_MAX`] but at least one. Writing is suspended until
-    /// [`Self::complete_fetch`].
+    /// Removes pending replies from the front, up to [`FETCH_BYTES_MAX`] but at least one. Writing
+    /// is suspended until [`Self::complete_fetch`].
     fn begin_fetch(&mut self) -> Vec<PendingBodyReply> {
         let mut taken = Vec::new();
         let mut bytes = 0;

@@ -1,4 +1,5 @@
-//! Limits the total number of some per-connection item, such as pipelined commands or watched tubes.
+//! Limits the total number of some per-connection item, such as pipelined commands or watched
+//! tubes.
 //!
 //! Each connection is guaranteed a few items, and takes further ones from a shared pool.
 
@@ -7,7 +8,8 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// Every connection may have this many items even if the pool is empty, so that no client can block another.
+/// Every connection may have this many items even if the pool is empty, so that no client can block
+/// another.
 const GUARANTEED_ITEMS: usize = 8;
 
 /// Counts the items that connections have beyond their guaranteed ones.
@@ -41,7 +43,8 @@ impl AllowancePool {
 }
 
 impl Allowance {
-    /// Returns how many more items the connection may have. This is 0 only if it already has all its guaranteed items.
+    /// Returns how many more items the connection may have. This is 0 only if it already has all
+    /// its guaranteed items.
     pub(crate) fn available(&self) -> usize {
         let used = self.pool.used.load(Ordering::Relaxed);
         let in_pool = self.pool.max.saturating_sub(used);

@@ -1,7 +1,8 @@
 //! Limits the total size of the large bodies that are being received at once (design 11).
 //!
-//! Large bodies wait for a permit in arrival order, so that they neither fill the node's memory nor delay small ones. A
-//! sender that is too slow loses its connection, but only if another body is waiting.
+//! Large bodies wait for a permit in arrival order, so that they neither fill the node's memory nor
+//! delay small ones. A sender that is too slow loses its connection, but only if another body is
+//! waiting.
 
 use std::{
     sync::{
@@ -50,7 +51,8 @@ impl LargeBodyLimiter {
         })
     }
 
-    /// Waits for a permit for a body of `bytes`. The body's deadline is measured from when the permit is granted.
+    /// Waits for a permit for a body of `bytes`. The body's deadline is measured from when the
+    /// permit is granted.
     pub(crate) async fn acquire(self: Arc<Self>, bytes: usize) -> Option<LargeBodyPermit> {
         let permits = (bytes / BYTES_PER_PERMIT).clamp(1, self.permits_max) as u32;
         let guard = WaitGuard::new(&self);

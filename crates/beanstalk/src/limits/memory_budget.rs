@@ -1,18 +1,19 @@
 //! A memory limit that all connections share, enforced by closing the slowest.
 //!
-//! Clients that stop reading their replies, or stop in the middle of a body, could otherwise use up the memory that
-//! other clients need. Each connection has a [`BudgetEntry`], and the entries are ordered by when they last made
-//! progress. Memory is charged in two ways:
+//! Clients that stop reading their replies, or stop in the middle of a body, could otherwise use up
+//! the memory that other clients need. Each connection has a [`BudgetEntry`], and the entries are
+//! ordered by when they last made progress. Memory is charged in two ways:
 //!
-//! - [`BudgetEntry::set`] reports bytes that are already in memory. While the total exceeds the limit, the connection
-//!   that has made no progress for longest is *evicted*, which closes it.
-//! - [`BudgetEntry::try_grow`] asks to load bodies from disk, which can wait. It may fill only three quarters of the
-//!   limit, and evicts only connections that have stalled for `stall_timeout`.
+//! - [`BudgetEntry::set`] reports bytes that are already in memory. While the total exceeds the
+//!   limit, the connection that has made no progress for longest is *evicted*, which closes it.
+//! - [`BudgetEntry::try_grow`] asks to load bodies from disk, which can wait. It may fill only
+//!   three quarters of the limit, and evicts only connections that have stalled for
+//!   `stall_timeout`.
 //!
 //! A single connection may exceed the limit, so that a body of any size can be transferred.
 //!
-//! Lock order: `fetch_turn`, a connection's own state, then the budget's state. Evictions run with the budget locked,
-//! so they must not wait for a connection's lock. See design 10.6 and 11.4.
+//! Lock order: `fetch_turn`, a connection's own state, then the budget's state. Evictions run with
+//! the budget locked, so they must not wait for a connection's lock. See design 10.6 and 11.4.
 
 use std::{
     collections::BTreeMap,
@@ -47,9 +48,11 @@ pub(crate) struct MemoryBudget<D> {
 struct BudgetState<D> {
     bytes: usize,
     last_key: u64,
-    /// A connection gets a higher key whenever it makes progress, so the first entry has stalled for longest.
+    /// A connection gets a higher key whenever it makes progress, so the first entry has stalled
+    /// for longest.
     entries: BTreeMap<u64, BudgetUsage<D>>,
-    /// The bytes of evicted connections whose tasks have not released them yet. `evicted_bytes` is their sum.
+    /// The bytes of evicted connections whose tasks have not released them yet. `evicted_bytes` is
+    /// their sum.
     evicted: BTreeMap<u64, usize>,
     evicted_bytes: usize,
 }
@@ -58,7 +61,8 @@ struct BudgetState<D> {
 struct BudgetUsage<D> {
     bytes: usize,
     last_progress: Instant,
-    /// The connection is waiting for the budget to admit a fetch, so its client is not to blame for the stall.
+    /// The connection is waiting for the budget to admit a fetch, so its client is not to blame for
+    /// the stall.
     waits_for_budget: bool,
     evictable: Weak<D>,
 }
@@ -78,7 +82,8 @@ pub(crate) struct BudgetEntry<D: Evictable> {
 }
 
 impl<D: Evictable> MemoryBudget<D> {
-    /// Creates a budget of `bytes_max`. A connection counts as stalled after `stall_timeout` without progress.
+    /// Creates a budget of `bytes_max`. A connection counts as stalled after `stall_timeout`
+    /// without progress.
     pub(crate) fn new(bytes_max: usize, stall_timeout: Duration) -> Arc<Self> {
         let state = Mutex::new(BudgetState {
             bytes: 0,
@@ -103,14 +108,15 @@ impl<D: Evictable> MemoryBudget<D> {
         self.state.lock().bytes
     }
 
-    /// Returns whether more than half of the budget is used. Connections then stop growing their read buffers.
+    /// Returns whether more than half of the budget is used. Connections then stop growing their
+    /// read buffers.
     pub(crate) fn is_half_used(&self) -> bool {
         self.state.lock().bytes > self.bytes_max / 2
     }
 
-    /// Returns whether evicted connections still use more than a quarter of the budget. Large reads then wait, because
-    /// the tasks that free this memory run after all tasks that are already scheduled, and each of those could fill a
-    /// buffer first.
+    /// Returns whether evicted connections still use more than a quarter of the budget. Large reads
+    /// then wait, because the tasks that free this memory run after all tasks that are already
+    /// scheduled, and each of those could fill a buffer first.
     pub(crate) fn has_pending_evictions(&self) -> bool {
         self.state.lock().evicted_bytes > self.bytes_max / 4
     }
@@ -144,7 +150,8 @@ impl<D: Evictable> MemoryBudget<D> {
         }
     }
 
-    /// Waits for the caller's turn to call [`BudgetEntry::try_grow`]. The turn lasts until the guard is dropped.
+    /// Waits for the caller's turn to call [`BudgetEntry::try_grow`]. The turn lasts until the
+    /// guard is dropped.
     pub(crate) async fn wait_for_turn(&self) -> MutexGuard<'_, ()> {
         self.fetch_turn.lock().await
     }
@@ -154,8 +161,8 @@ impl<D: Evictable> MemoryBudget<D> {
         self.released.notified().await;
     }
 
-    /// The limit for fetches from disk. The remaining quarter is headroom for replies that are already in memory, so
-    /// that they rarely cause an eviction.
+    /// The limit for fetches from disk. The remaining quarter is headroom for replies that are
+    /// already in memory, so that they rarely cause an eviction.
     fn fetched_bytes_max(&self) -> usize {
         self.bytes_max - self.bytes_max / 4
     }
@@ -196,14 +203,14 @@ impl<D: Evictable> BudgetEntry<D> {
         &self.budget
     }
 
-    /// Marks the connection as waiting for the budget, from the next [`Self::set`] until [`Self::try_grow`] succeeds.
-    /// Other connections are evicted before it.
+    /// Marks the connection as waiting for the budget, from the next [`Self::set`] until
+    /// [`Self::try_grow`] succeeds. Other connections are evicted before it.
     pub(crate) fn mark_waiting(&mut self) {
         self.waits_for_budget = true;
     }
 
-    /// Records that the connection now uses `bytes`, and evicts connections, possibly this one, while the budget is
-    /// exceeded.
+    /// Records that the connection now uses `bytes`, and evicts connections, possibly this one,
+    /// while the budget is exceeded.
     ///
     /// The connection's stall time restarts if `progressed` is set or it used no bytes before.
     pub(crate) fn set(&mut self, bytes: usize, progressed: bool, evictable: &Weak<D>) {
@@ -246,11 +253,12 @@ impl<D: Evictable> BudgetEntry<D> {
         }
     }
 
-    /// Charges `extra_bytes` for a fetch from disk, evicting stalled connections if necessary. The caller must hold the
-    /// guard from [`MemoryBudget::wait_for_turn`].
+    /// Charges `extra_bytes` for a fetch from disk, evicting stalled connections if necessary. The
+    /// caller must hold the guard from [`MemoryBudget::wait_for_turn`].
     ///
-    /// If the bytes do not fit yet, this returns the time at which the next connection will count as stalled. If there
-    /// is no connection to wait for, the bytes are admitted regardless of the limit.
+    /// If the bytes do not fit yet, this returns the time at which the next connection will count
+    /// as stalled. If there is no connection to wait for, the bytes are admitted regardless of the
+    /// limit.
     pub(crate) fn try_grow(
         &mut self,
         extra_bytes: usize,
@@ -259,8 +267,8 @@ impl<D: Evictable> BudgetEntry<D> {
         let mut state = self.budget.state.lock();
         let now = Instant::now();
         while state.bytes + extra_bytes > self.budget.fetched_bytes_max() {
-            // Connections that are waiting for the budget themselves are skipped, because they cannot make progress
-            // first.
+            // Connections that are waiting for the budget themselves are skipped, because they
+            // cannot make progress first.
             let others = state
                 .entries
                 .iter()

@@ -1,4 +1,5 @@
-//! The limits that all connections share, so that no set of clients can exhaust the memory of a node.
+//! The limits that all connections share, so that no set of clients can exhaust the memory of a
+//! node.
 
 pub(crate) mod allowance;
 pub(crate) mod large_bodies;

@@ -172,7 +172,8 @@ impl Fixture {
         .await
     }
 
-    /// Simulates one apply round. Each connection gets one delivery, with the replies up to its first `reserve`.
+    /// Simulates one apply round. Each connection gets one delivery, with the replies up to its
+    /// first `reserve`.
     pub(crate) fn apply_round(&self) {
         let sessions: Vec<_> = self.0.sessions.lock().values().cloned().collect();
         for state in sessions {

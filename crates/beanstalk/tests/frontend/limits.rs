@@ -65,7 +65,8 @@ async fn a_client_that_never_reads_blocks_only_itself() {
     }
 }
 
-/// A client that sends and reads continuously must not monopolize the runtime's only thread (protocol 1).
+/// A client that sends and reads continuously must not monopolize the runtime's only thread
+/// (protocol 1).
 #[tokio::test]
 async fn a_client_that_never_stops_sending_blocks_only_itself() {
     let fixture = Fixture::new();
@@ -157,7 +158,8 @@ async fn a_body_from_disk_keeps_its_position_among_the_replies() {
     ann.expect_eof().await;
 }
 
-/// The memory for unsent replies is limited, and stalled connections are closed when others need it (design 10.6).
+/// The memory for unsent replies is limited, and stalled connections are closed when others need it
+/// (design 10.6).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_never_read_are_evicted_for_one_that_does() {
     let fixture = Fixture::new();
@@ -189,7 +191,8 @@ async fn clients_that_never_read_are_evicted_for_one_that_does() {
     until_true("some are closed", || fixture.connections() <= 20).await;
 }
 
-/// A client that is slow but keeps reading stays connected (see "A client stops reading" in `docs/reference/beanstalkd-compatibility.md`).
+/// A client that is slow but keeps reading stays connected (see "A client stops reading" in
+/// `docs/reference/beanstalkd-compatibility.md`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_readers_stay_connected_although_their_replies_exceed_the_budget() {
     for on_disk in [true, false] {
@@ -205,7 +208,8 @@ async fn run_slow_readers(on_disk: bool) {
     for _ in 0..8 {
         let mut client = fixture.connect_client(address).await;
         readers.push(tokio::spawn(async move {
-            // This exceeds the kernel's buffers, so all clients have unsent replies at the same time.
+            // This exceeds the kernel's buffers, so all clients have unsent replies at the same
+            // time.
             client.send_text(&"peek 1\r\n".repeat(400)).await;
             let mut expected = b"FOUND 1 60000\r\n".to_vec();
             expected.extend(vec![b'x'; 60_000]);

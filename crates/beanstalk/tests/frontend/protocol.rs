@@ -126,7 +126,8 @@ async fn all_replies_of_one_apply_round_are_sent_in_one_write() {
     }
 }
 
-/// Commands after `quit` are dropped, and the earlier replies arrive intact (protocol 1.2 and edge 17).
+/// Commands after `quit` are dropped, and the earlier replies arrive intact (protocol 1.2 and edge
+/// 17).
 #[tokio::test]
 async fn quit_closes_the_connection_after_earlier_replies() {
     let fixture = Fixture::new();
@@ -216,7 +217,8 @@ async fn a_reset_is_detected_during_backpressure() {
     let session = fixture.session(1).await;
     session.pause_reading();
     ann.send_text("use a\r\n").await;
-    // Closing with a linger time of zero sends a reset, like a process that is killed with unread input.
+    // Closing with a linger time of zero sends a reset, like a process that is killed with unread
+    // input.
     socket2::SockRef::from(&ann.0)
         .set_linger(Some(Duration::ZERO))
         .expect("a socket");

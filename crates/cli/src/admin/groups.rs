@@ -40,14 +40,15 @@ pub enum GroupCommand {
     },
     /// Replace a shard with a restored or recovered copy.
     ///
-    /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If several shards were
-    /// restored, the order does not matter.
+    /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If
+    /// several shards were restored, the order does not matter.
     Replace {
         /// Shard number.
         group: u16,
         /// Peer address of a node of the restored cluster, as HOST:PORT.
         address: String,
-        /// The cluster is new and empty, because the shard was lost without a backup. Its jobs and queues are given up.
+        /// The cluster is new and empty, because the shard was lost without a backup. Its jobs and
+        /// queues are given up.
         #[arg(long)]
         empty: bool,
         #[command(flatten)]

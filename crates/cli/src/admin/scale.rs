@@ -1,7 +1,7 @@
 //! `trellis scale`: changes the number of voters, one member at a time.
 //!
-//! Member names must end in a number, as the pods of a StatefulSet do. The command polls the members and derives the
-//! next step from them each time, so it can be interrupted and repeated.
+//! Member names must end in a number, as the pods of a StatefulSet do. The command polls the
+//! members and derives the next step from them each time, so it can be interrupted and repeated.
 
 use std::{
     collections::BTreeMap,
@@ -20,10 +20,12 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The time limit of one step, which includes the time that a new node takes to copy the whole state.
+/// The time limit of one step, which includes the time that a new node takes to copy the whole
+/// state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long to wait for a quorum, without which no membership change is possible. It outlasts an election or a restart.
+/// How long to wait for a quorum, without which no membership change is possible. It outlasts an
+/// election or a restart.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +36,8 @@ struct NumberedNode {
     present: bool,
 }
 
-/// Changes the members until there are `to` voters. It keeps the members whose names end in the lowest numbers.
+/// Changes the members until there are `to` voters. It keeps the members whose names end in the
+/// lowest numbers.
 pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     // clap has validated the value.
     let to: usize = to.parse().unwrap_or(3);
@@ -64,7 +67,8 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
                 return Ok(());
             }
             Step::Remove(name) => {
-                // The cluster refuses to shrink to two voters without `force`, but reaching one requires that step.
+                // The cluster refuses to shrink to two voters without `force`, but reaching one
+                // requires that step.
                 let path = format!("/v1/members/{name}?force={}", to == 1);
                 if is_accepted(cluster.delete(&path)?, &mut last_error)? {
                     print(&format!("removed {name}\n"));
@@ -96,7 +100,8 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     }
 }
 
-/// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is reachable.
+/// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is
+/// reachable.
 fn members_with_quorum(cluster: &Client) -> Result<Value, Failure> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     let mut is_announced = false;
@@ -135,8 +140,8 @@ fn missing_for_quorum(members: &Value) -> Option<String> {
     (!absent.is_empty() && present.len() <= absent.len()).then(|| names.join(", "))
 }
 
-/// Returns whether the change was accepted, and prints a refusal unless it repeats the last one. Fails on 401 and 403,
-/// which a retry cannot fix.
+/// Returns whether the change was accepted, and prints a refusal unless it repeats the last one.
+/// Fails on 401 and 403, which a retry cannot fix.
 fn is_accepted(response: AdminResponse, last_error: &mut String) -> Result<bool, Failure> {
     let is_denied = matches!(response.status, 401 | 403);
     match response.into_result() {
@@ -173,8 +178,8 @@ impl std::fmt::Display for Step {
     }
 }
 
-/// Chooses the next step. It keeps the lowest numbers and removes the highest first. No node is removed while a
-/// remaining one is unreachable, because that would use up the fault tolerance.
+/// Chooses the next step. It keeps the lowest numbers and removes the highest first. No node is
+/// removed while a remaining one is unreachable, because that would use up the fault tolerance.
 fn next_step(nodes: &BTreeMap<u64, NumberedNode>, voter_count: usize) -> Step {
     let mut remaining = nodes.values().take(voter_count);
     if let Some(node) = remaining.find(|node| !(node.voter && node.present)) {
@@ -233,8 +238,8 @@ fn members_by_ordinal(members: &Value) -> Result<BTreeMap<u64, NumberedNode>, Fa
             voter: member["voter"] == true,
             present: member["present"] == true,
         };
-        // Two members with one number mean that a member is being replaced. It counts as unreachable until that is
-        // finished.
+        // Two members with one number mean that a member is being replaced. It counts as
+        // unreachable until that is finished.
         let duplicate = nodes.insert(number, node.clone());
         if let Some(duplicate) = duplicate {
             let present = false;

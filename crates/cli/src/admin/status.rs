@@ -122,8 +122,8 @@ pub fn format_status(status: &Value) -> String {
     text
 }
 
-/// Describes what an upgrade is waiting for: outdated members, or the end of the period in which a rollback is
-/// possible.
+/// Describes what an upgrade is waiting for: outdated members, or the end of the period in which a
+/// rollback is possible.
 fn format_upgrade(status: &Value) -> String {
     let level = format_scalar(&status["level"]);
     let outdated = status["behind"].as_array().into_iter().flatten();
@@ -170,8 +170,8 @@ pub fn format_health(report: &Value) -> String {
     text
 }
 
-/// Formats the line that says whether the node is ready, or why not. It is empty if the node's release does not report
-/// this.
+/// Formats the line that says whether the node is ready, or why not. It is empty if the node's
+/// release does not report this.
 pub(super) fn format_readiness(report: &Value, reasons: &str) -> String {
     match report.get("ready") {
         Some(Value::Bool(true)) => {

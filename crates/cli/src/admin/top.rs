@@ -32,14 +32,15 @@ pub enum TubeOrder {
 
 const TUBES_SHOWN: usize = 15;
 
-/// Moves the cursor to the top left. Clearing the screen for each refresh would flicker on a slow connection.
+/// Moves the cursor to the top left. Clearing the screen for each refresh would flicker on a slow
+/// connection.
 const HOME: &str = "\x1b[H";
 const CLEAR_LINE_END: &str = "\x1b[K\n";
 const CLEAR_BELOW: &str = "\x1b[J";
 const CLEAR_SCREEN: &str = "\x1b[2J";
 
-/// Shows the nodes, the rate of puts and the tubes with the largest backlog. On a terminal, it refreshes until
-/// interrupted.
+/// Shows the nodes, the rate of puts and the tubes with the largest backlog. On a terminal, it
+/// refreshes until interrupted.
 pub fn top(admin: &AdminArgs, interval_s: u64) -> Result<(), Failure> {
     let node = admin.connect()?;
     let is_terminal = stdout().is_terminal();

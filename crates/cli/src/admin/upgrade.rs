@@ -1,4 +1,5 @@
-//! `trellis upgrade check`: decides whether nodes can be restarted or stopped without losing the quorum.
+//! `trellis upgrade check`: decides whether nodes can be restarted or stopped without losing the
+//! quorum.
 
 use std::{
     net::ToSocketAddrs as _,
@@ -27,14 +28,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Arguments of `trellis upgrade check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// Fail if the cluster has a quorum now but would lose it with only the nodes whose names end in a number below N.
+    /// Fail if the cluster has a quorum now but would lose it with only the nodes whose names end
+    /// in a number below N.
     #[arg(long, value_name = "N")]
     replicas: Option<u64>,
     /// Only warn if voters are unavailable. Use this for an upgrade that repairs the cluster.
     #[arg(long)]
     allow_missing: bool,
-    /// Succeed if every address is an unknown name, refuses the connection, or is a node without a cluster, as before
-    /// the first installation. A timeout or a closed connection still fails.
+    /// Succeed if every address is an unknown name, refuses the connection, or is a node without a
+    /// cluster, as before the first installation. A timeout or a closed connection still fails.
     #[arg(long)]
     allow_no_cluster: bool,
     /// Retry a failing check for up to this long.
@@ -98,8 +100,9 @@ fn check_once(args: &CheckArgs, clients: &[Client]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Creates one client for each IP address of each host, because a headless Kubernetes Service also lists pods that are
-/// dead or have no data. An HTTPS URL is not resolved, because the certificate must match its name.
+/// Creates one client for each IP address of each host, because a headless Kubernetes Service also
+/// lists pods that are dead or have no data. An HTTPS URL is not resolved, because the certificate
+/// must match its name.
 fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
     let resolve = |address: &str| {
         let host = address.strip_prefix("http://").unwrap_or(address);
@@ -120,9 +123,9 @@ fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
         .collect()
 }
 
-/// Returns the status of the leader, or else of the member with the most recent information. The inner error means that
-/// no cluster was found. The outer one means that a server did not respond, refused the request or is not an admin
-/// port, so nothing is known.
+/// Returns the status of the leader, or else of the member with the most recent information. The
+/// inner error means that no cluster was found. The outer one means that a server did not respond,
+/// refused the request or is not an admin port, so nothing is known.
 fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     let responses: Vec<_> = thread::scope(|scope| {
         let requests: Vec<_> = clients
@@ -164,7 +167,8 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
     }
 }
 
-/// Returns `None` for a node that was quarantined before it could open its storage, and so knows no cluster.
+/// Returns `None` for a node that was quarantined before it could open its storage, and so knows no
+/// cluster.
 fn parse(body: serde_json::Value) -> Result<Option<Status>, Failure> {
     if body["stage"] == "quarantined" && body.get("members").is_none() {
         return Ok(None);
@@ -197,8 +201,8 @@ impl Status {
         Err(Failure::new(Exit::Failed, message))
     }
 
-    /// Fails if running only `replicas` nodes would lose a quorum that exists now. Returns a warning if it would stop
-    /// voters without that effect.
+    /// Fails if running only `replicas` nodes would lose a quorum that exists now. Returns a
+    /// warning if it would stop voters without that effect.
     fn check_replicas(&self, replicas: u64) -> Result<Option<String>, Failure> {
         let (mut stopped, mut present, mut remaining) = (Vec::new(), 0, 0);
         for voter in self.voters() {

@@ -23,8 +23,9 @@ impl Client {
         self.admin_request(Method::GET, path, String::new())
     }
 
-    /// Sends a `GET` request to the current node only. The inner error means that no node listens at its address. After
-    /// the outer one, such as a timeout or a closed connection, a node may be running there.
+    /// Sends a `GET` request to the current node only. The inner error means that no node listens
+    /// at its address. After the outer one, such as a timeout or a closed connection, a node may be
+    /// running there.
     pub(crate) fn get_if_listening(
         &self,
         path: &str,

@@ -21,7 +21,8 @@ use crate::{
     output::{print, print_stderr, unreachable_groups_warning},
 };
 
-/// A successful response. It is parsed on demand, so `--json` also works for values that this release does not know.
+/// A successful response. It is parsed on demand, so `--json` also works for values that this
+/// release does not know.
 pub struct Response<T> {
     text: String,
     body: PhantomData<T>,

@@ -13,7 +13,8 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// Authentication options. The token itself is not an argument, because other local users could read it.
+/// Authentication options. The token itself is not an argument, because other local users could
+/// read it.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Credentials {
     /// File with the access token. Alternatively, set TRELLIS_TOKEN to the token itself.

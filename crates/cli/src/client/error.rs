@@ -10,10 +10,11 @@ use crate::exit::{Exit, Failure};
 /// Why an API request failed.
 #[derive(Debug)]
 pub struct ClientError {
-    /// The API's error. It is `None` if there was no response, or one from something else, such as a proxy.
+    /// The API's error. It is `None` if there was no response, or one from something else, such as
+    /// a proxy.
     problem: Option<Problem>,
-    /// Whether the response was a 5xx, 408 or 429 without the API's error format, as from a proxy that cannot reach a
-    /// node.
+    /// Whether the response was a 5xx, 408 or 429 without the API's error format, as from a proxy
+    /// that cannot reach a node.
     is_proxy_error: bool,
     /// The error to report if the command cannot continue.
     pub failure: Failure,
@@ -55,7 +56,8 @@ impl ClientError {
         )
     }
 
-    /// Converts the error of a write request, and adds a warning to the message if the write may have taken effect.
+    /// Converts the error of a write request, and adds a warning to the message if the write may
+    /// have taken effect.
     pub fn into_write_failure(self) -> Failure {
         if self.is_uncertain() {
             self.failure
@@ -98,7 +100,8 @@ impl From<Reply> for ClientError {
             None => " and does not appear to be the Trellis HTTP API (--api)".to_owned(),
         };
         let message = format!("{url} responded with {status}{cause}");
-        // A request forwarded to another group gets an empty 404 if that group's release lacks the route.
+        // A request forwarded to another group gets an empty 404 if that group's release lacks the
+        // route.
         let lacks_route = status == StatusCode::NOT_FOUND && text.is_empty();
         Self {
             problem: lacks_route.then(|| Problem::new(Code::RouteNotFound, &message)),

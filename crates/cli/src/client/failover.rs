@@ -1,7 +1,8 @@
 //! Failover between the nodes in a list of addresses.
 //!
-//! A request goes to the current node, and moves on to the next if there is no response or the status is 502 to 504. A
-//! write moves on only if it certainly had no effect or has an idempotency key, so that it is not applied twice.
+//! A request goes to the current node, and moves on to the next if there is no response or the
+//! status is 502 to 504. A write moves on only if it certainly had no effect or has an idempotency
+//! key, so that it is not applied twice.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -15,8 +16,8 @@ use crate::exit::{Exit, Failure};
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Sends a request, trying each node at most once. A write that may have been applied is repeated only if it has an
-    /// idempotency key.
+    /// Sends a request, trying each node at most once. A write that may have been applied is
+    /// repeated only if it has an idempotency key.
     pub(super) fn send(&self, port: Port, raw: &RawRequest) -> Result<Reply, Failure> {
         let is_read = raw.method == Method::GET;
         if !is_read {
@@ -51,8 +52,8 @@ impl Client {
             .unwrap_or_else(|| Err(Failure::new(Exit::Unreachable, errors.join("; "))))
     }
 
-    /// Advances past unresponsive nodes with a harmless read. This precedes a write, which may not be repeatable if it
-    /// gets no response.
+    /// Advances past unresponsive nodes with a harmless read. This precedes a write, which may not
+    /// be repeatable if it gets no response.
     pub(super) fn find_responding_node(&self, port: Port) {
         if self.nodes.urls.len() > 1 && !self.nodes.is_responding.load(Relaxed) {
             let path = match port {
@@ -66,7 +67,8 @@ impl Client {
     }
 }
 
-/// Whether the status means that this node is unavailable, so that another may be able to serve the request.
+/// Whether the status means that this node is unavailable, so that another may be able to serve the
+/// request.
 fn is_unavailable(status: StatusCode) -> bool {
     matches!(status.as_u16(), 502..=504)
 }

@@ -25,8 +25,8 @@ impl Nodes {
         urls.skip(self.current.load(Relaxed)).take(self.urls.len())
     }
 
-    /// Makes the next node current, if `failed` still is. If each thread that saw the failure advanced, they could
-    /// cycle back to the failed node.
+    /// Makes the next node current, if `failed` still is. If each thread that saw the failure
+    /// advanced, they could cycle back to the failed node.
     pub(super) fn advance(&self, failed: usize) {
         let next = (failed + 1) % self.urls.len();
         let advanced = self

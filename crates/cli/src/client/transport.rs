@@ -16,7 +16,8 @@ use super::{
 };
 use crate::exit::{Exit, Failure};
 
-/// The time limit of a whole request. It exceeds the admin port's limit of 60 s for a change, such as adding a member.
+/// The time limit of a whole request. It exceeds the admin port's limit of 60 s for a change, such
+/// as adding a member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size limit of a response, which fits the largest message body in base64.
@@ -54,13 +55,14 @@ pub fn addresses(list: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Client {
-    /// Creates a client for `list`, which has URLs or HOST:PORT pairs separated by commas. Fails if the list is empty
-    /// or the credentials cannot be read.
+    /// Creates a client for `list`, which has URLs or HOST:PORT pairs separated by commas. Fails if
+    /// the list is empty or the credentials cannot be read.
     pub fn new(list: &str, credentials: &Credentials) -> Result<Self, Failure> {
         Self::with_read_timeout(list, credentials, None)
     }
 
-    /// Like [`Self::new`], with a timeout for each read. That detects a failed machine, whose connections stay open.
+    /// Like [`Self::new`], with a timeout for each read. That detects a failed machine, whose
+    /// connections stay open.
     pub(crate) fn with_read_timeout(
         list: &str,
         credentials: &Credentials,
@@ -81,7 +83,8 @@ impl Client {
         })
     }
 
-    /// Sets the name under which this client appears in lists of workers and in the message history.
+    /// Sets the name under which this client appears in lists of workers and in the message
+    /// history.
     pub(crate) fn with_worker_name(self, name: String) -> Self {
         Self {
             worker_name: Some(name),
@@ -119,7 +122,8 @@ impl Client {
         }
     }
 
-    /// Sends a request to one node and reads the whole response. `read_timeout` overrides the client's for a `GET`.
+    /// Sends a request to one node and reads the whole response. `read_timeout` overrides the
+    /// client's for a `GET`.
     pub(super) fn exchange(
         &self,
         url: &str,
@@ -183,7 +187,8 @@ pub(super) struct NoResponse {
     pub(super) message: String,
     /// Whether the connection failed before any part of the request was sent.
     pub(super) is_unsent: bool,
-    /// Whether the host name is unknown or the connection was refused, which shows that no node listens there.
+    /// Whether the host name is unknown or the connection was refused, which shows that no node
+    /// listens there.
     pub(super) is_absent: bool,
 }
 
@@ -217,8 +222,8 @@ impl NoResponse {
     }
 }
 
-/// Whether the resolver answered that a name does not exist, as opposed to failing. The standard library reports this
-/// only as the C library's text, which differs between glibc, musl and macOS.
+/// Whether the resolver answered that a name does not exist, as opposed to failing. The standard
+/// library reports this only as the C library's text, which differs between glibc, musl and macOS.
 fn is_unknown_name(error: &str) -> bool {
     [
         "Name or service not known",

@@ -14,28 +14,31 @@ pub enum WebhooksCommand {
     Set {
         /// Name of an existing queue.
         queue: String,
-        /// URL of the receiver. It must be a public https URL unless its network is in `push_allow`.
+        /// URL of the receiver. It must be a public https URL unless its network is in
+        /// `push_allow`.
         #[arg(long)]
         url: String,
-        /// Maximum number of concurrent requests. Default: the queue's concurrency limit, or 10 if it has none.
+        /// Maximum number of concurrent requests. Default: the queue's concurrency limit, or 10 if
+        /// it has none.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         concurrency: Option<u32>,
-        /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts every failure. A
-        /// timeout, or a 5xx status other than 502, 503 or 504, costs a retry until the circuit breaker opens. If
-        /// omitted, the current value stays; the default is 1d.
+        /// How long an outage of the receiver costs no retries: seconds, or 5m, 2h, 7d; 0 counts
+        /// every failure. A timeout, or a 5xx status other than 502, 503 or 504, costs a retry
+        /// until the circuit breaker opens. If omitted, the current value stays; the default is 1d.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         outage_grace: Option<u32>,
         /// Use this signing secret (whsec_…) instead of generating one.
         #[arg(long, env = "TRELLIS_WEBHOOK_SECRET", hide_env_values = true)]
         secret: Option<String>,
-        /// Header to add to each request. Can be repeated, and replaces all custom headers. If omitted, they stay.
+        /// Header to add to each request. Can be repeated, and replaces all custom headers. If
+        /// omitted, they stay.
         #[arg(long = "header", short = 'H', value_name = "NAME:VALUE")]
         headers: Vec<String>,
         /// Remove all custom headers.
         #[arg(long, conflicts_with = "headers")]
         no_headers: bool,
-        /// Prefix of the webhook-id header, for a receiver that deduplicates the webhooks of several clusters. If omitted,
-        /// the current prefix stays; '' removes it.
+        /// Prefix of the webhook-id header, for a receiver that deduplicates the webhooks of
+        /// several clusters. If omitted, the current prefix stays; '' removes it.
         #[arg(long, value_name = "TEXT")]
         id_prefix: Option<String>,
         #[command(flatten)]
@@ -61,7 +64,8 @@ pub enum WebhooksCommand {
     RotateSecret {
         /// Queue name.
         queue: String,
-        /// How long the old secret stays in use: seconds, or 5m, 2h, 7d; 0 revokes it immediately. Default: 1d.
+        /// How long the old secret stays in use: seconds, or 5m, 2h, 7d; 0 revokes it immediately.
+        /// Default: 1d.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         overlap: Option<u32>,
         #[command(flatten)]
@@ -127,11 +131,12 @@ pub struct CreateArgs {
     /// Schedule name, if the first argument is not the name. Default: derived from the schedule.
     #[arg(long)]
     pub name: Option<String>,
-    /// Cron expression, such as '30 9 * * MON-FRI' (minute, hour, day of month, month, day of week), or @hourly,
-    /// @daily, @weekly or @monthly.
+    /// Cron expression, such as '30 9 * * MON-FRI' (minute, hour, day of month, month, day of
+    /// week), or @hourly, @daily, @weekly or @monthly.
     #[arg(long, conflicts_with = "at")]
     pub cron: Option<String>,
-    /// Time zone of --cron or --at, such as Europe/Berlin. Default for --cron: the node's `schedule_zone`.
+    /// Time zone of --cron or --at, such as Europe/Berlin. Default for --cron: the node's
+    /// `schedule_zone`.
     #[arg(long, aliases = ["tz", "timezone"])]
     pub zone: Option<String>,
     /// Run once at this time, such as 2027-01-04T09:00:00+01:00, or '2027-01-04 09:00' with --zone.

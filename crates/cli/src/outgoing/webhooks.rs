@@ -158,7 +158,8 @@ fn list(common: &CommonArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Formats a new signing secret. The server returns it only once, so without one the text explains how to rotate it.
+/// Formats a new signing secret. The server returns it only once, so without one the text explains
+/// how to rotate it.
 pub(super) fn format_secret(secret: Option<&str>, queue: &str) -> String {
     match secret {
         Some(secret) => format!("signed with {secret} (save this secret; it is not shown again)\n"),

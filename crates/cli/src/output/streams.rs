@@ -41,8 +41,8 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
     STDOUT.as_ref().map_err(io::Error::kind)?.write_all(bytes)
 }
 
-/// Syncs standard output if it is a file, and then calls [`check_printed`]. It is called after every
-/// command, so that a script can delete what it has just saved.
+/// Syncs standard output if it is a file, and then calls [`check_printed`]. It is called after
+/// every command, so that a script can delete what it has just saved.
 pub fn finish_printing() -> Result<(), Failure> {
     print_with(|| match &*STDOUT {
         Ok(file) if file.metadata()?.is_file() => file.sync_data(),

@@ -54,8 +54,8 @@ fn status_cell(queue: &QueueSummary) -> String {
     }
 }
 
-/// Formats a table of queues or tubes. `heading` is the title of the name column. Dead letters that wait in a
-/// dead-letter queue are counted as dead, not as ready.
+/// Formats a table of queues or tubes. `heading` is the title of the name column. Dead letters that
+/// wait in a dead-letter queue are counted as dead, not as ready.
 pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
     // The width is capped, because a name may have 200 bytes and must not widen every row.
     let width = queues.iter().map(|queue| queue.name.len()).max();

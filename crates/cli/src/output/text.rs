@@ -36,8 +36,8 @@ pub(crate) fn setting_change(name: &str, old: &Value, new: &Value) -> String {
     format!("{name} {} -> {}{effect}", value_text(old), value_text(new))
 }
 
-/// Replaces control characters with spaces, so that text from a server or a file cannot break a line or send escape
-/// sequences to the terminal.
+/// Replaces control characters with spaces, so that text from a server or a file cannot break a
+/// line or send escape sequences to the terminal.
 pub(crate) fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

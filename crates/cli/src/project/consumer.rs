@@ -21,7 +21,8 @@ pub(super) const CONSUMER: &str = "consumer";
 /// Keys that belong to the consumer rather than to the queue's settings.
 const CONSUMER_KEYS: [&str; 5] = ["kind", "url", "outage_grace_s", "headers", "id_prefix"];
 
-/// Validates the table of `queue`. Values get the form in which the API returns them, so that they can be compared.
+/// Validates the table of `queue`. Values get the form in which the API returns them, so that they
+/// can be compared.
 pub(super) fn normalize(section: &str, queue: &str, entry: &mut Entry) -> Result<(), Failure> {
     let settings = setting_names();
     let known_keys: Vec<_> = ["queue"]
@@ -96,7 +97,8 @@ fn translate_wrangler_keys(entry: &mut Entry) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Validates and normalizes a key of the consumer. Errors do not repeat header values, which may be credentials.
+/// Validates and normalizes a key of the consumer. Errors do not repeat header values, which may be
+/// credentials.
 fn normalize_consumer_field(key: &str, value: Value) -> Result<Value, String> {
     match (key, value) {
         ("outage_grace_s", Value::String(text)) => units::seconds(&text).map(Value::from),
@@ -122,7 +124,8 @@ fn normalize_consumer_field(key: &str, value: Value) -> Result<Value, String> {
 fn normalize_setting(key: &str, value: Value) -> Result<Value, String> {
     let with_key = |reason: String| format!("{key}: {reason}");
     let value = match value {
-        // A null `history_s` deletes the history, so `unlimited` must not become null as it does below.
+        // A null `history_s` deletes the history, so `unlimited` must not become null as it does
+        // below.
         Value::String(text) if key == "history_s" => {
             json!(units::history(&text).map_err(with_key)?)
         }

@@ -35,7 +35,8 @@ pub(super) struct Project {
 const SET_BY_WORKERS: &str = "workers set it when they connect to /v1/work";
 const LOCAL_ONLY: &str = "it is an option of `wrangler dev`";
 
-/// Keys of wrangler.toml that have no equivalent among a queue's settings, each with the reason to print.
+/// Keys of wrangler.toml that have no equivalent among a queue's settings, each with the reason to
+/// print.
 const PRODUCER_IGNORED: &[(&str, &str)] = &[
     ("binding", "programs refer to queues by name"),
     (
@@ -60,7 +61,8 @@ const SCHEDULE_KEYS: &[&str] = &[
 ];
 
 impl Project {
-    /// Parses a file, or its table `[env.NAME]`, and validates all that can be checked without a cluster.
+    /// Parses a file, or its table `[env.NAME]`, and validates all that can be checked without a
+    /// cluster.
     pub(super) fn read(
         path: &str,
         bytes: &[u8],
@@ -142,8 +144,8 @@ impl Project {
         Ok(())
     }
 
-    /// Records an unknown section as ignored, and warns if it looks misspelled. It is not an error, because other tools
-    /// may share the file.
+    /// Records an unknown section as ignored, and warns if it looks misspelled. It is not an error,
+    /// because other tools may share the file.
     fn ignore_section(&mut self, name: &str, position: &str) {
         let reason = match name {
             "env" => "pass --env NAME to apply [env.NAME] instead of the top level",
@@ -184,8 +186,8 @@ impl Project {
         Ok(())
     }
 
-    /// Adds a `[[queues.sqs]]` table. Keys that begin with a capital are SQS attributes; the others are the same as in
-    /// `[[queues.consumers]]`.
+    /// Adds a `[[queues.sqs]]` table. Keys that begin with a capital are SQS attributes; the others
+    /// are the same as in `[[queues.consumers]]`.
     fn add_sqs_queue(&mut self, mut entry: Entry) -> Result<(), Failure> {
         let name = take_queue_name(&mut entry, "queue")?;
         if self.queues.contains_key(&name) {
@@ -237,8 +239,8 @@ impl Project {
         Ok(())
     }
 
-    /// Maps each queue to the `dead_letter_queue` that the file sets for it. The result also has entries for queues
-    /// that the file names only as a dead-letter queue.
+    /// Maps each queue to the `dead_letter_queue` that the file sets for it. The result also has
+    /// entries for queues that the file names only as a dead-letter queue.
     pub(super) fn dead_letter_targets(&self) -> BTreeMap<String, Option<Option<String>>> {
         let mut targets = BTreeMap::new();
         for (name, entry) in &self.queues {

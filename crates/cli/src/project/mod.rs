@@ -1,8 +1,9 @@
 //! `trellis apply`: declarative configuration of queues and schedules.
 //!
-//! A *project file* in TOML declares the desired queues and schedules. It also accepts the queue tables of Cloudflare's
-//! wrangler.toml. The command first compares each declaration with the cluster and validates the resulting [`Step`]s,
-//! and only then applies them: queues first, then schedules. It deletes nothing that the file omits.
+//! A *project file* in TOML declares the desired queues and schedules. It also accepts the queue
+//! tables of Cloudflare's wrangler.toml. The command first compares each declaration with the
+//! cluster and validates the resulting [`Step`]s, and only then applies them: queues first, then
+//! schedules. It deletes nothing that the file omits.
 
 mod consumer;
 mod file;
@@ -51,7 +52,8 @@ pub struct ApplyArgs {
 
 /// Makes the cluster match a project file. The command is idempotent.
 ///
-/// The whole file is validated before the first change. An interrupted run reports the changes that it applied.
+/// The whole file is validated before the first change. An interrupted run reports the changes that
+/// it applied.
 pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     let bytes = read(&args.file)?;
     let path = if args.file == Path::new("-") {

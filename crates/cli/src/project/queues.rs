@@ -21,8 +21,9 @@ use crate::{
     preflight::{Impact, all_settings, dead_letter_order, parse_change, preview},
 };
 
-/// Validates the change of each queue, including dead-letter queues that the file only mentions. Returns the steps in
-/// the order in which to apply them, and warnings about messages that they discard.
+/// Validates the change of each queue, including dead-letter queues that the file only mentions.
+/// Returns the steps in the order in which to apply them, and warnings about messages that they
+/// discard.
 pub(super) fn plan(
     client: &Client,
     project: &Project,
@@ -81,8 +82,8 @@ fn plan_queue(
     Ok((step, Some(impact)))
 }
 
-/// Prefixes an error with the queue's position in the file. For a queue that is not declared, that is where it is named
-/// as a dead-letter queue.
+/// Prefixes an error with the queue's position in the file. For a queue that is not declared, that
+/// is where it is named as a dead-letter queue.
 fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
     if let Some(entry) = project.queues.get(name) {
         return entry.location.locate(&format!("queue {name}"), error);
@@ -100,7 +101,8 @@ fn locate(project: &Project, name: &str, error: ClientError) -> Failure {
     }
 }
 
-/// Converts a queue to the form of [`Project::queues`], for comparison. It is null for a plain tube.
+/// Converts a queue to the form of [`Project::queues`], for comparison. It is null for a plain
+/// tube.
 fn to_file_form(queue: Queue) -> Value {
     let mut settings = all_settings(&queue);
     if let Value::Object(fields) = &mut settings {
@@ -132,19 +134,21 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
         .get("concurrency")
         .filter(|value| value.is_number())
         .cloned();
-    // Converting a queue for SQS changes settings that the request omits, so then all the file's settings are sent.
+    // Converting a queue for SQS changes settings that the request omits, so then all the file's
+    // settings are sent.
     let sends_all = step.settings.contains_key("sqs");
     settings.retain(|key, _| step.settings.contains_key(key) || (sends_all && key != CONSUMER));
     let mut consumer = settings.remove(CONSUMER);
-    // The consumer repeats the file's concurrency limit, which adding or removing a webhook could otherwise change.
+    // The consumer repeats the file's concurrency limit, which adding or removing a webhook could
+    // otherwise change.
     if let (Some(consumer), Some(concurrency)) = (&mut consumer, concurrency) {
         consumer["concurrency"] = concurrency;
     }
     parse_change(&settings, consumer.as_ref())
 }
 
-/// Applies the settings, then the consumer. A new queue is created with all its settings at once, so that an
-/// interrupted run leaves no queue whose defaults drop messages.
+/// Applies the settings, then the consumer. A new queue is created with all its settings at once,
+/// so that an interrupted run leaves no queue whose defaults drop messages.
 pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Result<(), Failure> {
     let ProposedChange { settings, consumer } = proposed_change(project, step)?;
     let name = queue_name(&step.name)?;
@@ -152,8 +156,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
     if step.change == Change::Created {
         let mut settings = settings.clone();
         if !project.queues.contains_key(&step.name) {
-            // The file names this queue only as a dead-letter queue. It buries messages that fail again instead of
-            // dropping them.
+            // The file names this queue only as a dead-letter queue. It buries messages that fail
+            // again instead of dropping them.
             settings.exhausted = Some(Exhausted::Bury);
             settings.sqs = project.has_sqs_source(&step.name).then(Default::default);
         }
@@ -183,8 +187,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
             }
         })?;
         step.secret = response.parse()?.secret;
-        // Setting a webhook gives an unlimited queue a default concurrency. Remove that if the file declares
-        // `unlimited`.
+        // Setting a webhook gives an unlimited queue a default concurrency. Remove that if the file
+        // declares `unlimited`.
         let declared = project
             .queues
             .get(&step.name)
@@ -194,8 +198,8 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
                 concurrency: Some(None),
                 ..ChangedSettings::default()
             };
-            // This is only a warning, because an error would lose the step's report, which has the only copy of the
-            // secret.
+            // This is only a warning, because an error would lose the step's report, which has the
+            // only copy of the secret.
             if let Err(error) = client.call(&PatchQueue::request(name, settings)) {
                 let (name, reason) = (&step.name, error.failure.message);
                 notice(&format!(

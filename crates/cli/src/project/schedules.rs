@@ -32,7 +32,8 @@ struct CurrentSchedule {
     url: Option<String>,
 }
 
-/// Encodes the file's fields as JSON, with the current values of those that it omits, because a PUT would reset them.
+/// Encodes the file's fields as JSON, with the current values of those that it omits, because a PUT
+/// would reset them.
 fn merge(fields: &Map<String, Value>, current: Option<&Schedule>) -> serde_json::Result<String> {
     // Raw values preserve numbers of any length in the current body.
     let mut merged = BTreeMap::new();
@@ -102,7 +103,8 @@ pub(super) fn plan(
             let mut step = Step::diff(name, Map::new(), &json!({}));
             let reason = "its time is in the past";
             step.skipped = Some(reason);
-            // There is no warning if the cluster has a one-time schedule of this name that has already run.
+            // There is no warning if the cluster has a one-time schedule of this name that has
+            // already run.
             if current.is_none_or(|existing| {
                 existing.at.is_none() || existing.paused || !existing.next.is_empty()
             }) {

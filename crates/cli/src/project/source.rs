@@ -121,8 +121,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Converts a TOML value to JSON. Datetimes become strings. Returns `None` if it contains a number that is out of range
-/// or not finite.
+/// Converts a TOML value to JSON. Datetimes become strings. Returns `None` if it contains a number
+/// that is out of range or not finite.
 fn to_json(value: &DeValue<'_>) -> Option<Value> {
     Some(match value {
         DeValue::String(text) => text.to_string().into(),
@@ -148,7 +148,8 @@ fn to_json(value: &DeValue<'_>) -> Option<Value> {
 }
 
 impl Location {
-    /// Formats the file and the line of `key`, or of the table if it has no such key. `rate.starts` counts as `rate`.
+    /// Formats the file and the line of `key`, or of the table if it has no such key. `rate.starts`
+    /// counts as `rate`.
     pub(super) fn position(&self, key: &str) -> String {
         let mut lines = key.split('.').filter_map(|part| self.keys.get(part));
         format!("{}: line {}", self.path, lines.next().unwrap_or(&self.line))
@@ -158,8 +159,8 @@ impl Location {
         Failure::new(Exit::Usage, format!("{}: {reason}", self.position(key)))
     }
 
-    /// Prefixes an API error with the position of its field and with `subject`. Transient errors and those without an
-    /// API code are left unchanged.
+    /// Prefixes an API error with the position of its field and with `subject`. Transient errors
+    /// and those without an API code are left unchanged.
     pub(super) fn locate(&self, subject: &str, error: ClientError) -> Failure {
         if error.code().is_none() || error.is_transient() {
             return error.failure;

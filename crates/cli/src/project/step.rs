@@ -48,8 +48,9 @@ pub(super) enum Change {
 /// Whether applying `desired` would change the value of `key`.
 fn differs(key: &str, desired: &Value, current: &Value) -> bool {
     match (key, desired) {
-        // A queue without SQS settings always changes if the file declares it for SQS. For the three objects below,
-        // omitted parts keep their values. Everything else is replaced as a whole.
+        // A queue without SQS settings always changes if the file declares it for SQS. For the
+        // three objects below, omitted parts keep their values. Everything else is replaced as a
+        // whole.
         (SQS, _) if current.is_null() => true,
         ("per_key" | CONSUMER | SQS, Value::Object(parts)) => {
             parts.iter().any(|(name, part)| *part != current[name])
@@ -66,7 +67,8 @@ impl Step {
             .map_or(Ok(()), |_| check_secret_printed())
     }
 
-    /// Compares the desired settings with `current`, which is null if the queue or schedule does not exist.
+    /// Compares the desired settings with `current`, which is null if the queue or schedule does
+    /// not exist.
     pub(super) fn diff(name: &str, desired: Map<String, Value>, current: &Value) -> Self {
         let settings = desired
             .into_iter()
@@ -93,7 +95,8 @@ impl Step {
         }
     }
 
-    /// Masks the values of webhook headers, because they are often credentials and reports end up in CI logs.
+    /// Masks the values of webhook headers, because they are often credentials and reports end up
+    /// in CI logs.
     pub(super) fn hide_header_values(&mut self) {
         let changes = self.settings.get_mut(CONSUMER).into_iter();
         for consumer in changes.flat_map(|change| [&mut change.before, &mut change.after]) {

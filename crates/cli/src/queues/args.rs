@@ -49,7 +49,8 @@ pub enum QueuesCommand {
     ///
     /// Omitted settings keep their values. A plain tube is converted to a managed queue.
     Set {
-        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that prefix.
+        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that
+        /// prefix.
         queue: String,
         #[command(flatten)]
         confirm: ConfirmArgs,
@@ -95,8 +96,9 @@ pub enum QueuesCommand {
     Search(SearchArgs),
     /// Send finished messages again, as new messages.
     ///
-    /// The queue must keep history. A copy has the same body, key, labels and priority, and the label `resent_from`. With
-    /// --state, the matching messages are sent oldest first, except those that were already resent.
+    /// The queue must keep history. A copy has the same body, key, labels and priority, and the
+    /// label `resent_from`. With --state, the matching messages are sent oldest first, except those
+    /// that were already resent.
     Resend(ResendArgs),
     /// List the workers of queues and plain tubes, and the messages that they hold.
     Workers {
@@ -112,7 +114,8 @@ pub enum QueuesCommand {
     ///
     /// Messages can still be sent to it.
     Pause {
-        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that prefix.
+        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that
+        /// prefix.
         queue: String,
         /// Length of the pause: seconds, or 5m, 2h, 7d. Default: until resumed.
         #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
@@ -122,7 +125,8 @@ pub enum QueuesCommand {
     },
     /// Resume deliveries from a queue.
     Resume {
-        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that prefix.
+        /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that
+        /// prefix.
         queue: String,
         #[command(flatten)]
         api: ApiArgs,
@@ -150,8 +154,8 @@ pub enum QueuesCommand {
         #[arg(long, value_name = "N", default_value_t = 1,
               value_parser = clap::value_parser!(u32).range(1..=100))]
         max: u32,
-        /// Visibility timeout, after which a message is delivered again: seconds, or 5m, 2h. Default: the queue's
-        /// processing timeout.
+        /// Visibility timeout, after which a message is delivered again: seconds, or 5m, 2h.
+        /// Default: the queue's processing timeout.
         #[arg(long, alias = "visibility-timeout", value_name = "TIME", value_parser = seconds)]
         timeout: Option<u32>,
         /// How long to wait for a message, up to 60s.
@@ -206,7 +210,8 @@ pub enum QueuesCommand {
     },
     /// Count the dead letters of a queue by cause.
     ///
-    /// A cause is an error text with each number and ID, except status codes, replaced by `#`. Pass it to --cause of `retry`, `move` or `purge`.
+    /// A cause is an error text with each number and ID, except status codes, replaced by `#`. Pass
+    /// it to --cause of `retry`, `move` or `purge`.
     Causes {
         /// Queue in which the messages failed.
         queue: String,
@@ -229,15 +234,16 @@ pub enum QueuesCommand {
     },
     /// Retry the dead letters of a queue, or run its pending retries now.
     ///
-    /// Dead letters include its buried messages and its messages in the dead-letter queue. The failure count of each
-    /// message is reset.
+    /// Dead letters include its buried messages and its messages in the dead-letter queue. The
+    /// failure count of each message is reset.
     Retry {
         /// Queue in which the messages failed.
         queue: String,
         /// Retry the messages in this state.
         #[arg(long, value_enum, default_value_t = RetryState::Dead, conflicts_with = "ids")]
         state: RetryState,
-        /// With --state delayed, also deliver messages now that were sent with a delay and have had no attempt yet.
+        /// With --state delayed, also deliver messages now that were sent with a delay and have had
+        /// no attempt yet.
         #[arg(long, requires = "state", conflicts_with = "ids")]
         include_scheduled: bool,
         #[command(flatten)]
@@ -330,8 +336,8 @@ fn range(text: &str) -> Result<Range, String> {
 /// Flags that filter messages.
 #[derive(Debug, Args)]
 pub struct FilterArgs {
-    /// Match only this state. Default: ready when listing; dead with --error or --cause; otherwise all states except in
-    /// flight, which cannot be moved or deleted.
+    /// Match only this state. Default: ready when listing; dead with --error or --cause; otherwise
+    /// all states except in flight, which cannot be moved or deleted.
     #[arg(long, value_enum)]
     pub state: Option<State>,
     /// Match only messages with this key.
@@ -407,8 +413,8 @@ pub(super) struct MatchArgs {
     labels: Vec<String>,
     #[command(flatten)]
     errors: ErrorArgs,
-    /// Match only messages that finished since this time: 2027-01-04T10:00:00Z, or 2h for two hours ago. For unfinished
-    /// messages, the time of sending counts.
+    /// Match only messages that finished since this time: 2027-01-04T10:00:00Z, or 2h for two hours
+    /// ago. For unfinished messages, the time of sending counts.
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<Timestamp>,
     /// As --since, but before this time.
@@ -467,8 +473,8 @@ pub struct SendArgs {
     pub queue: String,
     /// Message body, as JSON. Default: standard input.
     pub message: Option<String>,
-    /// Send each line of standard input as a message. A file is validated completely before anything is sent; from a
-    /// pipe that stays open, lines are sent as they arrive.
+    /// Send each line of standard input as a message. A file is validated completely before
+    /// anything is sent; from a pipe that stays open, lines are sent as they arrive.
     #[arg(long, conflicts_with = "message")]
     pub lines: bool,
     /// Send the bytes unchanged, even if they are empty, not JSON or not UTF-8.
@@ -480,7 +486,8 @@ pub struct SendArgs {
     /// Priority; lower values are delivered first. Default: 1024.
     #[arg(long, value_name = "N")]
     pub priority: Option<u32>,
-    /// Message group, to which the --per-key-… settings of the queue apply (FIFO order, concurrency and fairness).
+    /// Message group, to which the --per-key-… settings of the queue apply (FIFO order, concurrency
+    /// and fairness).
     #[arg(long)]
     pub key: Option<String>,
     /// Label for filtering. Can be repeated.
@@ -541,8 +548,8 @@ impl MatchArgs {
 
 impl FilterArgs {
     pub(super) fn state(&self) -> Option<MessageState> {
-        // A filter by error defaults to dead messages. Otherwise purging a cause would delete pending retries and miss
-        // the dead-letter queue.
+        // A filter by error defaults to dead messages. Otherwise purging a cause would delete
+        // pending retries and miss the dead-letter queue.
         let by_error = (!self.errors.conditions().is_empty()).then_some(State::Dead);
         self.state.or(by_error).map(Into::into)
     }

@@ -1,5 +1,5 @@
-//! `trellis queues retry`, `redrive`, `move` and `purge`, and `trellis tubes clear`. Messages are selected first, so
-//! later arrivals are never affected.
+//! `trellis queues retry`, `redrive`, `move` and `purge`, and `trellis tubes clear`. Messages are
+//! selected first, so later arrivals are never affected.
 
 use std::{
     collections::HashSet,
@@ -36,7 +36,8 @@ pub(crate) struct BulkAction<'a> {
     verb: Verb,
     /// The queue that receives moved messages.
     target: Option<&'a str>,
-    /// The verb before the count, as in `delete 3 messages of emails`. `suffix` follows the queue's name.
+    /// The verb before the count, as in `delete 3 messages of emails`. `suffix` follows the queue's
+    /// name.
     prefix: &'static str,
     suffix: &'a str,
     /// The verb in the report, as in `deleted: 3 messages`.
@@ -93,7 +94,8 @@ pub(super) fn move_to(
     if queue == target {
         return Err(Failure::new(Exit::Usage, "--to must name another queue"));
     }
-    // Check that the target exists, because the cluster would create a plain tube for a mistyped name.
+    // Check that the target exists, because the cluster would create a plain tube for a mistyped
+    // name.
     match common.connect()?.queue(target) {
         Ok(None) => return Err(ClientError::from(Problem::no_queue(target)).into()),
         // A token may send to a queue that it cannot read.
@@ -110,8 +112,8 @@ pub(super) fn move_to(
     action.apply(queue, ids, selection_for(filter)?, confirm, common)
 }
 
-/// Runs `trellis queues retry --state delayed`. A selection cannot tell a pending retry from a message that was sent
-/// with a delay, so the messages are listed and then named by ID.
+/// Runs `trellis queues retry --state delayed`. A selection cannot tell a pending retry from a
+/// message that was sent with a delay, so the messages are listed and then named by ID.
 pub(super) fn retry_delayed(
     queue: &str,
     include_scheduled: bool,
@@ -263,8 +265,9 @@ impl BulkAction<'_> {
             ]
             .map(Some),
         };
-        // The lists are in order of priority, so the oldest message of a key may come last. If a redrive finds messages
-        // with keys, it therefore reads all pages and sorts them by when they became dead letters.
+        // The lists are in order of priority, so the oldest message of a key may come last. If a
+        // redrive finds messages with keys, it therefore reads all pages and sorts them by when
+        // they became dead letters.
         let (mut found, mut has_keys) = (Vec::new(), false);
         for &state in states {
             let mut query = MessageQuery {

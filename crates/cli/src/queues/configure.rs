@@ -214,7 +214,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Describes a queue's change, as in `created: max_retries 5`, `changed: max_retries 3 -> 5` or `unchanged`.
+    /// Describes a queue's change, as in `created: max_retries 5`, `changed: max_retries 3 -> 5` or
+    /// `unchanged`.
     fn describe(&self, queue: &PlannedQueue, after: &Value) -> String {
         let (requested, is_new) = (json!(self.changes), queue.before.is_null());
         let before = &queue.before;
@@ -246,8 +247,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Creates the dead-letter queue if that is planned, and returns its name if this call created it. The new queue
-    /// buries messages that fail again.
+    /// Creates the dead-letter queue if that is planned, and returns its name if this call created
+    /// it. The new queue buries messages that fail again.
     fn create_dead_letter_queue(&self) -> Result<Option<&'a str>, Failure> {
         let Some(name) = self.dead_letter_queue else {
             return Ok(None);
@@ -278,8 +279,9 @@ impl<'a> Plan<'a> {
         ))
     }
 
-    /// Builds the error for a write that failed after the checks passed. It first tries to delete a newly created
-    /// dead-letter queue that is still `unused`. The error says which changes were already made.
+    /// Builds the error for a write that failed after the checks passed. It first tries to delete a
+    /// newly created dead-letter queue that is still `unused`. The error says which changes were
+    /// already made.
     fn on_write_failed(&self, error: ClientError, done: usize, unused: Option<&str>) -> Failure {
         let name = &self.queues[done].name;
         let mut failure = if error.has_code(Code::Conflict) && self.only_new {
@@ -287,8 +289,8 @@ impl<'a> Plan<'a> {
         } else {
             error.into_write_failure().context(name)
         };
-        // Deleting is safe even if the write took effect, because the cluster does not delete a queue that is in use or
-        // has messages.
+        // Deleting is safe even if the write took effect, because the cluster does not delete a
+        // queue that is in use or has messages.
         if let Some(unused) = unused
             && !queue_name(unused)
                 .is_ok_and(|name| self.client.call(&DeleteQueue::request(name, ())).is_ok())

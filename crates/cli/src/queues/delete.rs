@@ -27,7 +27,8 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
     let show = ShowQueue::request(name.clone(), ());
     let mut queue = client.call(&show)?.parse()?;
     let mut selection = None;
-    // The messages are selected before the prompt, so that only those that the operator confirms are deleted.
+    // The messages are selected before the prompt, so that only those that the operator confirms
+    // are deleted.
     if backlog(&queue) > 0 && queue.managed && !confirm.dry_run {
         selection = Some(select(&client, &name)?);
         queue = client.call(&show)?.parse()?;
@@ -61,8 +62,8 @@ pub(super) fn delete(name: &str, confirm: &ConfirmArgs, args: &ApiArgs) -> Resul
     Ok(())
 }
 
-/// Refuses what the cluster would refuse, before a dry run or a prompt. Nodes of earlier releases delete the
-/// messages before they notice that a dead-letter queue is in use.
+/// Refuses what the cluster would refuse, before a dry run or a prompt. Nodes of earlier releases
+/// delete the messages before they notice that a dead-letter queue is in use.
 fn check_deletable(client: &Client, queue: &Queue) -> Result<(), Failure> {
     let name = &queue.name;
     if !queue.managed {
@@ -92,8 +93,8 @@ fn select(client: &Client, name: &TubeName) -> Result<String, Failure> {
     Ok(client.call(&select)?.parse()?.selection)
 }
 
-/// Deletes a queue with the selected messages, and returns their number. If new messages arrive, it selects again up to
-/// `retries` times.
+/// Deletes a queue with the selected messages, and returns their number. If new messages arrive, it
+/// selects again up to `retries` times.
 fn delete_with_messages(
     client: &Client,
     name: &TubeName,

@@ -23,7 +23,8 @@ use crate::{
     output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
 
-/// Whether the argument of `queues show` is a message ID. The name of an existing queue takes precedence.
+/// Whether the argument of `queues show` is a message ID. The name of an existing queue takes
+/// precedence.
 pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
     if parse_id("id", name).is_err() {
         return Ok(false);

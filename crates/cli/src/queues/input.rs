@@ -10,7 +10,8 @@ use std::{
 
 use rustix::fs::{FileType, fstat};
 
-/// Input that ends within this time of its first byte forms one block, which is validated before any of it is sent.
+/// Input that ends within this time of its first byte forms one block, which is validated before
+/// any of it is sent.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// How long lines are collected for each block after the first.
 const WAIT: Duration = Duration::from_millis(100);
@@ -56,7 +57,8 @@ impl StdinBlocks {
     pub(super) fn next_block(&mut self) -> io::Result<Vec<u8>> {
         let mut started = None;
         loop {
-            // A regular file is read as one block. So is UTF-16, which cannot be split at a line-feed byte.
+            // A regular file is read as one block. So is UTF-16, which cannot be split at a
+            // line-feed byte.
             let reads_to_end =
                 self.is_file || matches!(self.pending[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
             let remaining = self

@@ -55,8 +55,8 @@ pub fn list(
     Ok(())
 }
 
-/// Runs `trellis queues dead-letters`. It lists the queue's own dead letters, and then those that it holds for other
-/// queues, which the API lists as ready.
+/// Runs `trellis queues dead-letters`. It lists the queue's own dead letters, and then those that
+/// it holds for other queues, which the API lists as ready.
 pub(super) fn dead_letters(
     queue: &str,
     errors: &ErrorArgs,

@@ -78,7 +78,8 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
     Ok(())
 }
 
-/// Resends all matching messages. They are collected first, so that a copy that is dropped at once is not sent again.
+/// Resends all matching messages. They are collected first, so that a copy that is dropped at once
+/// is not sent again.
 fn resend_matching(client: &Client, queue: &TubeName, args: &ResendArgs) -> Result<(), Failure> {
     let query = args.conditions.query(args.state.as_deref())?;
     // A copy is sent after its original has finished, so none precedes the period.
@@ -145,8 +146,8 @@ fn resend_matching(client: &Client, queue: &TubeName, args: &ResendArgs) -> Resu
     Ok(())
 }
 
-/// Reads all pages of a search. Returns the coverage of the history, and the number of messages that could not be
-/// searched for a text.
+/// Reads all pages of a search. Returns the coverage of the history, and the number of messages
+/// that could not be searched for a text.
 fn for_each_match(
     client: &Client,
     queue: &TubeName,

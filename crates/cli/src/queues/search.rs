@@ -27,7 +27,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most queues without history that the output names.
 const NAMED_QUEUES_MAX: usize = 10;
 
-/// The results of a search in several queues. Its cursor is a queue's name, a colon and that queue's cursor.
+/// The results of a search in several queues. Its cursor is a queue's name, a colon and that
+/// queue's cursor.
 #[derive(Default, Serialize)]
 struct CombinedResults {
     messages: Vec<Message>,
@@ -187,7 +188,8 @@ fn format_results(
         text += &format!("{count} could not be searched, because the body was not kept\n");
     }
     text += coverage;
-    // The cursor of several queues contains a name, which may have characters that a shell interprets.
+    // The cursor of several queues contains a name, which may have characters that a shell
+    // interprets.
     text.extend(next.map(|next| {
         if next.contains(':') {
             format!("next page: --cursor '{next}'\n")

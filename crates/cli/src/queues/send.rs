@@ -153,8 +153,8 @@ impl<'a> Sender<'a> {
             labels: parse_labels(&args.labels)?,
             client: args.common.connect()?,
             queue: queue_name(&args.queue)?,
-            // With an idempotency key, JSON is sent trimmed as in earlier releases, because a repeated request must be
-            // identical whichever release sends or receives it.
+            // With an idempotency key, JSON is sent trimmed as in earlier releases, because a
+            // repeated request must be identical whichever release sends or receives it.
             keeps_whitespace: args.raw || args.idempotency_key.is_none(),
         })
     }
@@ -194,7 +194,8 @@ impl<'a> Sender<'a> {
         Ok(())
     }
 
-    /// Sends a block in batches. An error states which lines were sent, so that the user can send the rest.
+    /// Sends a block in batches. An error states which lines were sent, so that the user can send
+    /// the rest.
     fn send_block(
         &mut self,
         bodies: &[Body<'_>],
@@ -314,7 +315,8 @@ mod tests {
 
     use super::*;
 
-    /// The server binds an idempotency key to the request's bytes, so a retry after a CLI upgrade must not change them.
+    /// The server binds an idempotency key to the request's bytes, so a retry after a CLI upgrade
+    /// must not change them.
     #[test]
     fn an_idempotent_send_has_the_encoding_of_release_1f0abf3() {
         #[derive(Parser)]

@@ -1,4 +1,5 @@
-//! Flags and display of queue settings. Patterns here have no `..`, so a new setting does not compile until it is handled.
+//! Flags and display of queue settings. Patterns here have no `..`, so a new setting does not
+//! compile until it is handled.
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -25,7 +26,8 @@ pub struct SettingsArgs {
     /// Maximum number of retries, or `unlimited`. Default: 3, which allows four attempts.
     #[arg(long, value_name = "N", value_parser = limit)]
     max_retries: Option<Limit<u64>>,
-    /// Delay after the first failure, doubled after each further one: seconds, or 5m, 2h. Default: 5.
+    /// Delay after the first failure, doubled after each further one: seconds, or 5m, 2h.
+    /// Default: 5.
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     retry_delay: Option<u32>,
     /// Maximum retry delay. Default: 12h.
@@ -40,11 +42,12 @@ pub struct SettingsArgs {
     /// Stop using a dead-letter queue.
     #[arg(long, conflicts_with = "dead_letter_queue")]
     no_dead_letter_queue: bool,
-    /// What happens to messages that exhaust their retries if there is no dead-letter queue. Default: drop, or bury for
-    /// a tube that already had jobs.
+    /// What happens to messages that exhaust their retries if there is no dead-letter queue.
+    /// Default: drop, or bury for a tube that already had jobs.
     #[arg(long, value_enum, value_name = "END")]
     exhausted: Option<Exhausted>,
-    /// Visibility timeout for HTTP workers that do not request their own: seconds, or 5m, 2h. Default: 30.
+    /// Visibility timeout for HTTP workers that do not request their own: seconds, or 5m, 2h.
+    /// Default: 30.
     #[arg(long, alias = "visibility-timeout", value_name = "TIME", value_parser = seconds)]
     processing_timeout: Option<u32>,
     /// Discard messages that wait longer than this: seconds, or 2h, 7d. Default: `unlimited`.
@@ -53,10 +56,12 @@ pub struct SettingsArgs {
     /// Maximum number of messages, above which sends are refused. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     max_messages: Option<Limit<u64>>,
-    /// Maximum total size of the bodies, such as 10MiB, above which sends are refused. Default: `unlimited`.
+    /// Maximum total size of the bodies, such as 10MiB, above which sends are refused. Default:
+    /// `unlimited`.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Limit<u64>>,
-    /// Daily quota of sends, deliveries and settlements, above which sends are refused. Default: `unlimited`.
+    /// Daily quota of sends, deliveries and settlements, above which sends are refused. Default:
+    /// `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     ops_per_day: Option<Limit<u64>>,
     /// Maximum number of messages in flight. Default: `unlimited`.
@@ -68,24 +73,26 @@ pub struct SettingsArgs {
     /// Maximum number of messages in flight per key. Default: `unlimited`.
     #[arg(long, value_name = "N", value_parser = limit)]
     per_key_concurrency: Option<Limit<u64>>,
-    /// Deliver the messages of each key in FIFO order, each after its predecessor is done or dead. Disable with
-    /// --per-key-ordered=false.
+    /// Deliver the messages of each key in FIFO order, each after its predecessor is done or dead.
+    /// Disable with --per-key-ordered=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     per_key_ordered: Option<bool>,
-    /// Serve keys in round-robin order, regardless of their backlog. Disable with --per-key-fair=false.
+    /// Serve keys in round-robin order, regardless of their backlog. Disable with
+    /// --per-key-fair=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     per_key_fair: Option<bool>,
     /// Refuse new messages. Reopen the queue with --closed=false.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     closed: Option<bool>,
-    /// Keep finished messages and every attempt for this long, such as 24h. Default: `off`, which deletes the history.
+    /// Keep finished messages and every attempt for this long, such as 24h. Default: `off`, which
+    /// deletes the history.
     #[arg(long, value_name = "TIME", value_parser = history)]
     history: Option<Limit<u32>>,
     /// Maximum size of the history; the oldest part is deleted first. Default: 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     history_bytes: Option<u64>,
-    /// Make it a queue for SQS clients: unlimited retries without a delay, and FIFO order if its name ends with .fifo.
-    /// A new queue also gets the retention of SQS, 4 days.
+    /// Make it a queue for SQS clients: unlimited retries without a delay, and FIFO order if its
+    /// name ends with .fifo. A new queue also gets the retention of SQS, 4 days.
     #[arg(long)]
     sqs: bool,
     /// Set an SQS attribute, such as VisibilityTimeout=60. Implies --sqs. Can be repeated.
@@ -117,7 +124,8 @@ impl SettingsArgs {
         for (name, value) in &self.sqs_attribute {
             let invalid = |detail| Problem::malformed("sqs", detail);
             let translate = |queue: &String| sqs_attributes::translate(queue, name, &json!(value));
-            // The translation validates the attribute against each queue's name, but its result is the same for all.
+            // The translation validates the attribute against each queue's name, but its result is
+            // the same for all.
             let translated: Result<Vec<_>, _> = queues.iter().map(translate).collect();
             let translated = translated.map_err(invalid)?.pop().unwrap_or_default();
             sqs_attributes::merge(&mut settings, name, translated).map_err(invalid)?;
@@ -188,7 +196,8 @@ impl SettingsArgs {
     }
 }
 
-/// Converts a limit to `u32`. An overflow is reported like other out-of-range settings, not as a usage error.
+/// Converts a limit to `u32`. An overflow is reported like other out-of-range settings, not as a
+/// usage error.
 fn narrow_to_u32(name: &str, flag: Option<Limit<u64>>) -> Result<Option<Limit<u32>>, Problem> {
     let convert = |value: u64| {
         u32::try_from(value).map_err(|_| {

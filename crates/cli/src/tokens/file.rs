@@ -51,12 +51,13 @@ impl<'a> TokenFile<'a> {
         })
     }
 
-    /// Removes a token. The file is rewritten in place, which keeps its owner and mode, and is visible in containers
-    /// that mount it.
+    /// Removes a token. The file is rewritten in place, which keeps its owner and mode, and is
+    /// visible in containers that mount it.
     pub(super) fn remove(self, id: &str) -> Result<(), Failure> {
         let text = remove_entry(&self.text, &self.entries, id)
             .map_err(|reason| failure(self.path, Exit::Failed, reason))?;
-        // The new text is padded to the old length, so that the file is valid even if it is read before the truncation.
+        // The new text is padded to the old length, so that the file is valid even if it is read
+        // before the truncation.
         let padded = text.clone() + &"\n".repeat(self.text.len() - text.len());
         self.file
             .write_all_at(padded.as_bytes(), 0)
@@ -102,7 +103,8 @@ fn parse(text: &str) -> Result<Vec<Entry>, String> {
         .ok_or_else(|| "each [[token]] needs an id, a name and rights".to_owned())
 }
 
-/// Returns the text without the entry `id`. Other entries, and comments outside this one, are unchanged.
+/// Returns the text without the entry `id`. Other entries, and comments outside this one, are
+/// unchanged.
 fn remove_entry(text: &str, entries: &[Entry], id: &str) -> Result<String, String> {
     let mut text = text.to_owned();
     for entry in entries.iter().rev().filter(|entry| entry.id == id) {

@@ -90,8 +90,8 @@ pub fn revoke(token: &str, file: Option<&Path>, common: &CommonArgs) -> Result<(
     Ok(())
 }
 
-/// Returns the ID of the token whose ID or name is `wanted`, among `(id, name)` pairs. Fails if there is none, or the
-/// name is ambiguous.
+/// Returns the ID of the token whose ID or name is `wanted`, among `(id, name)` pairs. Fails if
+/// there is none, or the name is ambiguous.
 fn find_token_id(wanted: &str, tokens: Vec<(&str, &str)>, source: &str) -> Result<String, Failure> {
     if tokens.iter().any(|(id, _)| *id == wanted) {
         return Ok(wanted.to_owned());

@@ -1,9 +1,10 @@
-//! `trellis worker`: runs a shell command for each message. The body is its standard input, and its exit code is the
-//! outcome.
+//! `trellis worker`: runs a shell command for each message. The body is its standard input, and its
+//! exit code is the outcome.
 //!
-//! There is one thread for each queue and unit of `--concurrency`. It pulls a message with a long poll, renews the
-//! lease while the command runs, and then settles the message. Pulls and settlements are retried during an outage. If a
-//! thread gets a permanent error, the others finish their commands and the worker exits.
+//! There is one thread for each queue and unit of `--concurrency`. It pulls a message with a long
+//! poll, renews the lease while the command runs, and then settles the message. Pulls and
+//! settlements are retried during an outage. If a thread gets a permanent error, the others finish
+//! their commands and the worker exits.
 
 mod process;
 mod retry;
@@ -38,14 +39,15 @@ use retry::call_with_retries;
 use script::{Outcome, Script};
 use shutdown::Shutdown;
 
-/// The length of a message's lease, which is renewed while the command runs. If this machine fails, the message is
-/// redelivered after this time.
+/// The length of a message's lease, which is renewed while the command runs. If this machine fails,
+/// the message is redelivered after this time.
 const LEASE_SECONDS: u32 = 60;
 const RENEW_INTERVAL: Duration = Duration::from_secs(LEASE_SECONDS as u64 / 3);
-/// The long-poll time, which bounds how long an idle worker takes to shut down, provided that its node responds.
+/// The long-poll time, which bounds how long an idle worker takes to shut down, provided that its
+/// node responds.
 const WAIT_SECONDS: u32 = 5;
-/// How long to wait for a node's response. It is longer than the long poll, but short enough to settle on another node
-/// before the lease expires.
+/// How long to wait for a node's response. It is longer than the long poll, but short enough to
+/// settle on another node before the lease expires.
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `trellis worker`.
@@ -54,17 +56,18 @@ pub struct WorkerArgs {
     /// Queue to consume. Can be repeated.
     #[arg(long = "queue", required = true, value_name = "QUEUE")]
     queues: Vec<String>,
-    /// Command to run with `sh -c` for each message. It reads the body from standard input, with TRELLIS_QUEUE,
-    /// TRELLIS_MESSAGE_ID and TRELLIS_ATTEMPT set. Exit code 0 acknowledges the message; any other reports a failure.
-    /// It inherits the worker's environment, including TRELLIS_TOKEN. TRACEPARENT is set if the message has a trace.
+    /// Command to run with `sh -c` for each message. It reads the body from standard input, with
+    /// TRELLIS_QUEUE, TRELLIS_MESSAGE_ID and TRELLIS_ATTEMPT set. Exit code 0 acknowledges the
+    /// message; any other reports a failure. It inherits the worker's environment, including
+    /// TRELLIS_TOKEN. TRACEPARENT is set if the message has a trace.
     #[arg(long, value_name = "COMMAND")]
     exec: String,
     /// Maximum number of concurrent commands per queue.
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u16).range(1..=100))]
     concurrency: u16,
-    /// Time after which a command counts as failed and gets SIGTERM, followed by SIGKILL after 5 seconds. 0 means no
-    /// limit.
+    /// Time after which a command counts as failed and gets SIGTERM, followed by SIGKILL after 5
+    /// seconds. 0 means no limit.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = age)]
     time_limit: Limit<u32>,
     /// Name of this worker in `queues workers` and in history. Default: HOSTNAME:PID.
@@ -74,8 +77,8 @@ pub struct WorkerArgs {
     endpoint: ApiArgs,
 }
 
-/// Runs until SIGTERM, SIGINT or SIGHUP, then lets running commands finish. A second signal kills them and releases
-/// their messages.
+/// Runs until SIGTERM, SIGINT or SIGHUP, then lets running commands finish. A second signal kills
+/// them and releases their messages.
 pub fn run(args: &WorkerArgs) -> Result<(), Failure> {
     let name = args.name.clone().unwrap_or_else(default_name);
     let cluster = Arc::new(
@@ -190,8 +193,9 @@ impl Worker {
         let call =
             |key| call_with_retries(&self.cluster, &request, key, || self.shutdown.is_draining());
         let response = match call(Some(&key)) {
-            // A cluster whose memory is full cannot store idempotency keys, but workers must continue in order to free
-            // memory. If the response to this pull without a key is lost, the message waits until its lease expires.
+            // A cluster whose memory is full cannot store idempotency keys, but workers must
+            // continue in order to free memory. If the response to this pull without a key is lost,
+            // the message waits until its lease expires.
             Err(error) if error.has_code(Code::MemoryFull) => call(None)?,
             result => result?,
         };
@@ -237,8 +241,8 @@ impl Worker {
                 });
             }
         }
-        // The settlement is retried even during shutdown, so that finished work is not repeated. Settling is
-        // idempotent.
+        // The settlement is retried even during shutdown, so that finished work is not repeated.
+        // Settling is idempotent.
         let request = SettleMessages::request(self.queue.clone(), settle);
         call_with_retries(&self.cluster, &request, None, || false)?;
         Ok(())

@@ -12,17 +12,18 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The watchdog's shell script. It reads a process group ID, and kills that group when its standard input closes, which
-/// the kernel does however the worker ends. A parent-death signal would reach only the command's shell, not the
-/// programs that it has started.
+/// The watchdog's shell script. It reads a process group ID, and kills that group when its standard
+/// input closes, which the kernel does however the worker ends. A parent-death signal would reach
+/// only the command's shell, not the programs that it has started.
 const WATCHDOG: &str =
     r#"trap '' HUP INT TERM; read group || exit; read rest; kill -s KILL -- "-$group""#;
 
-/// Runs its argument once it has read an empty line, which the worker sends after it has informed the watchdog. A worker
-/// that dies before then leaves no command running.
+/// Runs its argument once it has read an empty line, which the worker sends after it has informed
+/// the watchdog. A worker that dies before then leaves no command running.
 const START_WHEN_WATCHED: &str = r#"read -r trellis_start && exec sh -c "$1""#;
 
-/// Returns the command that runs a shell script in a [`ProcessGroup`]. Its standard input is a pipe.
+/// Returns the command that runs a shell script in a [`ProcessGroup`]. Its standard input is a
+/// pipe.
 pub(super) fn shell_command(script: &str) -> Command {
     let mut command = Command::new("sh");
     command
@@ -47,7 +48,8 @@ impl ProcessGroup {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // The watchdog gets its own group, so that it survives a supervisor that kills the worker's whole group.
+            // The watchdog gets its own group, so that it survives a supervisor that kills the
+            // worker's whole group.
             .process_group(0)
             .spawn();
         let mut watchdog = Watchdog(watchdog?);
@@ -67,10 +69,12 @@ impl ProcessGroup {
     /// Sends SIGTERM to the group, and SIGKILL to what is left of it after `grace`.
     pub(super) fn terminate(&mut self, grace: Duration) {
         let (group, started) = (Pid::from_child(&self.leader), Instant::now());
-        // The signals fail if the group has already ended, or has only processes of other users left.
+        // The signals fail if the group has already ended, or has only processes of other users
+        // left.
         let _ = kill_process_group(group, Signal::TERM);
         while started.elapsed() < grace {
-            // A shell exits at once, while the programs that it has started may still be cleaning up.
+            // A shell exits at once, while the programs that it has started may still be cleaning
+            // up.
             let has_exited = matches!(self.leader.try_wait(), Ok(Some(_)));
             if has_exited && test_kill_process_group(group).is_err() {
                 return;
@@ -88,7 +92,8 @@ fn write_line(child: &mut Child, line: &str) -> io::Result<()> {
 }
 
 impl Drop for Watchdog {
-    /// Kills the watchdog before its input closes, so that it spares the background processes of a finished command.
+    /// Kills the watchdog before its input closes, so that it spares the background processes of a
+    /// finished command.
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

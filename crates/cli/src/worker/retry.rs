@@ -17,8 +17,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// Sends a request, and retries transient errors with exponential backoff. Returns `None` if `is_cancelled` ends the
-/// retries.
+/// Sends a request, and retries transient errors with exponential backoff. Returns `None` if
+/// `is_cancelled` ends the retries.
 pub(super) fn call_with_retries<O: Operation>(
     client: &Client,
     request: &Request<O>,

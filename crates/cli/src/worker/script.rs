@@ -37,8 +37,8 @@ pub(super) struct Script {
 pub(super) enum Outcome {
     /// The command exited with code 0.
     Done,
-    /// The command failed, timed out or could not be run. The text is the error to report, which after an exit includes
-    /// the end of standard error.
+    /// The command failed, timed out or could not be run. The text is the error to report, which
+    /// after an exit includes the end of standard error.
     Failed(String),
     /// The worker is shutting down, so the command was killed or not started.
     Stopped,
@@ -47,7 +47,8 @@ pub(super) enum Outcome {
 }
 
 impl Script {
-    /// Runs the command for a message. `renew` extends the lease and returns whether it is still valid.
+    /// Runs the command for a message. `renew` extends the lease and returns whether it is still
+    /// valid.
     pub(super) fn run(
         &self,
         queue: &str,
@@ -122,7 +123,8 @@ impl Script {
     }
 }
 
-/// Returns the bytes of the body. Earlier releases return JSON in `body` even if base64 is requested.
+/// Returns the bytes of the body. Earlier releases return JSON in `body` even if base64 is
+/// requested.
 fn body_bytes(message: &Message) -> Result<Vec<u8>, DecodeError> {
     match (&message.body, &message.body_base64) {
         (Some(json), _) => Ok(json.get().into()),
@@ -155,8 +157,8 @@ fn capture(mut stderr: impl Read + Send + 'static) -> StderrTail {
 }
 
 impl StderrTail {
-    /// Returns the kept bytes. It waits only briefly for the end of the output, because a background process may keep
-    /// the pipe open.
+    /// Returns the kept bytes. It waits only briefly for the end of the output, because a
+    /// background process may keep the pipe open.
     fn finish(self) -> Vec<u8> {
         for _ in 0..10 {
             if self.reader.is_finished() {
@@ -169,8 +171,8 @@ impl StderrTail {
     }
 }
 
-/// Joins the exit status and the end of standard error. It cuts from the start of the output to fit the length that the
-/// cluster stores, which would otherwise cut off the last and most useful line.
+/// Joins the exit status and the end of standard error. It cuts from the start of the output to fit
+/// the length that the cluster stores, which would otherwise cut off the last and most useful line.
 fn failure_text(status: ExitStatus, tail: &[u8]) -> String {
     let tail = String::from_utf8_lossy(tail);
     let tail = tail.trim_start_matches('\u{fffd}').trim();

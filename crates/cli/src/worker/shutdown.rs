@@ -70,7 +70,8 @@ impl Shutdown {
     }
 }
 
-/// Whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler would undo that.
+/// Whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler would
+/// undo that.
 fn ignores_sighup() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status

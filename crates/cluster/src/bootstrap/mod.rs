@@ -1,7 +1,8 @@
 //! Creates a cluster, or brings a node without a log entry into one. See design 12.3 and 12.4.
 //!
-//! `plan` decides and `task` carries out its steps, also for a node that replaces a dead one. `replacement` concerns
-//! something else: a whole cluster that a restore or recovery has created in place of another.
+//! `plan` decides and `task` carries out its steps, also for a node that replaces a dead one.
+//! `replacement` concerns something else: a whole cluster that a restore or recovery has created in
+//! place of another.
 
 pub(crate) mod plan;
 pub(crate) mod replacement;

@@ -1,21 +1,23 @@
 //! Decides how a node without a log entry enters a cluster. This module does no I/O.
 //!
-//! An empty disk can mean a new cluster, a new node, or a member that has lost its data. Initializing in the last two
-//! cases would create a second cluster. The node therefore sends a hello to its configured peers first, and
-//! [`BootstrapConfig::next_step`] decides from the responses:
+//! An empty disk can mean a new cluster, a new node, or a member that has lost its data.
+//! Initializing in the last two cases would create a second cluster. The node therefore sends a
+//! hello to its configured peers first, and [`BootstrapConfig::next_step`] decides from the
+//! responses:
 //!
-//! - If a peer has a log, the cluster exists. The node joins it if the cluster has a member with its name, which it
-//!   will replace, or awaits it after a restore, or if the node has `join` addresses. Otherwise it waits for an
-//!   invitation.
-//! - If no peer has a log, the initial member with the smallest name, the *initializer*, creates the cluster once all
-//!   the others respond. They wait for it.
-//! - A node that is configured with no peers creates a single-node cluster, unless an existing cluster is looking for a
-//!   member with its name at its address (`startup::missing`).
+//! - If a peer has a log, the cluster exists. The node joins it if the cluster has a member with
+//!   its name, which it will replace, or awaits it after a restore, or if the node has `join`
+//!   addresses. Otherwise it waits for an invitation.
+//! - If no peer has a log, the initial member with the smallest name, the *initializer*, creates
+//!   the cluster once all the others respond. They wait for it.
+//! - A node that is configured with no peers creates a single-node cluster, unless an existing
+//!   cluster is looking for a member with its name at its address (`startup::missing`).
 //!
 //! Invariants:
-//! - Every initial member is *bound*, that is, has synced the cluster ID to its disk, before the first log entry is
-//!   written.
-//! - A bound node accepts no other cluster ID until an operator unbinds it ([`BootstrapConfig::check_bind`]).
+//! - Every initial member is *bound*, that is, has synced the cluster ID to its disk, before the
+//!   first log entry is written.
+//! - A bound node accepts no other cluster ID until an operator unbinds it
+//!   ([`BootstrapConfig::check_bind`]).
 //! - A node with `join` addresses never initializes a cluster.
 //!
 //! See design 12.3.
@@ -41,32 +43,34 @@ pub struct Seed {
 pub(crate) struct BootstrapConfig {
     pub id: NodeId,
     pub name: String,
-    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone or only joins.
+    /// The nodes that bootstrap the cluster, including this one. Empty for a node that starts alone
+    /// or only joins.
     pub initial_members: Vec<Seed>,
     /// Peer addresses of an existing cluster. A node that has any never initializes a cluster.
     pub join: Vec<String>,
 }
 
-/// The inputs of one bootstrap decision: the results of a round of hellos, and this node's own state.
+/// The inputs of one bootstrap decision: the results of a round of hellos, and this node's own
+/// state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiscoveryRound {
     /// The cluster that this node is bound to.
     pub bound_cluster: Option<ClusterId>,
     /// The response from each address, or the reason why there is none.
     pub responses: BTreeMap<String, Result<HelloResponse, String>>,
-    /// Set if an existing cluster has looked for a member with this node's name at its address. Holds the message for
-    /// the operator.
+    /// Set if an existing cluster has looked for a member with this node's name at its address.
+    /// Holds the message for the operator.
     pub expected_elsewhere: Option<String>,
 }
 
 /// The next step of a node without a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum BootstrapStep {
-    /// Bind to this cluster, or to a new ID if `None`. Then bind all other initial members, and only then initialize
-    /// the cluster.
+    /// Bind to this cluster, or to a new ID if `None`. Then bind all other initial members, and
+    /// only then initialize the cluster.
     Initialize(Option<ClusterId>),
-    /// This node is bound, and another node is the initializer. Proceed to the handshake and wait for the first log
-    /// entry.
+    /// This node is bound, and another node is the initializer. Proceed to the handshake and wait
+    /// for the first log entry.
     AwaitFirstEntry(ClusterId),
     /// The cluster exists and already lists this node's ID.
     AlreadyMember(ClusterId),
@@ -89,8 +93,8 @@ impl BootstrapConfig {
             .min()
     }
 
-    /// The names that count toward the handshake's majority while no membership exists. Empty for a node that has only
-    /// `join` addresses.
+    /// The names that count toward the handshake's majority while no membership exists. Empty for a
+    /// node that has only `join` addresses.
     pub(crate) fn initial_voters(&self) -> BTreeSet<String> {
         if self.initial_members.is_empty() && self.join.is_empty() {
             return BTreeSet::from([self.name.clone()]);
@@ -118,7 +122,8 @@ impl BootstrapConfig {
         self.addresses().is_empty()
     }
 
-    /// Decides what this node, which has no log entry, does after a round of hellos. See design 12.3.
+    /// Decides what this node, which has no log entry, does after a round of hellos. See
+    /// design 12.3.
     pub(crate) fn next_step(&self, round: &DiscoveryRound) -> BootstrapStep {
         let existing: Vec<(&String, &HelloResponse)> = round
             .responses
@@ -157,7 +162,8 @@ impl BootstrapConfig {
         self.initializer_step(round)
     }
 
-    /// Decides the step when at least one peer has a log. `existing` holds the addresses and responses of those peers.
+    /// Decides the step when at least one peer has a log. `existing` holds the addresses and
+    /// responses of those peers.
     fn step_for_existing_cluster(
         &self,
         cluster: ClusterId,
@@ -216,8 +222,8 @@ impl BootstrapConfig {
         ))
     }
 
-    /// Decides the initializer's step while no cluster exists. Every other initial member must respond, have the
-    /// expected name, and not be bound to another cluster.
+    /// Decides the initializer's step while no cluster exists. Every other initial member must
+    /// respond, have the expected name, and not be bound to another cluster.
     fn initializer_step(&self, round: &DiscoveryRound) -> BootstrapStep {
         let others = self
             .initial_members
@@ -277,7 +283,8 @@ impl BootstrapConfig {
     }
 }
 
-/// Formats the round's failures as a parenthesized suffix for a message. Returns an empty string if there are none.
+/// Formats the round's failures as a parenthesized suffix for a message. Returns an empty string if
+/// there are none.
 fn format_failures(round: &DiscoveryRound) -> String {
     let failures: Vec<String> = round
         .responses
@@ -340,8 +347,8 @@ pub(crate) enum BindClusterError {
 }
 
 impl BootstrapConfig {
-    /// Checks whether this node may bind itself as requested. A repeated request for the same cluster succeeds until
-    /// the node has a log entry.
+    /// Checks whether this node may bind itself as requested. A repeated request for the same
+    /// cluster succeeds until the node has a log entry.
     pub(crate) fn check_bind(
         &self,
         has_log: bool,

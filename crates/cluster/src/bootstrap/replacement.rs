@@ -1,12 +1,14 @@
-//! Handles a *replacement cluster*: one that a restore from a backup, or a recovery from one surviving node, has
-//! created in place of an old cluster.
+//! Handles a *replacement cluster*: one that a restore from a backup, or a recovery from one
+//! surviving node, has created in place of an old cluster.
 //!
-//! The replacement has a new cluster ID and starts with a single node. That node lists the other initial members as
-//! *awaited* in its hello responses, so they join without an invitation when they start with empty disks.
+//! The replacement has a new cluster ID and starts with a single node. That node lists the other
+//! initial members as *awaited* in its hello responses, so they join without an invitation when
+//! they start with empty disks.
 //!
-//! Its responses also name the cluster that it replaced. A node of the old cluster that sees this during startup stops,
-//! unless its own leader responds. If both clusters are already serving clients, they have *forked*. Neither can tell
-//! which should stop, so they only alert the operator.
+//! Its responses also name the cluster that it replaced. A node of the old cluster that sees this
+//! during startup stops, unless its own leader responds. If both clusters are already serving
+//! clients, they have *forked*. Neither can tell which should stop, so they only alert the
+//! operator.
 
 use std::{
     sync::Arc,
@@ -29,7 +31,8 @@ const FORK_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the status shows a fork after it was last logged.
 const FORK_WARNING_TTL: Duration = Duration::from_secs(60);
 
-/// The names of the initial members that have yet to join this replacement cluster. Empty on any node but its first.
+/// The names of the initial members that have yet to join this replacement cluster. Empty on any
+/// node but its first.
 pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<String> {
     if !context.identity.get().awaits_initial_members {
         return Vec::new();
@@ -40,8 +43,8 @@ pub(crate) fn awaited_members(context: &ClusterContext) -> Vec<String> {
     missing.map(|seed| seed.name.clone()).collect()
 }
 
-/// Waits until all initial members are voters, and then records that none is awaited. Returns at once unless this node
-/// started a replacement cluster.
+/// Waits until all initial members are voters, and then records that none is awaited. Returns at
+/// once unless this node started a replacement cluster.
 pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
     while context.identity.get().awaits_initial_members {
         let membership = context.membership();
@@ -97,8 +100,8 @@ pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, a
     });
 }
 
-/// Handles a hello from a node of the cluster that this one replaced, and records a fork if that node is serving. A
-/// starting node without a leader stops by itself when it reads the response.
+/// Handles a hello from a node of the cluster that this one replaced, and records a fork if that
+/// node is serving. A starting node without a leader stops by itself when it reads the response.
 pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::HelloRequest) {
     if request.serving_ms > 0 {
         let old = format_cluster_id(context.identity.get().replaced_cluster);
@@ -110,7 +113,8 @@ pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::
     }
 }
 
-/// Logs that a cluster and its replacement are both serving clients, at most once per [`FORK_LOG_INTERVAL`].
+/// Logs that a cluster and its replacement are both serving clients, at most once per
+/// [`FORK_LOG_INTERVAL`].
 fn record_fork(context: &ClusterContext, detail: &str) {
     let mut warning = context.fork_warning.lock();
     let now = time::now();

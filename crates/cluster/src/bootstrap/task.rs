@@ -1,14 +1,18 @@
-//! Brings a node without a log entry into a cluster, by carrying out the decisions of `BootstrapConfig::next_step`.
+//! Brings a node without a log entry into a cluster, by carrying out the decisions of
+//! `BootstrapConfig::next_step`.
 //!
-//! In each round the node sends a hello to its configured peers, and then does one of the following:
+//! In each round the node sends a hello to its configured peers, and then does one of the
+//! following:
 //!
-//! - As the initializer, it binds itself to a cluster ID and sends a `Bind` request to every other initial member. The
-//!   responses supply their node IDs for the first membership.
+//! - As the initializer, it binds itself to a cluster ID and sends a `Bind` request to every other
+//!   initial member. The responses supply their node IDs for the first membership.
 //! - As another initial member, it waits until that request has bound it.
-//! - If the cluster already exists, it binds itself and, unless it is already a member, sends a `Join` request. This is
-//!   how both a new node and the replacement for a dead one become learners.
+//! - If the cluster already exists, it binds itself and, unless it is already a member, sends a
+//!   `Join` request. This is how both a new node and the replacement for a dead one become
+//!   learners.
 //!
-//! A failed round is repeated, and its reason appears in `trellis status`. See design 12.3 and 12.4.
+//! A failed round is repeated, and its reason appears in `trellis status`. See design 12.3 and
+//! 12.4.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,10 +45,11 @@ pub(crate) struct InitialCluster {
     pub(crate) level: u32,
 }
 
-/// Repeats discovery until this node is bound to a cluster that it is, or will be, a member of. Returns the initial
-/// membership if this node must initialize the cluster.
+/// Repeats discovery until this node is bound to a cluster that it is, or will be, a member of.
+/// Returns the initial membership if this node must initialize the cluster.
 ///
-/// When the node joins an existing cluster, `extra_addresses` receives the addresses of the members that responded.
+/// When the node joins an existing cluster, `extra_addresses` receives the addresses of the members
+/// that responded.
 pub(crate) async fn bootstrap_or_join(
     context: &Arc<ClusterContext>,
     extra_addresses: &mut Vec<String>,
@@ -94,10 +99,11 @@ async fn discover(context: &ClusterContext) -> BootstrapStep {
     })
 }
 
-/// Asks to join if the cluster exists without this node, which is already running Raft and waiting for its first entry.
+/// Asks to join if the cluster exists without this node, which is already running Raft and waiting
+/// for its first entry.
 ///
-/// This can happen after a restore. The empty nodes are a majority of the initial members, so they can pass the
-/// handshake while the restored node is unreachable.
+/// This can happen after a restore. The empty nodes are a majority of the initial members, so they
+/// can pass the handshake while the restored node is unreachable.
 pub(crate) async fn join_if_cluster_exists(context: &Arc<ClusterContext>) {
     if let BootstrapStep::Join { cluster, via } = discover(context).await
         && let Err(reason) = join(context, cluster, &via).await
@@ -118,8 +124,8 @@ async fn bind(context: &Arc<ClusterContext>, cluster: ClusterId) -> Result<(), S
     }
 }
 
-/// Binds the initializer, and then all other initial members. The cluster may be initialized only after this has
-/// succeeded.
+/// Binds the initializer, and then all other initial members. The cluster may be initialized only
+/// after this has succeeded.
 async fn bind_initial_members(
     context: &Arc<ClusterContext>,
     bound: Option<ClusterId>,
@@ -149,7 +155,8 @@ async fn bind_initial_members(
     Ok(InitialCluster { members, level })
 }
 
-/// Asks one initial member to bind itself. Returns that member and the highest feature level that it supports.
+/// Asks one initial member to bind itself. Returns that member and the highest feature level that
+/// it supports.
 async fn send_bind(
     context: &ClusterContext,
     cluster: ClusterId,
@@ -201,8 +208,8 @@ async fn send_bind(
     Ok((member, reply.level))
 }
 
-/// Binds this node, and sends a join request to each address in `via` until one succeeds. On success the node is a
-/// member, initially a learner.
+/// Binds this node, and sends a join request to each address in `via` until one succeeds. On
+/// success the node is a member, initially a learner.
 async fn join(
     context: &Arc<ClusterContext>,
     cluster: ClusterId,
@@ -217,7 +224,8 @@ async fn join(
             level: FEATURE_LEVEL,
             hops_left: HOPS_MAX,
         };
-        // The leader responds only after the change has committed, so this needs the longer timeout.
+        // The leader responds only after the change has committed, so this needs the longer
+        // timeout.
         let call = peer_client::call(
             &context.peers,
             NodeId::default(),

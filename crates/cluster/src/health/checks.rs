@@ -11,8 +11,8 @@ use crate::{ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLim
 /// The process is not live if its maintenance loop has not run for this long.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// A node is not ready if its applied index trails the leader's by more entries than this. That is about ten seconds in
-/// a busy cluster.
+/// A node is not ready if its applied index trails the leader's by more entries than this. That is
+/// about ten seconds in a busy cluster.
 const READY_LAG_MAX: u64 = 5_000;
 
 /// The names of all checks, in the order in which they are reported.
@@ -33,14 +33,14 @@ pub const CHECKS: [&str; 11] = [
 /// The results of a node's health checks. See design 9.
 #[derive(Clone, Debug, Serialize)]
 pub struct Health {
-    /// Whether the process is working. If not, it should be killed. This does not depend on the leader, peers or disk
-    /// space.
+    /// Whether the process is working. If not, it should be killed. This does not depend on the
+    /// leader, peers or disk space.
     pub live: bool,
-    /// Whether all checks pass, so that clients should be sent to this node. Among other things, its listeners are open
-    /// and it has had recent contact with a valid leader (design 9.2).
+    /// Whether all checks pass, so that clients should be sent to this node. Among other things,
+    /// its listeners are open and it has had recent contact with a valid leader (design 9.2).
     pub ready: bool,
-    /// Whether storage is open and the log has been replayed. The node need not have joined a cluster or found a
-    /// leader.
+    /// Whether storage is open and the log has been replayed. The node need not have joined a
+    /// cluster or found a leader.
     pub started: bool,
     /// Whether the node is draining, and so should get no new clients.
     pub draining: bool,
@@ -73,7 +73,8 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     let stage = context.stage.borrow().clone();
     let draining = context.is_draining();
     let heartbeat_age = time::since(*context.last_heartbeat.lock());
-    // A removed node stays live while it waits to be stopped. A restart by its supervisor could make it join again.
+    // A removed node stays live while it waits to be stopped. A restart by its supervisor could
+    // make it join again.
     let live = heartbeat_age < HEARTBEAT_AGE_MAX
         && !matches!(&stage, Stage::Stopped(reason) if !reason.is_removal());
     let mut checks = vec![Check {
@@ -138,7 +139,8 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
             None => "not quarantined".to_owned(),
         },
     });
-    // During an unresolved divergence the leader keeps serving, so its check passes but still shows the message.
+    // During an unresolved divergence the leader keeps serving, so its check passes but still shows
+    // the message.
     let divergence = context.unresolved_divergence.lock().clone();
     checks.push(Check {
         name: "digest",
@@ -164,7 +166,8 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     }
 }
 
-/// Fails if this node is excluded for lack of disk space, or has no space for a snapshot that it needs.
+/// Fails if this node is excluded for lack of disk space, or has no space for a snapshot that it
+/// needs.
 fn disk_check(context: &ClusterContext) -> Check {
     const MIB: u64 = 1024 * 1024;
     let own_row = context.member_table.get(context.id());
@@ -195,8 +198,8 @@ fn disk_check(context: &ClusterContext) -> Check {
     }
 }
 
-/// Reports whether puts are accepted. This check always passes, because a node that refuses puts can still serve all
-/// other commands.
+/// Reports whether puts are accepted. This check always passes, because a node that refuses puts
+/// can still serve all other commands.
 fn puts_check(context: &ClusterContext) -> Check {
     let refused = context.consensus.get().and_then(|consensus| {
         let server = consensus.with_machine(|machine| machine.server());
@@ -212,8 +215,8 @@ fn puts_check(context: &ClusterContext) -> Check {
     }
 }
 
-/// Checks for recent contact with a valid leader. A leader keeps receiving its own pings for a while after it has lost
-/// its majority, so the age of its last quorum acknowledgement also counts.
+/// Checks for recent contact with a valid leader. A leader keeps receiving its own pings for a
+/// while after it has lost its majority, so the age of its last quorum acknowledgement also counts.
 pub(crate) fn leader_check(context: &ClusterContext) -> Check {
     let data_plane = context.data_plane.get();
     let contact_age = context.leader_contact_age();
@@ -238,8 +241,8 @@ pub(crate) fn leader_check(context: &ClusterContext) -> Check {
     }
 }
 
-/// The number of entries that this node has not applied, among those that it knows to be committed or applied by the
-/// leader.
+/// The number of entries that this node has not applied, among those that it knows to be committed
+/// or applied by the leader.
 fn apply_lag(context: &ClusterContext) -> u64 {
     let Some(consensus) = context.consensus.get() else {
         return 0;

@@ -4,15 +4,15 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
-/// The number of samples kept. The leader can compare a follower's sample with its own state only while it still has
-/// that index.
+/// The number of samples kept. The leader can compare a follower's sample with its own state only
+/// while it still has that index.
 const SAMPLES_MAX: usize = 4_096;
 
 /// A report includes this many of the newest samples.
 const NEWEST_REPORTED: usize = 4;
 
-/// A report also includes the newest sample at a multiple of each of these. Two nodes whose applied indexes differ by
-/// less than half a multiple probably report the same index.
+/// A report also includes the newest sample at a multiple of each of these. Two nodes whose applied
+/// indexes differ by less than half a multiple probably report the same index.
 const INDEX_MULTIPLES: [u64; 4] = [16, 128, 1_024, 2_048];
 
 /// The digest of the state after an entry was applied.
@@ -23,16 +23,16 @@ pub(crate) struct DigestSample {
     pub digest: u64,
 }
 
-/// The digests of this node's most recent states. Comparing them with those of other nodes verifies that equal applied
-/// indexes mean equal states (P7).
+/// The digests of this node's most recent states. Comparing them with those of other nodes verifies
+/// that equal applied indexes mean equal states (P7).
 #[derive(Debug, Default)]
 pub(crate) struct RecentDigests {
     samples: Mutex<VecDeque<DigestSample>>,
 }
 
 impl RecentDigests {
-    /// Records the digest after the entry `index`. A lower index than the last means that the state was replaced, and
-    /// clears the earlier samples.
+    /// Records the digest after the entry `index`. A lower index than the last means that the state
+    /// was replaced, and clears the earlier samples.
     pub(crate) fn record(&self, index: u64, digest: u64) {
         let mut samples = self.samples.lock();
         match samples.back() {
@@ -56,8 +56,8 @@ impl RecentDigests {
             .collect()
     }
 
-    /// Selects the samples for a report, oldest first: the newest ones, and some at round indexes, which a node at a
-    /// slightly different index also reports.
+    /// Selects the samples for a report, oldest first: the newest ones, and some at round indexes,
+    /// which a node at a slightly different index also reports.
     pub(crate) fn report_samples(&self) -> Vec<DigestSample> {
         let samples = self.samples.lock();
         let newest_multiple_of = |step: u64| {

@@ -1,12 +1,13 @@
 //! Decides which replica is wrong when the digests of two differ at the same index (P7).
 //!
-//! A mismatch shows that one of two nodes has diverged, but not which. A node is confirmed as correct if a majority of
-//! voters matches it at that index or later, because a match after the mismatch implies the same history. The other
-//! node has then *diverged*, and quarantines itself. Without such a majority the result is *undecided*, and after a
-//! short time the follower stops serving clients in favor of the leader.
+//! A mismatch shows that one of two nodes has diverged, but not which. A node is confirmed as
+//! correct if a majority of voters matches it at that index or later, because a match after the
+//! mismatch implies the same history. The other node has then *diverged*, and quarantines itself.
+//! Without such a majority the result is *undecided*, and after a short time the follower stops
+//! serving clients in favor of the leader.
 //!
-//! The leader receives the samples of all members, compares every pair, and returns each member's result in the
-//! response to its report. This module does no I/O. See ADR 0005.
+//! The leader receives the samples of all members, compares every pair, and returns each member's
+//! result in the response to its report. This module does no I/O. See ADR 0005.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +38,8 @@ struct PairHistory {
 pub(crate) enum Consistency {
     /// There is no mismatch, or none that counts against this node.
     Consistent,
-    /// The state differs from another node's, and no majority shows which is correct. One of the two nodes is the
-    /// leader.
+    /// The state differs from another node's, and no majority shows which is correct. One of the
+    /// two nodes is the leader.
     Undecided {
         /// The index of the mismatch.
         index: u64,
@@ -64,8 +65,8 @@ pub(crate) struct DigestMismatch {
 }
 
 impl DivergenceDetector {
-    /// Compares the samples of `node` with this node's digests and with the latest samples of the other members.
-    /// Returns the new mismatches.
+    /// Compares the samples of `node` with this node's digests and with the latest samples of the
+    /// other members. Returns the new mismatches.
     ///
     /// `local_digest` returns this node's digest at an index, if it is still kept.
     pub(crate) fn add_samples(
@@ -117,8 +118,8 @@ impl DivergenceDetector {
         let pair = self.pairs.entry(ordered(one, other)).or_default();
         if other_digest == sample.digest {
             pair.last_match = pair.last_match.max(Some(index));
-            // A match at or after the mismatch clears it: one node was rebuilt, or the differing data is gone from
-            // both.
+            // A match at or after the mismatch clears it: one node was rebuilt, or the differing
+            // data is gone from both.
             pair.first_mismatch = pair
                 .first_mismatch
                 .filter(|first_mismatch| *first_mismatch > index);
@@ -131,7 +132,8 @@ impl DivergenceDetector {
         Some(DigestMismatch { index, one, other })
     }
 
-    /// Returns the conclusion about `node`. The leader calls this, so `local_id` is the leader's ID.
+    /// Returns the conclusion about `node`. The leader calls this, so `local_id` is the leader's
+    /// ID.
     pub(crate) fn consistency(
         &self,
         node: NodeId,
@@ -162,8 +164,8 @@ impl DivergenceDetector {
         result
     }
 
-    /// Returns the voters, other than `excluded`, whose state matches that of `node` at `index` or later. This includes
-    /// `node` itself if it is a voter.
+    /// Returns the voters, other than `excluded`, whose state matches that of `node` at `index` or
+    /// later. This includes `node` itself if it is a voter.
     fn matching_voters(
         &self,
         node: NodeId,
@@ -267,7 +269,8 @@ mod tests {
         assert_eq!(fixture.consistency(3), Consistency::Consistent);
     }
 
-    /// The third node matched the leader only before the mismatch, so it cannot confirm either side.
+    /// The third node matched the leader only before the mismatch, so it cannot confirm either
+    /// side.
     #[test]
     fn an_earlier_match_does_not_decide_a_later_mismatch() {
         let mut fixture = Fixture::new(3);

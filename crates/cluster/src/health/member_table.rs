@@ -20,7 +20,8 @@ pub(crate) struct MemberReport {
     pub applied: u64,
     /// The space on the member's volume.
     pub disk: DiskSpace,
-    /// The highest feature level that the member's binary supports, or 0 if it has not reported one.
+    /// The highest feature level that the member's binary supports, or 0 if it has not reported
+    /// one.
     pub level: u32,
     /// The version of the member's binary.
     pub version: String,
@@ -28,11 +29,13 @@ pub(crate) struct MemberReport {
     pub address: String,
     /// Whether the member is quarantined.
     pub quarantined: bool,
-    /// The feature level that a caller on the member is waiting for, or 0. The leader does not distribute this field.
+    /// The feature level that a caller on the member is waiting for, or 0. The leader does not
+    /// distribute this field.
     pub requested_level: u32,
     /// The number of jobs that fit in the member's memory, or 0 if it has not reported that.
     pub jobs_max: u64,
-    /// The member's TLS mode for peer connections: `off`, `both` or `required`. Empty if it has not reported one.
+    /// The member's TLS mode for peer connections: `off`, `both` or `required`. Empty if it has not
+    /// reported one.
     pub peer_tls: String,
     /// Why the member has fallen back to plaintext with a peer. Empty if it has not.
     pub tls_error: String,
@@ -40,9 +43,9 @@ pub(crate) struct MemberReport {
 
 /// The latest report of each member, with the time at which it was made.
 ///
-/// Every node keeps a table, so that any of them can tell from a hello that a member has started from a stale data
-/// directory (design 12.5). A row's durable progress never decreases, and its other fields follow the newest report.
-/// The table is kept only in memory.
+/// Every node keeps a table, so that any of them can tell from a hello that a member has started
+/// from a stale data directory (design 12.5). A row's durable progress never decreases, and its
+/// other fields follow the newest report. The table is kept only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct MemberTable {
     rows: Mutex<BTreeMap<NodeId, (MemberReport, Instant)>>,
@@ -68,7 +71,8 @@ impl MemberTable {
         }
     }
 
-    /// Returns the progress that the disk of `node` must hold at least, or zeros if nothing is known.
+    /// Returns the progress that the disk of `node` must hold at least, or zeros if nothing is
+    /// known.
     pub(crate) fn durable_progress(&self, node: NodeId) -> DurableProgress {
         self.rows
             .lock()
@@ -100,7 +104,8 @@ impl MemberTable {
             .collect()
     }
 
-    /// Drops the nodes for which `keep` returns false, so that the table is bounded by the membership.
+    /// Drops the nodes for which `keep` returns false, so that the table is bounded by the
+    /// membership.
     pub(crate) fn retain(&self, keep: impl Fn(NodeId) -> bool) {
         self.rows.lock().retain(|node, _| keep(*node));
     }

@@ -1,7 +1,7 @@
 //! Health reporting.
 //!
-//! Every node sends the leader a report twice a second, and receives the table of all members' reports in return
-//! (`reports`, `member_table`). The rest builds on that table:
+//! Every node sends the leader a report twice a second, and receives the table of all members'
+//! reports in return (`reports`, `member_table`). The rest builds on that table:
 //!
 //! - `checks`, `status` and `tls` describe the node to probes and operators.
 //! - `digests` and `divergence` detect replicas whose states differ.

@@ -1,11 +1,13 @@
 //! The periodic exchange of reports between each node and the leader.
 //!
-//! A node reports its durable progress, disk space, version, feature level and recent state digests. The leader stores
-//! the report in its member table and compares the digests. It responds with the whole table, its own digests at the
-//! same indexes, and its conclusion about the node's state.
+//! A node reports its durable progress, disk space, version, feature level and recent state
+//! digests. The leader stores the report in its member table and compares the digests. It responds
+//! with the whole table, its own digests at the same indexes, and its conclusion about the node's
+//! state.
 //!
-//! Every node thus has a recent view of all members. It uses that view to answer hellos, to decide about low disk
-//! space, and for its status. Reports do not enter the log. See design 11.5 and 12.5.
+//! Every node thus has a recent view of all members. It uses that view to answer hellos, to decide
+//! about low disk space, and for its status. Reports do not enter the log. See design 11.5 and
+//! 12.5.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -31,13 +33,15 @@ use crate::{
     timeouts::REPORT_INTERVAL, upgrade::progress::track_supported_level,
 };
 
-/// The interval while the node's disk is nearly low. A fast producer could fill the disk between two regular reports.
+/// The interval while the node's disk is nearly low. A fast producer could fill the disk between
+/// two regular reports.
 const LOW_DISK_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The leader reads at most this many digests from a report, which is more than any version sends.
 const SAMPLES_MAX: usize = 64;
 
-/// Periodically builds this node's report, stores it locally, and sends it to the leader. Never returns.
+/// Periodically builds this node's report, stores it locally, and sends it to the leader. Never
+/// returns.
 pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut space = DiskSpace::default();
     loop {
@@ -48,8 +52,8 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
             REPORT_INTERVAL
         }))
         .await;
-        // Measure for every report, because the write budget assumes that the free space reflects the entries up to the
-        // report's applied index.
+        // Measure for every report, because the write budget assumes that the free space reflects
+        // the entries up to the report's applied index.
         let disk = context.disk.clone();
         match blocking(move || disk.space()).await {
             Ok(measured) => space = measured,
@@ -80,7 +84,8 @@ fn build_report(
     pb::NodeReport {
         node: context.id().0,
         epoch: context.identity.get().epoch.0,
-        // The term of a candidate or follower may not be on its disk yet, so only a leader reports one.
+        // The term of a candidate or follower may not be on its disk yet, so only a leader reports
+        // one.
         term: context.leader_term().unwrap_or_default(),
         // Uncommitted entries can still be truncated, so they must not be reported as durable.
         flushed: flushed.min(consensus.committed()),
@@ -99,8 +104,8 @@ fn build_report(
     }
 }
 
-/// Converts a report that was just built or received into a table row of age zero. Its epoch, term and index are on the
-/// sender's disk.
+/// Converts a report that was just built or received into a table row of age zero. Its epoch, term
+/// and index are on the sender's disk.
 fn to_row(report: &pb::NodeReport) -> (NodeId, MemberReport, Duration) {
     let row = MemberReport {
         durable: DurableProgress {
@@ -125,8 +130,8 @@ fn to_row(report: &pb::NodeReport) -> (NodeId, MemberReport, Duration) {
     (NodeId(report.node), row, Duration::ZERO)
 }
 
-/// On the leader, adds what followers have acknowledged through Raft to their rows, even if they have not reported
-/// since. It also drops the data of former members.
+/// On the leader, adds what followers have acknowledged through Raft to their rows, even if they
+/// have not reported since. It also drops the data of former members.
 fn record_peer_progress(context: &ClusterContext, consensus: &Consensus) {
     let metrics = consensus.metrics();
     let committed = consensus.committed();
@@ -202,7 +207,8 @@ async fn check_own_consistency(context: &Arc<ClusterContext>) {
     apply_consistency(context, consistency).await;
 }
 
-/// Acts on the conclusion about this node's state: clears or records an unresolved divergence, or quarantines the node.
+/// Acts on the conclusion about this node's state: clears or records an unresolved divergence, or
+/// quarantines the node.
 async fn apply_consistency(context: &Arc<ClusterContext>, consistency: Consistency) {
     let name = |node: NodeId| match context.membership().members.remove(&node) {
         Some(member) => member.name,
@@ -275,7 +281,8 @@ pub(crate) fn on_report(
     })
 }
 
-/// Compares another node's samples with the known digests. Each new mismatch is counted and logged once (P7).
+/// Compares another node's samples with the known digests. Each new mismatch is counted and logged
+/// once (P7).
 fn compare_digests(context: &ClusterContext, node: NodeId, samples: Vec<DigestSample>) {
     let digests = &context.applied_info.digests;
     let mut divergence = context.divergence.lock();

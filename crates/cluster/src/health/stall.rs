@@ -1,19 +1,21 @@
 //! Detects a log writer or `apply` that has pending work but makes no progress.
 //!
-//! Heartbeats do not wait for the disk, so a leader with a hung disk would keep its leadership. After [`STALL_TIMEOUT`]
-//! it therefore transfers leadership, and a log write that takes [`FATAL_WRITE_TIMEOUT`] counts as failed. Time during
-//! which the whole process was paused does not count. See design 10.7.
+//! Heartbeats do not wait for the disk, so a leader with a hung disk would keep its leadership.
+//! After [`STALL_TIMEOUT`] it therefore transfers leadership, and a log write that takes
+//! [`FATAL_WRITE_TIMEOUT`] counts as failed. Time during which the whole process was paused does
+//! not count. See design 10.7.
 
 use std::time::Duration;
 
-/// How long the log writer or `apply` may make no progress on pending work before the node counts as stalled.
+/// How long the log writer or `apply` may make no progress on pending work before the node counts
+/// as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long one log write may be pending before it counts as failed.
 pub(crate) const FATAL_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A gap this long between two checks means that the process or its machine was paused. The missing progress then says
-/// nothing about the disk or `apply`.
+/// A gap this long between two checks means that the process or its machine was paused. The missing
+/// progress then says nothing about the disk or `apply`.
 const PAUSE_THRESHOLD: Duration = Duration::from_millis(1_500);
 
 /// The positions of a node's log writer and `apply`, and of the work submitted to each.
@@ -36,14 +38,15 @@ pub(crate) struct ProgressSample {
 pub(crate) enum StallStatus {
     /// The log writer and `apply` are advancing or idle.
     Progressing,
-    /// The named activity has stalled. The node must transfer leadership, and must not campaign until it advances
-    /// again.
+    /// The named activity has stalled. The node must transfer leadership, and must not campaign
+    /// until it advances again.
     Stalled(&'static str),
     /// A log write has timed out, and the process must stop.
     Fatal,
 }
 
-/// Remembers when the log writer and `apply` last advanced. Times are durations since the node's start.
+/// Remembers when the log writer and `apply` last advanced. Times are durations since the node's
+/// start.
 #[derive(Debug, Default)]
 pub(crate) struct StallDetector {
     previous: ProgressSample,
@@ -55,8 +58,8 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Checks the progress measured at `now`. Call it at least every half second, because progress is noticed only
-    /// here. After a gap of [`PAUSE_THRESHOLD`], all timeouts start again.
+    /// Checks the progress measured at `now`. Call it at least every half second, because progress
+    /// is noticed only here. After a gap of [`PAUSE_THRESHOLD`], all timeouts start again.
     pub(crate) fn check(&mut self, now: Duration, mut progress: ProgressSample) -> StallStatus {
         if now.saturating_sub(self.last_check) >= PAUSE_THRESHOLD {
             (
@@ -170,8 +173,8 @@ mod tests {
         assert_eq!(statuses[20], StallStatus::Fatal);
     }
 
-    /// A write that is in flight when the process is frozen looks very old at the first check afterward. The node must
-    /// not treat it as failed.
+    /// A write that is in flight when the process is frozen looks very old at the first check
+    /// afterward. The node must not treat it as failed.
     #[test]
     fn a_process_pause_is_not_a_stall() {
         let mut detector = StallDetector::default();

@@ -16,8 +16,8 @@ use crate::{
     timeouts::STATUS_REPORT_AGE_MAX, upgrade::progress::upgrade_status,
 };
 
-/// The status of a node and its view of the cluster. Both people and programs read it, and later versions may add
-/// fields.
+/// The status of a node and its view of the cluster. Both people and programs read it, and later
+/// versions may add fields.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
     /// This node's ID, in sixteen hexadecimal digits.
@@ -64,7 +64,8 @@ pub struct Status {
     pub quarantined: Option<String>,
     /// Describes a divergence from another node while no majority shows which state is correct.
     pub in_doubt: Option<String>,
-    /// A warning that this cluster and one that replaced it, or that it replaced, are both serving clients.
+    /// A warning that this cluster and one that replaced it, or that it replaced, are both serving
+    /// clients.
     pub forked: Option<String>,
     /// This node's incarnation as `node/epoch`, while its client listeners are open.
     pub origin: Option<String>,
@@ -78,7 +79,8 @@ pub struct Status {
     pub feature_level: u32,
     /// The highest feature level that this binary supports.
     pub feature_level_max: u32,
-    /// The progress of an upgrade, or `None` if no member supports a higher feature level than the cluster's.
+    /// The progress of an upgrade, or `None` if no member supports a higher feature level than the
+    /// cluster's.
     pub upgrade: Option<UpgradeStatus>,
     /// The number of jobs in the cluster.
     pub jobs: u64,
@@ -96,13 +98,15 @@ pub struct Status {
     pub puts_refused_for: Option<String>,
     /// The limit on the number of jobs, which follows the memory of the smallest member.
     pub jobs_max: u64,
-    /// The memory that jobs, messages and queues are charged, including what is reserved for failures.
+    /// The memory that jobs, messages and queues are charged, including what is reserved for
+    /// failures.
     pub memory_used_bytes: u64,
     /// The value of `memory_used_bytes` at which new jobs and messages are refused.
     pub memory_allowed_bytes: u64,
     /// The limit on the total size of bodies, which follows the disks of a majority.
     pub job_bytes_max: u64,
-    /// Whether this node is excluded for lack of disk space, so that the cluster continues without it.
+    /// Whether this node is excluded for lack of disk space, so that the cluster continues without
+    /// it.
     pub left_out: bool,
     /// The names of the voters that this node considers low on disk space.
     pub short_of_disk: Vec<String>,
@@ -126,7 +130,8 @@ pub struct Digest {
     pub value: String,
 }
 
-/// This node's view of one member. The leader observes members directly, and other nodes rely on the member table.
+/// This node's view of one member. The leader observes members directly, and other nodes rely on
+/// the member table.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
     /// The member's ID.
@@ -138,16 +143,19 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
-    /// Whether the member is live: it answers the leader's pings or, as seen from another node, has a recent report.
+    /// Whether the member is live: it answers the leader's pings or, as seen from another node, has
+    /// a recent report.
     pub present: bool,
-    /// Why the member is not live, according to this node's probe. `None` if it is live or has not been probed yet.
+    /// Why the member is not live, according to this node's probe. `None` if it is live or has not
+    /// been probed yet.
     pub why_absent: Option<String>,
     /// The age of the member's latest report in milliseconds, or `None` if there is none.
     pub report_age_ms: Option<u64>,
-    /// The number of entries by which the member trails the leader's log. Only the leader fills this in.
+    /// The number of entries by which the member trails the leader's log. Only the leader fills
+    /// this in.
     pub lag: Option<u64>,
-    /// Whether the member is quarantined. An outdated report that says it is not gives `None`, because a node with
-    /// corrupt files stops reporting.
+    /// Whether the member is quarantined. An outdated report that says it is not gives `None`,
+    /// because a node with corrupt files stops reporting.
     pub quarantined: Option<bool>,
     /// The last applied index that the member reported.
     pub applied: Option<u64>,
@@ -155,7 +163,8 @@ pub struct MemberStatus {
     pub version: Option<String>,
     /// The space on the member's volume, if it has reported that.
     pub disk: Option<DiskSpace>,
-    /// The member's TLS mode for peer connections (`off`, `both` or `required`), if it has reported one.
+    /// The member's TLS mode for peer connections (`off`, `both` or `required`), if it has reported
+    /// one.
     pub peer_tls: Option<String>,
 }
 
@@ -176,7 +185,8 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .get(&id)
             .map(|member| member.name.clone())
     };
-    // Read these under one lock. Tools that compare nodes rely on the values belonging to the applied index.
+    // Read these under one lock. Tools that compare nodes rely on the values belonging to the
+    // applied index.
     let (server, capacity, memory, time, applied) = consensus
         .map(|consensus| {
             consensus.with_machine_and_index(|machine, applied| {

@@ -1,5 +1,5 @@
-//! Guides an operator through enabling TLS between the nodes of a running cluster, from `off` through `both` to
-//! `required`.
+//! Guides an operator through enabling TLS between the nodes of a running cluster, from `off`
+//! through `both` to `required`.
 
 use trellis_tls::TlsMode;
 
@@ -15,8 +15,8 @@ pub(crate) fn tls_error(context: &ClusterContext) -> Option<String> {
     })
 }
 
-/// Returns the operator's next step toward requiring TLS on all nodes. Returns `None` if TLS is off on this node, or no
-/// step remains.
+/// Returns the operator's next step toward requiring TLS on all nodes. Returns `None` if TLS is off
+/// on this node, or no step remains.
 pub(crate) fn next_step(context: &ClusterContext) -> Option<String> {
     let mode = context.peers.tls_status().mode;
     if mode == TlsMode::Off {
@@ -34,7 +34,8 @@ pub(crate) fn next_step(context: &ClusterContext) -> Option<String> {
     next_step_for(mode, &reported.collect::<Vec<_>>())
 }
 
-/// Each of `members` is a name, a TLS mode and a TLS error. An empty string means that none was reported.
+/// Each of `members` is a name, a TLS mode and a TLS error. An empty string means that none was
+/// reported.
 fn next_step_for(mode: TlsMode, members: &[(&str, String, String)]) -> Option<String> {
     let names_where = |predicate: &dyn Fn(&str) -> bool| {
         let names = members

@@ -1,4 +1,5 @@
-//! Derives the cluster's limits on jobs, tubes and body bytes from the memory and disks that its members report.
+//! Derives the cluster's limits on jobs, tubes and body bytes from the memory and disks that its
+//! members report.
 
 use trellis_queue::{Key, Machine, Row, ServerView};
 use trellis_types::limits;
@@ -6,8 +7,8 @@ use trellis_types::limits;
 use super::disk::DiskThreshold;
 use crate::health::member_table::MemberReport;
 
-/// The tube limit is the job limit divided by this. The job capacity that a member reports leaves memory for that many
-/// tubes.
+/// The tube limit is the job limit divided by this. The job capacity that a member reports leaves
+/// memory for that many tubes.
 const JOBS_PER_TUBE: u64 = 7;
 
 /// The replicated limits on how much the cluster may store.
@@ -15,7 +16,8 @@ const JOBS_PER_TUBE: u64 = 7;
 pub(crate) struct CapacityLimits {
     /// The maximum number of jobs. Every member keeps the metadata of all jobs in memory.
     pub(crate) jobs: u64,
-    /// The maximum number of tubes. They are also in memory, and each takes as much as two or three jobs.
+    /// The maximum number of tubes. They are also in memory, and each takes as much as two or three
+    /// jobs.
     pub(crate) tubes: u64,
     /// The maximum total size of job bodies, which members store on disk.
     pub(crate) job_bytes: u64,
@@ -34,12 +36,12 @@ impl CapacityLimits {
         }
     }
 
-    /// Returns the limits that suit these reports, given that `self` is in force. `None` stands for a member that has
-    /// not reported.
+    /// Returns the limits that suit these reports, given that `self` is in force. `None` stands for
+    /// a member that has not reported.
     ///
-    /// Every member must be able to hold all jobs in memory, so the smallest memory counts. One disk may be too small
-    /// by accident, so the limit on bodies follows the disks of a majority. It ignores compression, so that it never
-    /// promises more than a disk can hold.
+    /// Every member must be able to hold all jobs in memory, so the smallest memory counts. One
+    /// disk may be too small by accident, so the limit on bodies follows the disks of a majority.
+    /// It ignores compression, so that it never promises more than a disk can hold.
     pub(crate) fn for_members(
         self,
         threshold: DiskThreshold,
@@ -57,8 +59,8 @@ impl CapacityLimits {
             .iter()
             .any(|report| reported_jobs_max(report).is_none())
         {
-            // A member that has not reported, or runs an older version, may have less memory, so the limit must not
-            // rise.
+            // A member that has not reported, or runs an older version, may have less memory, so
+            // the limit must not rise.
             jobs = jobs.min(self.jobs);
         }
         let disk = |report: &Option<MemberReport>| {
@@ -88,8 +90,8 @@ impl CapacityLimits {
         Self::from_machine(machine).reached_limit(&machine.server())
     }
 
-    /// Returns a message if the cluster has reached its job limit, or has no space left for a body of the default
-    /// maximum size.
+    /// Returns a message if the cluster has reached its job limit, or has no space left for a body
+    /// of the default maximum size.
     fn reached_limit(self, server: &ServerView) -> Option<String> {
         let jobs = server.ready + server.reserved + server.delayed + server.buried;
         let body_bytes_max = u64::from(limits::BODY_BYTES_DEFAULT);

@@ -1,24 +1,26 @@
 //! Decides how the cluster responds to low disk space. This module does no I/O.
 //!
-//! One full disk should not stop all puts, and a fast producer must not fill a disk between two checks. A voter becomes
-//! *low* when its free space falls below the [`DiskThreshold`], and recovers at 1.25 times the threshold.
+//! One full disk should not stop all puts, and a fast producer must not fill a disk between two
+//! checks. A voter becomes *low* when its free space falls below the [`DiskThreshold`], and
+//! recovers at 1.25 times the threshold.
 //!
-//! - While a majority of voters has space, a low voter is *excluded*: it accepts no entries or clients, as if it were
-//!   down, but still votes. It first gets a grace period to reclaim space ([`grace_budget`]).
-//! - If no majority has space, the low voters are needed. They keep participating, and the cluster refuses puts, so
-//!   that the remaining space is left for deletes.
+//! - While a majority of voters has space, a low voter is *excluded*: it accepts no entries or
+//!   clients, as if it were down, but still votes. It first gets a grace period to reclaim space
+//!   ([`grace_budget`]).
+//! - If no majority has space, the low voters are needed. They keep participating, and the cluster
+//!   refuses puts, so that the remaining space is left for deletes.
 //! - Between checks, a [`write_budget`] limits the bytes of entries that may be written.
 //!
-//! Each node decides for itself from the table of member reports, so an exclusion is not replicated. See design 11.5
-//! and ADR 0009.
+//! Each node decides for itself from the table of member reports, so an exclusion is not
+//! replicated. See design 11.5 and ADR 0009.
 
 use std::{collections::BTreeSet, time::Duration};
 
 pub use trellis_types::DiskSpace;
 use trellis_types::NodeId;
 
-/// The free space below which a node is low on disk space. The smaller of the two values applies. The remaining space
-/// is a reserve for deletes, snapshots and compaction.
+/// The free space below which a node is low on disk space. The smaller of the two values applies.
+/// The remaining space is a reserve for deletes, snapshots and compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskThreshold {
     /// The threshold in bytes.
@@ -53,8 +55,8 @@ impl DiskThreshold {
         threshold.saturating_add(threshold / 4)
     }
 
-    /// Whether the free space is below the threshold or, if the volume `was_low`, still below 1.25 times the threshold.
-    /// An unknown volume is not low.
+    /// Whether the free space is below the threshold or, if the volume `was_low`, still below 1.25
+    /// times the threshold. An unknown volume is not low.
     pub fn is_low(self, space: DiskSpace, was_low: bool) -> bool {
         let bound = if was_low {
             self.recovery_bytes(space)
@@ -64,7 +66,8 @@ impl DiskThreshold {
         space.total != 0 && space.free < bound
     }
 
-    /// Whether the free space is below four times the threshold, so that it should be measured more often.
+    /// Whether the free space is below four times the threshold, so that it should be measured more
+    /// often.
     pub(crate) fn is_nearly_low(self, space: DiskSpace) -> bool {
         space.total != 0 && space.free < self.bytes_for(space).saturating_mul(4)
     }
@@ -80,8 +83,8 @@ impl DiskThreshold {
 
 /// Tracks which voters are low on disk space, and whether to exclude them or to refuse puts.
 ///
-/// Every node runs its own monitor on the same member table. The set of low voters is kept for hysteresis, and so that
-/// the status and log can name them.
+/// Every node runs its own monitor on the same member table. The set of low voters is kept for
+/// hysteresis, and so that the status and log can name them.
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
     low: BTreeSet<NodeId>,
@@ -89,8 +92,8 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// Updates the monitor with every voter's disk space, which is `None` without a recent report. Returns whether the
-    /// set of low voters changed.
+    /// Updates the monitor with every voter's disk space, which is `None` without a recent report.
+    /// Returns whether the set of low voters changed.
     pub(crate) fn update(
         &mut self,
         threshold: DiskThreshold,
@@ -105,8 +108,8 @@ impl DiskMonitor {
             .filter(|(id, space)| threshold.is_low(*space, self.low.contains(id)))
             .map(|(id, _)| id)
             .collect();
-        // A voter just above the threshold does not count as having space. Disks that fill at the same rate cross it
-        // within moments of each other, and none should be excluded then.
+        // A voter just above the threshold does not count as having space. Disks that fill at the
+        // same rate cross it within moments of each other, and none should be excluded then.
         let with_space = reported().filter(|(_, space)| !threshold.is_low(*space, true));
         self.refuses_puts = !low.is_empty() && with_space.count() <= voters.len() / 2;
         std::mem::replace(&mut self.low, low) != self.low
@@ -121,18 +124,20 @@ impl DiskMonitor {
         self.refuses_puts
     }
 
-    /// Whether the cluster should continue without this voter, because it is low while a majority has space.
+    /// Whether the cluster should continue without this voter, because it is low while a majority
+    /// has space.
     pub(crate) fn should_exclude(&self, id: NodeId) -> bool {
         !self.refuses_puts && self.low.contains(&id)
     }
 }
 
-/// The bytes of disk that one byte of an entry may temporarily take: one in the log, one in the state, and one more
-/// during compaction.
+/// The bytes of disk that one byte of an entry may temporarily take: one in the log, one in the
+/// state, and one more during compaction.
 const WRITE_AMPLIFICATION: u64 = 3;
 
-/// Returns the bytes of entries that a majority of `voters` can store without falling below the threshold. Each item is
-/// a voter's disk space, and the bytes of entries that it may have accepted since that was measured.
+/// Returns the bytes of entries that a majority of `voters` can store without falling below the
+/// threshold. Each item is a voter's disk space, and the bytes of entries that it may have accepted
+/// since that was measured.
 pub(crate) fn write_budget(threshold: DiskThreshold, voters: &[(DiskSpace, u64)]) -> u64 {
     let mut budgets: Vec<u64> = voters
         .iter()
@@ -144,13 +149,14 @@ pub(crate) fn write_budget(threshold: DiskThreshold, voters: &[(DiskSpace, u64)]
     budgets.get(budgets.len() / 2).copied().unwrap_or(u64::MAX)
 }
 
-/// How long a voter may be low before it is excluded. Its log takes up to an eighth of the volume, so a snapshot and a
-/// purge usually free enough space within seconds, and its clients need not be disconnected.
+/// How long a voter may be low before it is excluded. Its log takes up to an eighth of the volume,
+/// so a snapshot and a purge usually free enough space within seconds, and its clients need not be
+/// disconnected.
 pub(crate) const RECLAIM_GRACE: Duration = Duration::from_secs(10);
 
-/// Returns the bytes of entries that a low voter may still accept, `elapsed` into its grace period and after accepting
-/// `accepted` bytes in it. A result of 0 ends the period. The budget is enough for deletes, but too small for puts to
-/// use up the reserve.
+/// Returns the bytes of entries that a low voter may still accept, `elapsed` into its grace period
+/// and after accepting `accepted` bytes in it. A result of 0 ends the period. The budget is enough
+/// for deletes, but too small for puts to use up the reserve.
 pub(crate) fn grace_budget(
     threshold: DiskThreshold,
     space: DiskSpace,
@@ -182,7 +188,8 @@ mod tests {
         }
     }
 
-    /// Returns three voters with this much free space, in MiB. 0 stands for a voter without a report.
+    /// Returns three voters with this much free space, in MiB. 0 stands for a voter without a
+    /// report.
     fn voters(free: [u64; 3]) -> Vec<(NodeId, Option<DiskSpace>)> {
         let voter = |(id, free)| (NodeId(id), (free > 0).then(|| space(free)));
         (1..).zip(free).map(voter).collect()

@@ -1,8 +1,8 @@
 //! The leader's maintenance of message history (ADR 0019).
 //!
-//! The leader limits history to the disk space that jobs do not need. From feature level 3, if a managed queue exists,
-//! it also records the cluster ID in the state machine, which marks a gap in the history when a restore or recovery has
-//! changed that ID.
+//! The leader limits history to the disk space that jobs do not need. From feature level 3, if a
+//! managed queue exists, it also records the cluster ID in the state machine, which marks a gap in
+//! the history when a restore or recovery has changed that ID.
 
 use std::{
     collections::BTreeMap,
@@ -20,8 +20,9 @@ use crate::{ClusterContext, membership::admin, timeouts::DISK_REPORT_AGE_MAX};
 /// How long a member may take to remove its old state after it has installed a snapshot.
 const CLEANUP_TIME: Duration = Duration::from_secs(60);
 
-/// The spare space is divided by this to get the most that history may use. Its files briefly take several times its
-/// size, because a compaction copies them while a snapshot still refers to the old ones.
+/// The spare space is divided by this to get the most that history may use. Its files briefly take
+/// several times its size, because a compaction copies them while a snapshot still refers to the
+/// old ones.
 const SPARE_SPACE_DIVISOR: u64 = 4;
 
 /// The history limit is rounded down to a multiple of this.
@@ -34,7 +35,8 @@ pub(crate) struct HistoryLimiter {
 }
 
 impl HistoryLimiter {
-    /// Proposes a new history limit or cluster ID if one is needed. The leader calls this periodically.
+    /// Proposes a new history limit or cluster ID if one is needed. The leader calls this
+    /// periodically.
     pub(crate) async fn update(&mut self, context: &ClusterContext, consensus: &Consensus) {
         let cluster = context.cluster().map(|cluster| (cluster.0 as u64).max(1));
         let (is_new_cluster, (history_bytes, current_limit), job_bytes) =
@@ -50,10 +52,11 @@ impl HistoryLimiter {
                 .filter(|_| is_new_cluster)
                 .map(Setting::HistoryClusterId),
         );
-        // Set no limit before there is any history, because the cluster may still be below feature level 3.
+        // Set no limit before there is any history, because the cluster may still be below feature
+        // level 3.
         if history_bytes > 0 || current_limit.is_some() {
-            // One command deletes a limited number of segments, so an unchanged limit is proposed again while history
-            // exceeds it.
+            // One command deletes a limited number of segments, so an unchanged limit is proposed
+            // again while history exceeds it.
             let unfinished = current_limit.filter(|limit| history_bytes > *limit);
             let limit =
                 new_limit(context.disk_threshold, &disks, job_bytes, current_limit).or(unfinished);
@@ -77,8 +80,8 @@ impl HistoryLimiter {
         }
     }
 
-    /// Returns the recently reported disks of the voters. It skips those that need or have just installed a snapshot,
-    /// because they are using the space that the limit reserves for it.
+    /// Returns the recently reported disks of the voters. It skips those that need or have just
+    /// installed a snapshot, because they are using the space that the limit reserves for it.
     fn voter_disks(&mut self, context: &ClusterContext, consensus: &Consensus) -> Vec<DiskSpace> {
         let (membership, metrics) = (consensus.membership(), consensus.metrics());
         let lagging = metrics.peers.iter().filter(|peer| {
@@ -101,9 +104,10 @@ impl HistoryLimiter {
 
 /// Returns a new history limit, unless `current_limit` still suits these disks.
 ///
-/// The *spare space* is the smallest free space above 1.25 times the threshold, minus the size of the jobs' bodies.
-/// History therefore shrinks as jobs fill a disk, is gone before a put is refused, and leaves space for a snapshot. A
-/// new limit is three quarters of the allowed size, so that small changes in free space do not change it again.
+/// The *spare space* is the smallest free space above 1.25 times the threshold, minus the size of
+/// the jobs' bodies. History therefore shrinks as jobs fill a disk, is gone before a put is
+/// refused, and leaves space for a snapshot. A new limit is three quarters of the allowed size, so
+/// that small changes in free space do not change it again.
 fn new_limit(
     threshold: DiskThreshold,
     disks: &[DiskSpace],
@@ -131,7 +135,8 @@ mod tests {
             free: free * MIB,
             total: 100_000 * MIB,
         };
-        // A disk needs 1,280 MiB free to be clear of the threshold, and a snapshot needs 1,000 MiB for the jobs.
+        // A disk needs 1,280 MiB free to be clear of the threshold, and a snapshot needs 1,000 MiB
+        // for the jobs.
         let limit = |free, current_limit: Option<u64>| {
             let (disks, current_limit) = (
                 [space(50_000), space(free)],

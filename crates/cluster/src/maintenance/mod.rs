@@ -1,6 +1,6 @@
-//! Background maintenance: snapshots, log purges, low disk space, stalls and capacity limits. `task` and `stalls` are
-//! the loops. The other modules hold the rules of `task`, and `health::stall` holds those of `stalls`. See design 10
-//! and 11.
+//! Background maintenance: snapshots, log purges, low disk space, stalls and capacity limits.
+//! `task` and `stalls` are the loops. The other modules hold the rules of `task`, and
+//! `health::stall` holds those of `stalls`. See design 10 and 11.
 
 pub(crate) mod capacity;
 pub(crate) mod disk;

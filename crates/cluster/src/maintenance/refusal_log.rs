@@ -7,7 +7,8 @@ use trellis_consensus::{Consensus, time};
 
 use super::capacity::CapacityLimits;
 
-/// The least time between a warning and the next line. A cluster at its limit alternates between accepting and refusing.
+/// The least time between a warning and the next line. A cluster at its limit alternates between
+/// accepting and refusing.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

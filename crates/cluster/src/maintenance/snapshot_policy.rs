@@ -1,25 +1,29 @@
-//! Decides when to take a snapshot, when to compact the state, and how far to purge the log. This module does no I/O.
+//! Decides when to take a snapshot, when to compact the state, and how far to purge the log. This
+//! module does no I/O.
 //!
-//! The decisions are based on bytes, because entries differ in size by four orders of magnitude. A snapshot is normally
-//! taken when the log has grown by both [`SNAPSHOT_LOG_BYTES_MIN`] and half the state's size. It is taken sooner if the
-//! log exceeds its share of the volume, the disk is low, or a lagging member needs a smaller snapshot.
+//! The decisions are based on bytes, because entries differ in size by four orders of magnitude. A
+//! snapshot is normally taken when the log has grown by both [`SNAPSHOT_LOG_BYTES_MIN`] and half
+//! the state's size. It is taken sooner if the log exceeds its share of the volume, the disk is
+//! low, or a lagging member needs a smaller snapshot.
 //!
-//! The log is purged only up to a durable snapshot. A bounded amount before that is retained for lagging members, so
-//! that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
+//! The log is purged only up to a durable snapshot. A bounded amount before that is retained for
+//! lagging members, so that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
 
 use std::{collections::BTreeMap, time::Duration};
 
-/// The log must grow by more than this before a regular snapshot is taken, unless the volume is small.
+/// The log must grow by more than this before a regular snapshot is taken, unless the volume is
+/// small.
 pub(crate) const SNAPSHOT_LOG_BYTES_MIN: u64 = 256 * 1024 * 1024;
 
 /// The minimum time between two regular snapshots.
 pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
-/// The minimum time between snapshots when one is urgent: the log exceeds its share of the volume, the disk is low, or
-/// a peer needs a smaller snapshot.
+/// The minimum time between snapshots when one is urgent: the log exceeds its share of the volume,
+/// the disk is low, or a peer needs a smaller snapshot.
 pub(crate) const SNAPSHOT_INTERVAL_URGENT: Duration = Duration::from_secs(2);
 
-/// The stored state may exceed twice the size of its live data by this much before it counts as mostly garbage.
+/// The stored state may exceed twice the size of its live data by this much before it counts as
+/// mostly garbage.
 const GARBAGE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// A snapshot is urgent when the log since the last one exceeds the volume's size divided by this.
@@ -28,12 +32,13 @@ const LOG_SHARE_DIVISOR: u64 = 8;
 /// The most log that is retained for lagging members although a snapshot covers it.
 pub(crate) const RETAINED_LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Remembers the snapshots, compactions and purges that it has requested. Times are durations since the node's start.
+/// Remembers the snapshots, compactions and purges that it has requested. Times are durations since
+/// the node's start.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPolicy {
     last_started: Option<Duration>,
-    /// The applied index and job bytes at each requested snapshot, from the newest durable one on. Some requests have
-    /// no effect, because only one snapshot is built at a time.
+    /// The applied index and job bytes at each requested snapshot, from the newest durable one on.
+    /// Some requests have no effect, because only one snapshot is built at a time.
     requested: BTreeMap<u64, u64>,
     /// When the last compaction started, and the job bytes at that time.
     last_compaction: Option<(Duration, u64)>,
@@ -53,23 +58,25 @@ pub(crate) struct StorageView {
     pub(crate) applied: u64,
     /// The last index in the newest durable snapshot, or 0 if there is none.
     pub(crate) snapshot_index: u64,
-    /// The lowest matched index among the members for which log is retained, or `None` if there are no such members.
+    /// The lowest matched index among the members for which log is retained, or `None` if there are
+    /// no such members.
     pub(crate) min_matched: Option<u64>,
-    /// The highest index up to which a purge leaves [`StorageView::retained_log_bytes`] of log. `None` if the log is no
-    /// larger than that.
+    /// The highest index up to which a purge leaves [`StorageView::retained_log_bytes`] of log.
+    /// `None` if the log is no larger than that.
     pub(crate) retention_index: Option<u64>,
     /// The size of the volume, or 0 if it is unknown.
     pub(crate) volume_bytes: u64,
-    /// Whether this node is low on disk space. A snapshot is then taken regardless of the log's size.
+    /// Whether this node is low on disk space. A snapshot is then taken regardless of the log's
+    /// size.
     pub(crate) low_on_disk: bool,
-    /// Whether message history has reached half its limit, and so is being deleted for lack of disk space or soon will
-    /// be.
+    /// Whether message history has reached half its limit, and so is being deleted for lack of disk
+    /// space or soon will be.
     pub(crate) limits_history: bool,
     /// The approximate size of the live data: jobs and message history.
     pub(crate) job_bytes: u64,
-    /// Whether this node is the leader, and a reporting member needs a snapshot or, being excluded, will need one. That
-    /// member's disk may be too small for the current snapshot, but large enough for one without the jobs deleted
-    /// since.
+    /// Whether this node is the leader, and a reporting member needs a snapshot or, being excluded,
+    /// will need one. That member's disk may be too small for the current snapshot, but large
+    /// enough for one without the jobs deleted since.
     pub(crate) peer_needs_snapshot: bool,
 }
 
@@ -82,8 +89,8 @@ impl StorageView {
         }
     }
 
-    /// The bytes of log to retain for lagging members: 1/16 of the volume, or 1/64 if it is low, up to
-    /// [`RETAINED_LOG_BYTES_MAX`].
+    /// The bytes of log to retain for lagging members: 1/16 of the volume, or 1/64 if it is low, up
+    /// to [`RETAINED_LOG_BYTES_MAX`].
     pub(crate) fn retained_log_bytes(volume_bytes: u64, low_on_disk: bool) -> u64 {
         let divisor = if low_on_disk {
             8 * LOG_SHARE_DIVISOR
@@ -111,8 +118,8 @@ impl SnapshotPolicy {
         if let Some((index, _)) = newest {
             self.requested = self.requested.split_off(&index);
         }
-        // The contents of a snapshot from before this process started are unknown, so a new one is assumed to be
-        // smaller.
+        // The contents of a snapshot from before this process started are unknown, so a new one is
+        // assumed to be smaller.
         let is_smaller = newest.is_none_or(|(_, job_bytes)| view.job_bytes < job_bytes / 2);
         let refresh_for_peer = view.peer_needs_snapshot && has_new_entries && is_smaller;
         let urgent = view.log_bytes > log_bytes_max
@@ -129,8 +136,8 @@ impl SnapshotPolicy {
         {
             return false;
         }
-        // A low disk triggers a snapshot even without new entries, because this function cannot tell what has become
-        // purgeable meanwhile.
+        // A low disk triggers a snapshot even without new entries, because this function cannot
+        // tell what has become purgeable meanwhile.
         let due = (log_is_large && has_new_entries) || refresh_for_peer || view.low_on_disk;
         if due {
             self.last_started = Some(view.now);
@@ -139,12 +146,13 @@ impl SnapshotPolicy {
         due
     }
 
-    /// Whether to compact the state now, which frees the space of deleted jobs and makes later snapshots smaller. If
-    /// so, the policy assumes that the caller starts the compaction.
+    /// Whether to compact the state now, which frees the space of deleted jobs and makes later
+    /// snapshots smaller. If so, the policy assumes that the caller starts the compaction.
     ///
-    /// It compacts if a peer needs a snapshot and the state is mostly garbage. It also compacts to free space, if the
-    /// disk is low, or if history is being limited and the state is mostly garbage. That requires that an eighth of the
-    /// live data has been deleted since the last compaction, or a minute has passed.
+    /// It compacts if a peer needs a snapshot and the state is mostly garbage. It also compacts to
+    /// free space, if the disk is low, or if history is being limited and the state is mostly
+    /// garbage. That requires that an eighth of the live data has been deleted since the last
+    /// compaction, or a minute has passed.
     pub(crate) fn should_compact(&mut self, view: &StorageView) -> bool {
         let is_worth_it = self
             .last_compaction
@@ -164,7 +172,8 @@ impl SnapshotPolicy {
         due
     }
 
-    /// Returns the index up to which the log may be purged, if it is higher than the last one returned.
+    /// Returns the index up to which the log may be purged, if it is higher than the last one
+    /// returned.
     pub(crate) fn next_purge_index(&mut self, view: &StorageView) -> Option<u64> {
         let purge_limit = match view.min_matched {
             // Entries before the retained bytes are purged even if a member still lacks them.

@@ -1,4 +1,5 @@
-//! Checks periodically for a stalled log writer or `apply`, and transfers leadership if it finds one. See design 10.7.
+//! Checks periodically for a stalled log writer or `apply`, and transfers leadership if it finds
+//! one. See design 10.7.
 
 use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
@@ -23,8 +24,8 @@ pub(super) async fn watch_stalls(
 ) {
     let mut detector = StallDetector::default();
     let mut ticks = time::ticker(check_interval);
-    // A failing transfer takes seconds. The checks continue meanwhile, because a late one would look like a pause of
-    // the process.
+    // A failing transfer takes seconds. The checks continue meanwhile, because a late one would
+    // look like a pause of the process.
     let mut transfer = pin!(Fuse::terminated());
     loop {
         tokio::select! {
@@ -43,8 +44,8 @@ pub(super) async fn watch_stalls(
     }
 }
 
-/// Runs one stall check, and updates whether this node may campaign. Returns the name of the stalled activity, if any.
-/// A timed-out log write stops the process.
+/// Runs one stall check, and updates whether this node may campaign. Returns the name of the
+/// stalled activity, if any. A timed-out log write stops the process.
 fn check_stall(
     detector: &mut StallDetector,
     context: &ClusterContext,

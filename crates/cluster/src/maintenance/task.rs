@@ -1,15 +1,18 @@
 //! The periodic maintenance that every node runs.
 //!
-//! There are two independent loops. One checks for a stalled log writer or `apply`, and transfers leadership if it
-//! finds one. The other maintains storage:
+//! There are two independent loops. One checks for a stalled log writer or `apply`, and transfers
+//! leadership if it finds one. The other maintains storage:
 //!
-//! - It transfers leadership if this node is quarantined or should be excluded for lack of disk space.
-//! - It decides whether this node is excluded, and how many bytes of entries it accepts until the next check.
-//! - On the leader, it updates the replicated "puts refused" flag, the capacity limits and the history limit.
+//! - It transfers leadership if this node is quarantined or should be excluded for lack of disk
+//!   space.
+//! - It decides whether this node is excluded, and how many bytes of entries it accepts until the
+//!   next check.
+//! - On the leader, it updates the replicated "puts refused" flag, the capacity limits and the
+//!   history limit.
 //! - It triggers snapshots, compactions and log purges.
 //!
-//! The rules are in `StallDetector`, [`DiskMonitor`], [`CapacityLimits`] and [`SnapshotPolicy`]. This module supplies
-//! their inputs and carries out the results. See design 10.7, 10.10 and 11.5.
+//! The rules are in `StallDetector`, [`DiskMonitor`], [`CapacityLimits`] and [`SnapshotPolicy`].
+//! This module supplies their inputs and carries out the results. See design 10.7, 10.10 and 11.5.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,8 +49,8 @@ const JOB_OVERHEAD_BYTES: u64 = 128;
 
 /// Runs both maintenance loops. Never returns.
 ///
-/// The stall check has its own loop, because storage maintenance writes and proposes. A hung disk would block it
-/// exactly when the check is needed.
+/// The stall check has its own loop, because storage maintenance writes and proposes. A hung disk
+/// would block it exactly when the check is needed.
 pub(crate) async fn run_maintenance(context: Arc<ClusterContext>, consensus: Consensus) {
     tokio::join!(
         watch_stalls(&context, &consensus, CHECK_INTERVAL),
@@ -102,7 +105,8 @@ struct Maintenance {
     low_disk_periods: BTreeMap<NodeId, LowDiskPeriod>,
     /// When this loop first saw the node as a valid leader, or `None` if it is not one.
     leader_since: Option<Instant>,
-    /// The log position of the membership that was last written to the data directory's member list.
+    /// The log position of the membership that was last written to the data directory's member
+    /// list.
     written_membership: Option<Position>,
     context: Arc<ClusterContext>,
     consensus: Consensus,
@@ -113,7 +117,8 @@ struct LowDiskPeriod {
     since: Instant,
     /// This node's last log index at the start.
     index: Option<u64>,
-    /// The approximate log size after `index` at the start. It is the baseline for counting the bytes accepted since.
+    /// The approximate log size after `index` at the start. It is the baseline for counting the
+    /// bytes accepted since.
     bytes: u64,
 }
 
@@ -128,13 +133,14 @@ impl Maintenance {
         let (disk, local_id) = (self.context.disk.clone(), self.context.id());
         let result = blocking(move || disk.write_member_list(&membership, local_id)).await;
         if let Err(error) = result {
-            // There is no retry before the next membership change. The log, not this list, is authoritative.
+            // There is no retry before the next membership change. The log, not this list, is
+            // authoritative.
             warn!(%error, "cannot write the member list");
         }
     }
 
-    /// Transfers leadership if this node is quarantined or should be excluded, and another voter can take over. Until
-    /// then it keeps ordering the log, which does not depend on its state.
+    /// Transfers leadership if this node is quarantined or should be excluded, and another voter
+    /// can take over. Until then it keeps ordering the log, which does not depend on its state.
     async fn step_down_if_unfit(&mut self) {
         let Self {
             context, consensus, ..
@@ -152,8 +158,8 @@ impl Maintenance {
         }
     }
 
-    /// Updates whether this node is excluded, and its write budget. The leader also updates the cluster's write budget
-    /// and the "puts refused" flag.
+    /// Updates whether this node is excluded, and its write budget. The leader also updates the
+    /// cluster's write budget and the "puts refused" flag.
     async fn check_disks(&mut self) {
         let Self {
             context,
@@ -207,8 +213,8 @@ impl Maintenance {
                 }
             });
         }
-        // The inputs of a node's write budget: its reported disk space, and the bytes of entries that it may have
-        // accepted since.
+        // The inputs of a node's write budget: its reported disk space, and the bytes of entries
+        // that it may have accepted since.
         let budget = |report: &MemberReport| {
             let since = context.disk.log_bytes_after(Some(report.applied));
             (report.disk, since)
@@ -220,7 +226,8 @@ impl Maintenance {
             .unwrap_or_default();
         self.low_on_disk = threshold.is_low(own_report.disk, self.low_on_disk);
         let grace = self.low_disk_periods.get(&local_id).map(|period| {
-            // A purge lowers the count of accepted bytes, but must not reopen a grace period that has ended.
+            // A purge lowers the count of accepted bytes, but must not reopen a grace period that
+            // has ended.
             if context.excluded.load(Ordering::Relaxed) {
                 return 0;
             }
@@ -239,7 +246,8 @@ impl Maintenance {
         let own_budget = if grace.is_some() {
             0
         } else if disk_monitor.refuses_puts() {
-            // Puts are refused and this node is needed, so it accepts all entries. The reserve exists for this case.
+            // Puts are refused and this node is needed, so it accepts all entries. The reserve
+            // exists for this case.
             u64::MAX
         } else {
             write_budget(threshold, &[budget(&own_report)]).max(1)
@@ -262,8 +270,8 @@ impl Maintenance {
                 None => (DiskSpace::default(), u64::MAX),
             })
             .collect();
-        // The leader stores every entry that it proposes, so its own budget also applies until it has transferred
-        // leadership.
+        // The leader stores every entry that it proposes, so its own budget also applies until it
+        // has transferred leadership.
         let budget = write_budget(threshold, &voter_usage).min(own_budget);
         if let Some(data_plane) = context.data_plane.get() {
             data_plane.set_disk_quota(budget);
@@ -285,8 +293,8 @@ impl Maintenance {
         }
     }
 
-    /// On the leader, adjusts the capacity limits to the members' reports. Every member must be able to load all jobs
-    /// into memory, and a majority must be able to store their bodies.
+    /// On the leader, adjusts the capacity limits to the members' reports. Every member must be
+    /// able to load all jobs into memory, and a majority must be able to store their bodies.
     async fn update_capacity_limits(&self) {
         let Self {
             context, consensus, ..
@@ -374,8 +382,9 @@ impl Maintenance {
         } = self;
         let metrics = consensus.metrics();
         let membership = consensus.membership();
-        // Log is retained for members with a recent report, unless they have been low on disk space for the whole grace
-        // period. Such a member catches up when it has space again, from a snapshot if necessary.
+        // Log is retained for members with a recent report, unless they have been low on disk space
+        // for the whole grace period. Such a member catches up when it has space again, from a
+        // snapshot if necessary.
         let is_live = |id: NodeId| {
             context
                 .member_table
@@ -385,9 +394,9 @@ impl Maintenance {
                     .get(&id)
                     .is_none_or(|period| time::since(period.since) < RECLAIM_GRACE)
         };
-        // A member that may have no space for a snapshot in addition to its state can only catch up from the log, so
-        // log is retained for it even while it is down. A member that has not reported is assumed to have a disk like
-        // this node's.
+        // A member that may have no space for a snapshot in addition to its state can only catch up
+        // from the log, so log is retained for it even while it is down. A member that has not
+        // reported is assumed to have a disk like this node's.
         let state_bytes = context.disk.state_bytes();
         let disk = |id| {
             context

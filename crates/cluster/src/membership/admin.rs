@@ -1,7 +1,8 @@
-//! Executes the requests of operators and joining nodes: adding and removing members, and transferring leadership.
+//! Executes the requests of operators and joining nodes: adding and removing members, and
+//! transferring leadership.
 //!
-//! Any node accepts a request and forwards it to the leader. There, `change_lock` serializes additions and removals
-//! with the steps of the `reconcile` task.
+//! Any node accepts a request and forwards it to the leader. There, `change_lock` serializes
+//! additions and removals with the steps of the `reconcile` task.
 
 use std::sync::Arc;
 
@@ -133,7 +134,8 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     let cluster = context
         .cluster()
         .ok_or_else(|| AdminError::retryable("this node is not bound to a cluster"))?;
-    // The invited node can send its request to any of these members, which forwards it to the leader.
+    // The invited node can send its request to any of these members, which forwards it to the
+    // leader.
     let via: Vec<String> = context
         .membership()
         .members
@@ -194,7 +196,8 @@ async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) ->
         }
         member
     };
-    // A leader does not remove itself. It transfers leadership, and the retried request reaches the new leader.
+    // A leader does not remove itself. It transfers leadership, and the retried request reaches the
+    // new leader.
     transfer_leadership(context, "").await?;
     Err(AdminError::retryable(format!(
         "{} was the leader and has transferred leadership; repeat the request to remove it",
@@ -202,7 +205,8 @@ async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) ->
     )))
 }
 
-/// Transfers leadership to the named voter or, if `name_or_id` is empty, to the reachable voter with the least lag.
+/// Transfers leadership to the named voter or, if `name_or_id` is empty, to the reachable voter
+/// with the least lag.
 pub(crate) async fn transfer_leadership(
     context: &Arc<ClusterContext>,
     name_or_id: &str,
@@ -230,8 +234,8 @@ pub(crate) async fn transfer_leadership(
     transfer_to(context, consensus, to).await
 }
 
-/// Starts a leadership transfer to `to`, and waits until this node knows the next leader. Fails if that leader is not
-/// `to`, or after [`TRANSFER_TIMEOUT`].
+/// Starts a leadership transfer to `to`, and waits until this node knows the next leader. Fails if
+/// that leader is not `to`, or after [`TRANSFER_TIMEOUT`].
 pub(crate) async fn transfer_to(
     context: &ClusterContext,
     consensus: &Consensus,

@@ -1,6 +1,6 @@
-//! Changes to the membership of a running cluster. `plan` decides from the leader's `view`, `reconcile` carries out its
-//! steps, and `admin` executes the requests of operators and joining nodes. `probe` finds out why a member is
-//! unreachable. See design 12.4.
+//! Changes to the membership of a running cluster. `plan` decides from the leader's `view`,
+//! `reconcile` carries out its steps, and `admin` executes the requests of operators and joining
+//! nodes. `probe` finds out why a member is unreachable. See design 12.4.
 
 pub(crate) mod admin;
 pub(crate) mod plan;

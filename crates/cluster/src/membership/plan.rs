@@ -1,19 +1,20 @@
 //! The leader's decisions about membership, as pure functions of a [`ClusterView`].
 //!
-//! A node first joins as a learner ([`ClusterView::check_join`]). The leader then calls [`next_step`] repeatedly and
-//! carries out one step at a time, until the learner is a voter. No plan is stored: each step follows from the current
-//! view, so a new leader continues an interrupted change.
+//! A node first joins as a learner ([`ClusterView::check_join`]). The leader then calls
+//! [`next_step`] repeatedly and carries out one step at a time, until the learner is a voter. No
+//! plan is stored: each step follows from the current view, so a new leader continues an
+//! interrupted change.
 //!
-//! A member is *dead* if it is not live and has no open incarnation, so that it cannot be serving clients. A learner
-//! with the name of a dead voter is that voter's *replacement*. One joint change promotes the replacement and removes
-//! the dead voter, so the number of voters stays the same.
+//! A member is *dead* if it is not live and has no open incarnation, so that it cannot be serving
+//! clients. A learner with the name of a dead voter is that voter's *replacement*. One joint change
+//! promotes the replacement and removes the dead voter, so the number of voters stays the same.
 //!
 //! Invariants:
 //! - A name is given to a new ID only if every member with that name is dead.
-//! - A learner is promoted only if it is live, has caught up and is not quarantined. The other voters must be live too,
-//!   with the exception below.
-//! - New nodes join one at a time. A replacement does not wait for another learner, nor for a dead voter whose own
-//!   replacement is ready, because either would deadlock (ADR 0006).
+//! - A learner is promoted only if it is live, has caught up and is not quarantined. The other
+//!   voters must be live too, with the exception below.
+//! - New nodes join one at a time. A replacement does not wait for another learner, nor for a dead
+//!   voter whose own replacement is ready, because either would deadlock (ADR 0006).
 //! - A voter is not removed merely because it is unreachable.
 //!
 //! See design 12.4.
@@ -23,19 +24,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use trellis_consensus::{Member, Membership};
 use trellis_types::NodeId;
 
-/// The number of entries that a learner may lack when it is promoted. A busy cluster commits this many in a fraction of
-/// a second, so the new voter hardly delays commits.
+/// The number of entries that a learner may lack when it is promoted. A busy cluster commits this
+/// many in a fraction of a second, so the new voter hardly delays commits.
 pub(crate) const PROMOTION_LAG_MAX: u64 = 64;
 
 /// The leader's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberView {
-    /// Whether the member answers the leader's pings or, for a learner, sends reports. Always true for the leader
-    /// itself.
+    /// Whether the member answers the leader's pings or, for a learner, sends reports. Always true
+    /// for the leader itself.
     pub live: bool,
     /// Whether the member has recently acknowledged a Raft message.
     pub acknowledges: bool,
-    /// Whether the state machine has an open incarnation for the member, which may then still be serving clients.
+    /// Whether the state machine has an open incarnation for the member, which may then still be
+    /// serving clients.
     pub has_open_incarnation: bool,
     /// The number of entries by which the member trails the leader's log, if known.
     pub lag: Option<u64>,
@@ -47,7 +49,8 @@ pub(crate) struct MemberView {
     pub quarantined: bool,
 }
 
-/// The inputs of the leader's membership decisions. It is a plain value, so that tests can construct one.
+/// The inputs of the leader's membership decisions. It is a plain value, so that tests can
+/// construct one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterView {
     /// The ID of this node, which is the leader.
@@ -58,11 +61,11 @@ pub(crate) struct ClusterView {
     pub member_views: BTreeMap<NodeId, MemberView>,
     /// The replicated feature level.
     pub level: u32,
-    /// The highest feature level that a node has requested, or that all members have supported for long enough. 0 if
-    /// there is none.
+    /// The highest feature level that a node has requested, or that all members have supported for
+    /// long enough. 0 if there is none.
     pub target_level: u32,
-    /// The IDs of the nodes that have had an incarnation and are not retired. Those that are no longer members still
-    /// need to be retired.
+    /// The IDs of the nodes that have had an incarnation and are not retired. Those that are no
+    /// longer members still need to be retired.
     pub unretired: BTreeSet<NodeId>,
 }
 
@@ -94,8 +97,8 @@ pub(crate) enum MembershipStep {
 
 /// Returns the next step. The caller completes it before it asks again, so changes do not overlap.
 ///
-/// The feature level rises only while there is no learner, so that it does not change during a membership change. See
-/// design 12 and 13.
+/// The feature level rises only while there is no learner, so that it does not change during a
+/// membership change. See design 12 and 13.
 pub(crate) fn next_step(cluster_view: &ClusterView) -> MembershipStep {
     let membership = &cluster_view.membership;
     if membership.voters.len() > 1 {
@@ -203,7 +206,8 @@ pub enum MembershipError {
     NoFaultTolerance(String),
 }
 
-/// Finds a member by name or ID. If a voter and its replacement share the name, this returns the voter.
+/// Finds a member by name or ID. If a voter and its replacement share the name, this returns the
+/// voter.
 pub(crate) fn find_member<'a>(membership: &'a Membership, name_or_id: &str) -> Option<&'a Member> {
     let members = membership.members.values();
     let found = members
@@ -213,8 +217,8 @@ pub(crate) fn find_member<'a>(membership: &'a Membership, name_or_id: &str) -> O
 }
 
 impl ClusterView {
-    /// Checks whether `candidate`, whose binary supports the feature level `level`, may be added as a learner. Returns
-    /// `Ok(true)` if it is already a member.
+    /// Checks whether `candidate`, whose binary supports the feature level `level`, may be added as
+    /// a learner. Returns `Ok(true)` if it is already a member.
     pub(crate) fn check_join(
         &self,
         candidate: &Member,
@@ -245,8 +249,8 @@ impl ClusterView {
             }
             replaces |= self.is_voter(member.id);
         }
-        // A new node waits while a learner with another name exists. A replacement for a voter does not wait, because
-        // that learner may itself be waiting for the dead voter.
+        // A new node waits while a learner with another name exists. A replacement for a voter does
+        // not wait, because that learner may itself be waiting for the dead voter.
         let mut others = self.membership.members.values();
         let joining =
             others.find(|member| !self.is_voter(member.id) && member.name != candidate.name);
@@ -265,7 +269,8 @@ impl ClusterView {
             .ok_or_else(|| MembershipError::UnknownMember(name_or_id.to_owned()))
     }
 
-    /// Checks whether an operator may remove `member`. `force` allows a removal that leaves two voters.
+    /// Checks whether an operator may remove `member`. `force` allows a removal that leaves two
+    /// voters.
     pub(crate) fn check_remove(&self, member: &Member, force: bool) -> Result<(), MembershipError> {
         let name = member.name.clone();
         for voters in &self.membership.voters {
@@ -287,7 +292,8 @@ impl ClusterView {
                     reachable,
                 });
             }
-            // Removing an unreachable voter needs no `force`: the cluster already tolerates no further failure.
+            // Removing an unreachable voter needs no `force`: the cluster already tolerates no
+            // further failure.
             if remaining.len() == 2 && self.is_live(member.id) && !force {
                 return Err(MembershipError::NoFaultTolerance(name));
             }
@@ -295,8 +301,8 @@ impl ClusterView {
         Ok(())
     }
 
-    /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if given. The target
-    /// must acknowledge Raft messages and must not be quarantined.
+    /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if
+    /// given. The target must acknowledge Raft messages and must not be quarantined.
     pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
         let voters = self.membership.voters.last()?;
         voters
@@ -315,8 +321,8 @@ impl ClusterView {
     /// Returns the member with its reported address, if that address is not in the membership yet.
     fn with_new_address(&self, member: &Member) -> Option<Member> {
         let address = self.member_views.get(&member.id)?.address.clone()?;
-        // An address that is already in the membership is either unchanged, or belongs to another member and must be a
-        // mistake.
+        // An address that is already in the membership is either unchanged, or belongs to another
+        // member and must be a mistake.
         let mut others = self.membership.members.values();
         let taken = others.any(|other| other.address == address);
         (!taken).then(|| Member {
@@ -333,7 +339,8 @@ impl ClusterView {
         self.membership.is_voter(id)
     }
 
-    /// Whether `voter` is dead, and a learner with its name is live, has caught up and is not quarantined.
+    /// Whether `voter` is dead, and a learner with its name is live, has caught up and is not
+    /// quarantined.
     fn has_ready_replacement(&self, voter: NodeId) -> bool {
         let Some(dead) = self.membership.members.get(&voter) else {
             return false;
@@ -349,13 +356,14 @@ impl ClusterView {
                 .any(|other| other.name == dead.name && !self.is_voter(other.id) && is_ready(other))
     }
 
-    /// Whether the member is live or still has an open incarnation, and so may be serving clients. Otherwise it is
-    /// dead.
+    /// Whether the member is live or still has an open incarnation, and so may be serving clients.
+    /// Otherwise it is dead.
     fn may_be_alive(&self, id: NodeId) -> bool {
         self.is_live(id) || self.member_view(id).has_open_incarnation
     }
 
-    /// Returns the step that makes `learner` a voter, or a message that says what it is waiting for.
+    /// Returns the step that makes `learner` a voter, or a message that says what it is waiting
+    /// for.
     fn promotion_step(
         &self,
         learner: &Member,
@@ -389,8 +397,8 @@ impl ClusterView {
                 "{name} ({id}) is waiting for the sessions of node {dead} to expire"
             ));
         }
-        // A replacement does not wait for another dead voter whose own replacement is ready. Otherwise the two
-        // replacements would wait for each other.
+        // A replacement does not wait for another dead voter whose own replacement is ready.
+        // Otherwise the two replacements would wait for each other.
         let is_being_replaced = |voter| dead.is_some() && self.has_ready_replacement(voter);
         let unreachable: Vec<String> = voters
             .iter()
@@ -415,9 +423,9 @@ impl ClusterView {
         })
     }
 
-    /// Returns the feature level to raise the cluster to, if any. A new cluster, at level 0, takes the highest that all
-    /// members support. An upgraded cluster rises only as far as `target_level`, so that until then a downgrade remains
-    /// possible.
+    /// Returns the feature level to raise the cluster to, if any. A new cluster, at level 0, takes
+    /// the highest that all members support. An upgraded cluster rises only as far as
+    /// `target_level`, so that until then a downgrade remains possible.
     fn next_level(&self) -> Option<u32> {
         let common = self.common_level()?;
         let next = match self.level {
@@ -427,7 +435,8 @@ impl ClusterView {
         (next > self.level).then_some(next)
     }
 
-    /// The highest feature level that every member supports, or `None` if a member has not reported its level.
+    /// The highest feature level that every member supports, or `None` if a member has not reported
+    /// its level.
     fn common_level(&self) -> Option<u32> {
         let levels = self
             .membership

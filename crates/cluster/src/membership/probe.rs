@@ -1,4 +1,5 @@
-//! Probes unreachable members, so that `trellis status` and error messages can say why they are unreachable.
+//! Probes unreachable members, so that `trellis status` and error messages can say why they are
+//! unreachable.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,8 +20,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether `member` is live. The leader judges by replies to its pings, and other nodes by the age of the member's
-/// report. A node always considers itself live.
+/// Whether `member` is live. The leader judges by replies to its pings, and other nodes by the age
+/// of the member's report. A node always considers itself live.
 pub(crate) fn is_live(context: &ClusterContext, member: NodeId) -> bool {
     if member == context.id() {
         return true;
@@ -34,7 +35,8 @@ pub(crate) fn is_live(context: &ClusterContext, member: NodeId) -> bool {
         .has_report_within(member, STATUS_REPORT_AGE_MAX)
 }
 
-/// Periodically probes the members that are not live, and stores the results in the context. Never returns.
+/// Periodically probes the members that are not live, and stores the results in the context. Never
+/// returns.
 pub(crate) async fn probe_unreachable_members(context: Arc<ClusterContext>) {
     loop {
         sleep_until(time::next_tick(PROBE_INTERVAL)).await;

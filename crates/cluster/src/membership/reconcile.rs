@@ -1,9 +1,10 @@
 //! The leader's reconciliation loop for the membership.
 //!
-//! Every [`RECONCILE_INTERVAL`], the leader builds a `ClusterView` from Raft's metrics, the state machine and the
-//! members' reports, and carries out the step that [`next_step`] returns. This loop promotes learners, replaces dead
-//! voters, retires the IDs of removed nodes, records new addresses and raises the feature level. It holds `change_lock`
-//! during a step, so that no addition or removal overlaps with it.
+//! Every [`RECONCILE_INTERVAL`], the leader builds a `ClusterView` from Raft's metrics, the state
+//! machine and the members' reports, and carries out the step that [`next_step`] returns. This loop
+//! promotes learners, replaces dead voters, retires the IDs of removed nodes, records new addresses
+//! and raises the feature level. It holds `change_lock` during a step, so that no addition or
+//! removal overlaps with it.
 
 use std::{fmt, sync::Arc, time::Duration};
 

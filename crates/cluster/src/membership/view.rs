@@ -1,4 +1,5 @@
-//! Builds the leader's [`ClusterView`] from Raft's metrics, the state machine and the members' reports.
+//! Builds the leader's [`ClusterView`] from Raft's metrics, the state machine and the members'
+//! reports.
 
 use std::collections::BTreeSet;
 

@@ -1,17 +1,20 @@
 //! Detects two processes that use the same node ID, and stops one of them.
 //!
-//! A data directory holds a node's whole identity. If an operator clones a machine or restarts one that was replaced,
-//! two processes compete for one vote, and the copy looks like a node that has moved. Each process therefore generates
-//! a random *boot ID*, and every node accepts only one boot ID per member. The process that was there first wins:
+//! A data directory holds a node's whole identity. If an operator clones a machine or restarts one
+//! that was replaced, two processes compete for one vote, and the copy looks like a node that has
+//! moved. Each process therefore generates a random *boot ID*, and every node accepts only one boot
+//! ID per member. The process that was there first wins:
 //!
-//! - Before a starting node advertises its address, it probes that address and the one in its log ([`SelfCheck`]). It
-//!   stops if it finds another process with its ID.
-//! - A node that receives a hello with an unexpected boot ID probes the member's known address ([`find_duplicate`]). If
-//!   another process responds there, the caller is told to stop. If that process is gone, the caller is accepted.
-//! - A participating node that is contacted by its copy increments its epoch, so that its peers later reject the copy
-//!   as stale ([`on_hello_from_duplicate`]).
-//! - A node that has moved keeps probing its former address. If both processes are running, the one with the longer
-//!   *serving time* continues. That is the time since it started Raft, or zero while it has no leader.
+//! - Before a starting node advertises its address, it probes that address and the one in its log
+//!   ([`SelfCheck`]). It stops if it finds another process with its ID.
+//! - A node that receives a hello with an unexpected boot ID probes the member's known address
+//!   ([`find_duplicate`]). If another process responds there, the caller is told to stop. If that
+//!   process is gone, the caller is accepted.
+//! - A participating node that is contacted by its copy increments its epoch, so that its peers
+//!   later reject the copy as stale ([`on_hello_from_duplicate`]).
+//! - A node that has moved keeps probing its former address. If both processes are running, the one
+//!   with the longer *serving time* continues. That is the time since it started Raft, or zero
+//!   while it has no leader.
 //!
 //! See ADR 0010.
 
@@ -36,8 +39,8 @@ use crate::{
 /// How long [`probe_address`] waits for a hello response.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a node that starts at a new address waits for the original to restart at the old one. This exceeds the
-/// restart delay of a supervisor.
+/// How long a node that starts at a new address waits for the original to restart at the old one.
+/// This exceeds the restart delay of a supervisor.
 const RESTART_WAIT: Duration = Duration::from_secs(5);
 
 const FORMER_ADDRESS_PROBE_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,7 +62,8 @@ pub(crate) enum AddressProbe {
     OtherNode,
     /// The host refused the connection, so no process is listening.
     Refused,
-    /// The connection was accepted, but the hello got no response. The process may be frozen or still starting.
+    /// The connection was accepted, but the hello got no response. The process may be frozen or
+    /// still starting.
     Unresponsive,
     /// The connection attempt failed without being refused.
     Unreachable,
@@ -76,8 +80,8 @@ pub(crate) enum IdClaim {
     Taken(String),
 }
 
-/// Decides whether this process may claim its node ID. `results` holds the probes of the address that it advertises and
-/// the one in its log, and `elapsed` is the time since the check started.
+/// Decides whether this process may claim its node ID. `results` holds the probes of the address
+/// that it advertises and the one in its log, and `elapsed` is the time since the check started.
 pub(crate) fn decide_claim(
     own_boot_id: BootId,
     advertised: &str,
@@ -99,8 +103,8 @@ pub(crate) fn decide_claim(
                      is another process of this node, stop it"
                 ));
             }
-            // The node found itself. Failing to reach its own address is also harmless, because some networks do not
-            // route it back.
+            // The node found itself. Failing to reach its own address is also harmless, because
+            // some networks do not route it back.
             AddressProbe::Node { .. } => {}
             AddressProbe::Unreachable if address == advertised => {}
             AddressProbe::OtherNode | AddressProbe::Refused | AddressProbe::Unreachable => {
@@ -117,15 +121,15 @@ pub(crate) fn decide_claim(
     }
 }
 
-/// Sends a hello to `address`, where `node` is expected, and classifies the result. Without a response, a plain
-/// connection attempt distinguishes the causes.
+/// Sends a hello to `address`, where `node` is expected, and classifies the result. Without a
+/// response, a plain connection attempt distinguishes the causes.
 pub(crate) async fn probe_address(
     context: &ClusterContext,
     node: NodeId,
     address: &str,
 ) -> AddressProbe {
-    // Channels are cached by node ID, but this node probes its own ID at several addresses. The default ID gets a new,
-    // uncached channel.
+    // Channels are cached by node ID, but this node probes its own ID at several addresses. The
+    // default ID gets a new, uncached channel.
     let channel_key = if node == context.id() {
         NodeId::default()
     } else {
@@ -177,7 +181,8 @@ impl SelfCheck {
         let (own_id, advertised) = (context.id(), context.address.as_str());
         let recorded = context.membership().members.remove(&own_id);
         let Some(recorded) = recorded.map(|member| member.address) else {
-            // The log does not list this node yet, so there is no membership that a copy could take over.
+            // The log does not list this node yet, so there is no membership that a copy could take
+            // over.
             return IdClaim::Free;
         };
         let (at_advertised, at_recorded) =
@@ -200,11 +205,12 @@ impl SelfCheck {
     }
 }
 
-/// Probes `node` at its known address. If it responds, the boot ID in the response becomes the accepted one.
+/// Probes `node` at its known address. If it responds, the boot ID in the response becomes the
+/// accepted one.
 async fn verify_boot_id(context: &ClusterContext, node: NodeId) -> AddressProbe {
     if !context.verifying.lock().insert(node) {
-        // A probe of this node is already in progress. The probed node may probe back before it responds, and this ends
-        // the recursion.
+        // A probe of this node is already in progress. The probed node may probe back before it
+        // responds, and this ends the recursion.
         return AddressProbe::Unresponsive;
     }
     let probe = probe_and_accept(context, node).await;
@@ -215,8 +221,9 @@ async fn verify_boot_id(context: &ClusterContext, node: NodeId) -> AddressProbe 
 async fn probe_and_accept(context: &ClusterContext, node: NodeId) -> AddressProbe {
     let consensus = context.consensus.get();
     let Some(address) = consensus.and_then(|consensus| consensus.address_of(node)) else {
-        // One of the two nodes is still joining, so there is no address to probe. Forget the accepted boot ID, or a
-        // restart would lock the node out permanently. Members that know its address still detect a duplicate.
+        // One of the two nodes is still joining, so there is no address to probe. Forget the
+        // accepted boot ID, or a restart would lock the node out permanently. Members that know its
+        // address still detect a duplicate.
         context
             .peer_identity()
             .boot_ids()
@@ -236,7 +243,8 @@ async fn probe_and_accept(context: &ClusterContext, node: NodeId) -> AddressProb
     }
 }
 
-/// Whether `node` has recently answered this leader's pings or sent a report, even if it cannot be reached now.
+/// Whether `node` has recently answered this leader's pings or sent a report, even if it cannot be
+/// reached now.
 fn has_recent_contact(context: &ClusterContext, node: NodeId) -> bool {
     let is_leader = context.leader_term().is_some();
     let is_live = |data_plane: &Arc<dyn DataPlaneControl>| is_leader && data_plane.is_live(node);
@@ -246,10 +254,11 @@ fn has_recent_contact(context: &ClusterContext, node: NodeId) -> bool {
             .has_report_within(node, LIVE_REPORT_AGE_MAX)
 }
 
-/// Checks the sender of a hello. Returns the other process that is accepted under the caller's node ID, if there is
-/// one.
+/// Checks the sender of a hello. Returns the other process that is accepted under the caller's node
+/// ID, if there is one.
 ///
-/// `advertised` is the caller's address. A caller with a log leaves it empty until it has passed its [`SelfCheck`].
+/// `advertised` is the caller's address. A caller with a log leaves it empty until it has passed
+/// its [`SelfCheck`].
 pub(crate) async fn find_duplicate(
     context: &Arc<ClusterContext>,
     caller: NodeId,
@@ -261,8 +270,8 @@ pub(crate) async fn find_duplicate(
     let elsewhere = !advertised.is_empty() && advertised != address;
     let accepted = boot_ids.get(caller);
     if boot_id.conflicts_with(accepted) || (elsewhere && accepted != boot_id) {
-        // A separate task finishes the probe even if the caller times out, so that its next hello can be answered at
-        // once.
+        // A separate task finishes the probe even if the caller times out, so that its next hello
+        // can be answered at once.
         let (context, node) = (context.clone(), caller);
         let verification = tokio::spawn(async move { verify_boot_id(&context, node).await });
         let unresponsive = match verification.await.unwrap_or(AddressProbe::Unresponsive) {
@@ -270,7 +279,8 @@ pub(crate) async fn find_duplicate(
                 boot_id: found_boot_id,
                 ..
             } if boot_id == found_boot_id => None,
-            // An older version sends no boot ID, so this may be the caller itself under a second address.
+            // An older version sends no boot ID, so this may be the caller itself under a second
+            // address.
             AddressProbe::Node {
                 boot_id: found_boot_id,
                 ..
@@ -286,15 +296,16 @@ pub(crate) async fn find_duplicate(
             });
         }
     }
-    // An empty address means that the caller has not passed its self-check, so its boot ID is not accepted yet.
+    // An empty address means that the caller has not passed its self-check, so its boot ID is not
+    // accepted yet.
     if !advertised.is_empty() {
         boot_ids.accept(caller, boot_id);
     }
     None
 }
 
-/// Handles a hello that carries this node's own ID. If it comes from another process that has served for longer, this
-/// one stops.
+/// Handles a hello that carries this node's own ID. If it comes from another process that has
+/// served for longer, this one stops.
 pub(crate) async fn on_hello_from_duplicate(
     context: &Arc<ClusterContext>,
     request: &pb::HelloRequest,
@@ -326,8 +337,8 @@ pub(crate) async fn on_hello_from_duplicate(
         address = request.address,
         "a process was started from a copy of this node's data directory; it is ignored and has been told to stop"
     );
-    // The peers learn the new epoch, which the copy's directory lacks. They then reject the copy as stale, even while
-    // this node is down.
+    // The peers learn the new epoch, which the copy's directory lacks. They then reject the copy as
+    // stale, even while this node is down.
     if let Err(error) = context.update_identity(IdentityChange::NextEpoch).await {
         warn!(%error, "cannot increment the run counter");
     }
@@ -340,7 +351,8 @@ pub(crate) fn duplicate_error(context: &ClusterContext, address: &str) -> HelloE
     }
 }
 
-/// If this node's address differs from the one in its log, stores the old one for [`probe_former_address`].
+/// If this node's address differs from the one in its log, stores the old one for
+/// [`probe_former_address`].
 pub(crate) async fn record_move(context: &ClusterContext) {
     let recorded = context.membership().members.remove(&context.id());
     let Some(former) = recorded.map(|member| member.address) else {
@@ -365,7 +377,8 @@ async fn store_former_address(context: &ClusterContext, address: Option<String>)
     }
 }
 
-/// Verifies the boot IDs of nodes whose requests were rejected, and probes this node's former address. Never returns.
+/// Verifies the boot IDs of nodes whose requests were rejected, and probes this node's former
+/// address. Never returns.
 pub(crate) async fn watch_duplicates(context: Arc<ClusterContext>) {
     tokio::join!(
         verify_rejected_nodes(&context),
@@ -387,7 +400,8 @@ async fn verify_rejected_nodes(context: &ClusterContext) {
     }
 }
 
-/// Stops this process if a duplicate that has served for longer is running at the node's former address.
+/// Stops this process if a duplicate that has served for longer is running at the node's former
+/// address.
 async fn probe_former_address(context: &ClusterContext) {
     let mut ticks = interval(FORMER_ADDRESS_PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -18,8 +18,8 @@ pub(crate) struct DuplicateTracker {
 impl DuplicateTracker {
     /// Records a hello from the duplicate `other`, and returns whether this process must stop.
     ///
-    /// A serving time is zero while the process has no leader. `own_serving` is `None` if this process is not
-    /// participating.
+    /// A serving time is zero while the process has no leader. `own_serving` is `None` if this
+    /// process is not participating.
     pub(super) fn should_stop(
         &mut self,
         other: BootId,
@@ -35,8 +35,8 @@ impl DuplicateTracker {
         }
         match own_serving {
             Some(own_serving) if is_serving => other_serving > own_serving,
-            // This process has no leader. It may have been frozen together with its peers, so it gets time for an
-            // election.
+            // This process has no leader. It may have been frozen together with its peers, so it
+            // gets time for an election.
             Some(_) => {
                 other_serving > Duration::ZERO && self.leaderless_hellos > LEADERLESS_HELLOS_MAX
             }

@@ -1,15 +1,18 @@
-//! Decides, from the responses to its hellos, whether a starting node may participate in Raft. This module does no I/O.
+//! Decides, from the responses to its hellos, whether a starting node may participate in Raft. This
+//! module does no I/O.
 //!
-//! Raft assumes that a node never forgets a vote or an acknowledged entry. A node that starts from an old copy of its
-//! data directory breaks that assumption, and could lose committed jobs. Its peers therefore remember its
-//! [`DurableProgress`], and return it in their hello responses. The node stops if any response is ahead of its own
-//! disk, says that it was removed, or names another running process with its ID.
+//! Raft assumes that a node never forgets a vote or an acknowledged entry. A node that starts from
+//! an old copy of its data directory breaks that assumption, and could lose committed jobs. Its
+//! peers therefore remember its [`DurableProgress`], and return it in their hello responses. The
+//! node stops if any response is ahead of its own disk, says that it was removed, or names another
+//! running process with its ID.
 //!
-//! Otherwise the node may proceed once the leader has responded, because the leader has the latest information. If
-//! there is no leader, it needs a majority of voters that have no leader either, and counts itself if it is a voter.
+//! Otherwise the node may proceed once the leader has responded, because the leader has the latest
+//! information. If there is no leader, it needs a majority of voters that have no leader either,
+//! and counts itself if it is a voter.
 //!
-//! Peers keep the term and index only in memory, so after a restart of all nodes only the epoch, which is in the log,
-//! can reveal a stale copy. See design 12.5.
+//! Peers keep the term and index only in memory, so after a restart of all nodes only the epoch,
+//! which is in the log, can reveal a stale copy. See design 12.5.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +38,8 @@ pub(crate) struct LocalProgress {
     pub membership: Membership,
     /// The cluster that the node is bound to.
     pub cluster: ClusterId,
-    /// The names of the initial members, which count toward the majority while no node has a membership.
+    /// The names of the initial members, which count toward the majority while no node has a
+    /// membership.
     pub initial_voters: BTreeSet<String>,
 }
 
@@ -73,8 +77,8 @@ pub(crate) struct HelloResponse {
     pub removed: bool,
     /// Set if the responder accepts another process under the caller's node ID.
     pub duplicate: Option<DuplicateNode>,
-    /// The names of the initial members that a restored cluster is still waiting for. They may join without an
-    /// invitation.
+    /// The names of the initial members that a restored cluster is still waiting for. They may join
+    /// without an invitation.
     pub awaited_members: Vec<String>,
 }
 
@@ -141,7 +145,8 @@ pub enum HelloError {
     Stale {
         /// This node's ID.
         id: NodeId,
-        /// The counter that is behind: the epoch (called "run" in the message), the term or the log index.
+        /// The counter that is behind: the epoch (called "run" in the message), the term or the log
+        /// index.
         counter: &'static str,
         /// The counter's value in the data directory.
         local: u64,
@@ -180,9 +185,10 @@ pub enum HelloError {
 
 /// Decides whether a starting node may participate in Raft.
 ///
-/// It may once the leader has responded, or a majority of voters without a leader, counting this node. Leaders
-/// distribute each member's progress to all nodes, so those peers can detect a stale copy too. Learners do not count
-/// toward the majority, and responses from another cluster are ignored. See design 12.5.
+/// It may once the leader has responded, or a majority of voters without a leader, counting this
+/// node. Leaders distribute each member's progress to all nodes, so those peers can detect a stale
+/// copy too. Learners do not count toward the majority, and responses from another cluster are
+/// ignored. See design 12.5.
 pub(crate) fn decide_hello(
     local: &LocalProgress,
     responses: &BTreeMap<NodeId, HelloResponse>,
@@ -248,7 +254,8 @@ pub(crate) fn decide_hello(
     })
 }
 
-/// Returns the error if `response` shows that this node was removed, is a duplicate, or has a stale data directory.
+/// Returns the error if `response` shows that this node was removed, is a duplicate, or has a stale
+/// data directory.
 pub(crate) fn stop_reason(local: &LocalProgress, response: &HelloResponse) -> Option<HelloError> {
     let reported_by = response.name.clone();
     if response.removed {
@@ -290,8 +297,8 @@ pub(crate) fn stop_reason(local: &LocalProgress, response: &HelloResponse) -> Op
     None
 }
 
-/// Returns `None` if this node and the `leaderless` peers are a majority of every voter set. Otherwise lists the voters
-/// that are missing.
+/// Returns `None` if this node and the `leaderless` peers are a majority of every voter set.
+/// Otherwise lists the voters that are missing.
 fn missing_voters(
     local: &LocalProgress,
     membership: &Membership,
@@ -317,7 +324,8 @@ fn missing_voters(
     })
 }
 
-/// Like [`missing_voters`], but counts the names of the initial members, because no membership exists yet.
+/// Like [`missing_voters`], but counts the names of the initial members, because no membership
+/// exists yet.
 fn missing_initial_voters(
     local: &LocalProgress,
     leaderless: &BTreeSet<NodeId>,

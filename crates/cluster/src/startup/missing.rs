@@ -1,11 +1,12 @@
 //! Keeps a member that has lost its disk from silently starting a second cluster.
 //!
-//! A node with an empty disk and no configured peers would bootstrap a single-node cluster. That is wrong if it was the
-//! first node of a cluster that has since grown. Members therefore keep sending hellos to the address of each member
-//! whose reports are missing, and a node without peers listens briefly before it bootstraps.
+//! A node with an empty disk and no configured peers would bootstrap a single-node cluster. That is
+//! wrong if it was the first node of a cluster that has since grown. Members therefore keep sending
+//! hellos to the address of each member whose reports are missing, and a node without peers listens
+//! briefly before it bootstraps.
 //!
-//! If it receives a hello that is meant for a member with its name, it does not bootstrap, and tells the operator to
-//! set `join`. If it has already bootstrapped, it refuses clients.
+//! If it receives a hello that is meant for a member with its name, it does not bootstrap, and
+//! tells the operator to set `join`. If it has already bootstrapped, it refuses clients.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,11 +22,12 @@ use crate::{ClusterContext, timeouts::MISSING_REPORT_AGE};
 /// How often a node sends a hello to each missing member.
 const HELLO_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long an empty node without configured peers listens before it bootstraps. This spans several Raft heartbeats.
+/// How long an empty node without configured peers listens before it bootstraps. This spans several
+/// Raft heartbeats.
 const LISTEN_TIME: Duration = Duration::from_millis(400);
 
-/// The listening time if a node of another cluster has already sent a request here. The node waits longer for the hello
-/// that says which member is expected.
+/// The listening time if a node of another cluster has already sent a request here. The node waits
+/// longer for the hello that says which member is expected.
 const EXTENDED_LISTEN_TIME: Duration = Duration::from_secs(4);
 
 /// Waits until a cluster has looked for this node, or the listening time has passed.
@@ -56,7 +58,8 @@ pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
             member.id != context.id() && report.is_none_or(|(_, age)| age > MISSING_REPORT_AGE)
         };
         let missing: Vec<Member> = members.filter(is_missing).collect();
-        // The results are not needed. It is enough that whichever node is at the address receives the hello.
+        // The results are not needed. It is enough that whichever node is at the address receives
+        // the hello.
         let calls = missing
             .iter()
             .map(|member| duplicate::probe_address(&context, member.id, &member.address));
@@ -64,8 +67,8 @@ pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
     }
 }
 
-/// Handles a hello from a node of another cluster that expects `member` at this address. If this node is alone and has
-/// that member's name, it records the conflict and refuses clients.
+/// Handles a hello from a node of another cluster that expects `member` at this address. If this
+/// node is alone and has that member's name, it records the conflict and refuses clients.
 pub(crate) fn on_hello_for_member(
     context: &ClusterContext,
     cluster: ClusterId,

@@ -1,8 +1,10 @@
-//! The checks that a node makes with its peers at every start, before it may run Raft. See design 12.5.
+//! The checks that a node makes with its peers at every start, before it may run Raft. See
+//! design 12.5.
 //!
-//! `task` runs the checks and `requests` sends their hellos. `hello` detects a removed node or a stale data directory,
-//! and `duplicate` a second process with the same ID. `missing` keeps a member that has lost its disk from starting a
-//! second cluster. `survey` sends hellos for offline commands.
+//! `task` runs the checks and `requests` sends their hellos. `hello` detects a removed node or a
+//! stale data directory, and `duplicate` a second process with the same ID. `missing` keeps a
+//! member that has lost its disk from starting a second cluster. `survey` sends hellos for offline
+//! commands.
 
 pub(crate) mod duplicate;
 pub(crate) mod duplicate_tracker;

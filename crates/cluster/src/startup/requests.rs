@@ -18,7 +18,8 @@ use crate::{
 /// How long a node waits for the response to a hello or bind request.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first delay between rounds of requests. It is short, so that nodes that start together bootstrap quickly.
+/// The first delay between rounds of requests. It is short, so that nodes that start together
+/// bootstrap quickly.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -40,8 +41,8 @@ impl Backoff {
     }
 }
 
-/// Sends a hello to whichever node is at `address`. `id` is the member expected there, or the default ID if none is; a
-/// different node may respond.
+/// Sends a hello to whichever node is at `address`. `id` is the member expected there, or the
+/// default ID if none is; a different node may respond.
 pub(crate) async fn send_hello(
     context: &ClusterContext,
     id: NodeId,
@@ -81,7 +82,8 @@ pub(crate) async fn send_hello(
             Ok(response)
         }
         Err(CallError::Failed(status)) if is_sender_removed(&status) => {
-            // Node IDs are random, so a peer that has retired this ID must belong to this node's cluster.
+            // Node IDs are random, so a peer that has retired this ID must belong to this node's
+            // cluster.
             context.stop(
                 HelloError::Removed {
                     id: context.id(),

@@ -12,8 +12,8 @@ use crate::{
     peer_client::{self, CallError, describe_rpc_error},
 };
 
-/// How long a member may take to respond. This is longer than between running nodes, because a delay is harmless, while
-/// a member that does not respond is taken to be lost.
+/// How long a member may take to respond. This is longer than between running nodes, because a
+/// delay is harmless, while a member that does not respond is taken to be lost.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The response of the node that is running at a member's address.
@@ -27,12 +27,13 @@ pub struct SurveyResponse {
     pub has_log: bool,
     /// The leader that the responder is in contact with, which may be the responder itself.
     pub leader: Option<NodeId>,
-    /// The last entry in the responder's log. `None` if the log is empty or an older version does not report it.
+    /// The last entry in the responder's log. `None` if the log is empty or an older version does
+    /// not report it.
     pub last_log: Option<Position>,
 }
 
-/// Sends an anonymous hello to each member's address, for a tool that inspects a stopped node. Returns each member with
-/// the response, or the reason why there is none.
+/// Sends an anonymous hello to each member's address, for a tool that inspects a stopped node.
+/// Returns each member with the response, or the reason why there is none.
 pub async fn survey(
     network: Arc<dyn Network>,
     members: Vec<Member>,

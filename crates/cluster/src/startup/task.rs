@@ -1,8 +1,9 @@
-//! Takes a node from process start to participating in Raft, and then watches for reasons to stop it.
+//! Takes a node from process start to participating in Raft, and then watches for reasons to stop
+//! it.
 //!
 //! 1. A node without a log entry first bootstraps or joins a cluster ([`bootstrap_or_join`]).
-//! 2. Every node then repeats the hello handshake until [`decide_hello`] lets it proceed and its [`SelfCheck`] finds no
-//!    duplicate. Until then it neither votes nor accepts entries.
+//! 2. Every node then repeats the hello handshake until [`decide_hello`] lets it proceed and its
+//!    [`SelfCheck`] finds no duplicate. Until then it neither votes nor accepts entries.
 //! 3. The node starts Raft. The initializer of a new cluster also writes the first log entry.
 //!
 //! See design 12.3 and 12.5.
@@ -77,7 +78,8 @@ pub(crate) async fn start_participating(
         if names.len() > 1 {
             info!(%cluster, members = names.join(", "), "formed a new cluster");
         } else {
-            // This is correct for a cluster's first node, but a trap if the operator meant it to join other nodes.
+            // This is correct for a cluster's first node, but a trap if the operator meant it to
+            // join other nodes.
             warn!(
                 %cluster,
                 "formed a NEW single-node cluster, because initial_members and join list no other node; to join an \
@@ -90,9 +92,9 @@ pub(crate) async fn start_participating(
 
 /// Repeats the hello handshake until the node may participate, and then returns `true`.
 ///
-/// Returns `false` if this node has no log entry, and its cluster exists but does not list it. The caller then tries to
-/// join again. This happens if a joining node was bound but not yet added, and then reached no peer for a while, which
-/// looks like an unfinished bootstrap.
+/// Returns `false` if this node has no log entry, and its cluster exists but does not list it. The
+/// caller then tries to join again. This happens if a joining node was bound but not yet added, and
+/// then reached no peer for a while, which looks like an unfinished bootstrap.
 async fn handshake(
     context: &Arc<ClusterContext>,
     consensus: &Consensus,
@@ -112,8 +114,8 @@ async fn handshake(
         context
             .claims_id
             .store(claim == IdClaim::Free, Ordering::Relaxed);
-        // Earlier responses only supply more addresses. The decision uses a single round, because a peer that had no
-        // leader earlier may have one now.
+        // Earlier responses only supply more addresses. The decision uses a single round, because a
+        // peer that had no leader earlier may have one now.
         let members: Vec<Member> = local
             .membership
             .members
@@ -185,8 +187,8 @@ fn local_progress(context: &ClusterContext, consensus: &Consensus) -> Option<Loc
     })
 }
 
-/// Sends one hello to each other member, configured address and extra address. Returns the responses, and a message for
-/// each failure.
+/// Sends one hello to each other member, configured address and extra address. Returns the
+/// responses, and a message for each failure.
 async fn hello_round(
     context: &ClusterContext,
     local: &LocalProgress,
@@ -216,14 +218,15 @@ async fn hello_round(
     (responses, failures)
 }
 
-/// Stops the node if the cluster's feature level exceeds what this binary supports. The level rises only when every
-/// member supports it, so this means that the binary was downgraded.
+/// Stops the node if the cluster's feature level exceeds what this binary supports. The level rises
+/// only when every member supports it, so this means that the binary was downgraded.
 pub(crate) async fn watch_feature_level(context: Arc<ClusterContext>, consensus: Consensus) {
     context.stop(consensus.wait_for_unsupported_level().await.into());
 }
 
-/// While the node has no leader, periodically asks its peers whether it has been removed or superseded by another
-/// process. If so, it stops the node and returns. A node that still has no log entry tries to join its cluster instead.
+/// While the node has no leader, periodically asks its peers whether it has been removed or
+/// superseded by another process. If so, it stops the node and returns. A node that still has no
+/// log entry tries to join its cluster instead.
 pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: Consensus) {
     loop {
         sleep(REMOVAL_CHECK_INTERVAL).await;
@@ -239,8 +242,8 @@ pub(crate) async fn watch_for_removal(context: Arc<ClusterContext>, consensus: C
         };
         let members: Vec<Member> = local.membership.members.values().cloned().collect();
         let (responses, _) = hello_round(&context, &local, &members, &[]).await;
-        // Raft is running, so the term and index may advance during the round and cannot be compared. The epoch is read
-        // again: it is on disk before any peer learns of it.
+        // Raft is running, so the term and index may advance during the round and cannot be
+        // compared. The epoch is read again: it is on disk before any peer learns of it.
         let local = LocalProgress {
             epoch: context.identity.get().epoch,
             term: u64::MAX,

@@ -1,11 +1,11 @@
 //! Decides when an upgraded cluster raises its feature level.
 //!
-//! A higher level rules out a downgrade, so the cluster keeps its level after all members run a new version. The level
-//! rises when a command needs it, when an operator finishes the upgrade, or when all members have supported it for a
-//! day.
+//! A higher level rules out a downgrade, so the cluster keeps its level after all members run a new
+//! version. The level rises when a command needs it, when an operator finishes the upgrade, or when
+//! all members have supported it for a day.
 //!
-//! A node passes its request to the leader in its reports, and the leader's `reconcile` task proposes the new level.
-//! See design 13.1.
+//! A node passes its request to the leader in its reports, and the leader's `reconcile` task
+//! proposes the new level. See design 13.1.
 
 pub(crate) mod progress;
 pub(crate) mod tracker;
@@ -18,13 +18,14 @@ use self::progress::upgrade_status;
 use crate::{AdminError, ClusterContext, ClusterHandle, timeouts::CHANGE_TIMEOUT};
 
 impl ClusterHandle {
-    /// Asks the leader to raise the feature level to `level`, and waits until this node has applied that. Returns at
-    /// once if it already has. Call this before submitting a command that needs the level
-    /// ([`Command::level`](trellis_queue::Command::level)).
+    /// Asks the leader to raise the feature level to `level`, and waits until this node has applied
+    /// that. Returns at once if it already has. Call this before submitting a command that needs
+    /// the level ([`Command::level`](trellis_queue::Command::level)).
     ///
     /// # Errors
     ///
-    /// Fails if the level has not risen within `CHANGE_TIMEOUT`. The error names any members that are behind.
+    /// Fails if the level has not risen within `CHANGE_TIMEOUT`. The error names any members that
+    /// are behind.
     pub async fn require_level(&self, level: u32) -> Result<(), AdminError> {
         let context: &Arc<ClusterContext> = &self.0;
         let mut cluster_level = context.watch_level();
@@ -48,7 +49,8 @@ impl ClusterHandle {
         })
     }
 
-    /// Raises the feature level to the highest that the members support. After that, none of them can be downgraded.
+    /// Raises the feature level to the highest that the members support. After that, none of them
+    /// can be downgraded.
     ///
     /// # Errors
     ///

@@ -17,7 +17,8 @@ pub struct UpgradeStatus {
     pub rises_in_s: Option<u64>,
 }
 
-/// Returns `None` if no member supports a higher level than the cluster's, or the cluster has no level yet.
+/// Returns `None` if no member supports a higher level than the cluster's, or the cluster has no
+/// level yet.
 pub(crate) fn upgrade_status(context: &ClusterContext) -> Option<UpgradeStatus> {
     let cluster_level = *context.watch_level().borrow();
     let levels = member_levels(context);

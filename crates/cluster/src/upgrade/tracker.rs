@@ -8,16 +8,17 @@ use std::{
 use parking_lot::Mutex;
 use trellis_consensus::time;
 
-/// How long all members must support a higher level before it is raised automatically. This leaves time to find a
-/// problem and downgrade.
+/// How long all members must support a higher level before it is raised automatically. This leaves
+/// time to find a problem and downgrade.
 pub(super) const AUTO_FINISH_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A node's state for raising the feature level. It is kept only in memory; after a restart, the leader's responses
-/// restore the elapsed time.
+/// A node's state for raising the feature level. It is kept only in memory; after a restart, the
+/// leader's responses restore the elapsed time.
 #[derive(Debug, Default)]
 pub(crate) struct UpgradeTracker {
-    /// The levels that callers on this node have requested. Each has its own expiry, because raising the level cannot
-    /// be undone and must not follow from a request that has already failed.
+    /// The levels that callers on this node have requested. Each has its own expiry, because
+    /// raising the level cannot be undone and must not follow from a request that has already
+    /// failed.
     requests: Mutex<BTreeMap<u32, Instant>>,
     /// The level above the cluster's that all members support, and since when they have.
     supported: Mutex<Option<(u32, Instant)>>,
@@ -38,8 +39,8 @@ impl UpgradeTracker {
         highest.map_or(0, |(level, _)| *level)
     }
 
-    /// Records that `common` is the highest level that all members support. `None` means that a member has not
-    /// reported, and changes nothing.
+    /// Records that `common` is the highest level that all members support. `None` means that a
+    /// member has not reported, and changes nothing.
     pub(crate) fn update(&self, common: Option<u32>, cluster_level: u32) {
         let Some(common) = common else { return };
         let mut supported = self.supported.lock();
@@ -50,8 +51,8 @@ impl UpgradeTracker {
         }
     }
 
-    /// Takes over the leader's earlier start time, if this node also sees that all members support `level`. The leader
-    /// has seen that for `age`.
+    /// Takes over the leader's earlier start time, if this node also sees that all members support
+    /// `level`. The leader has seen that for `age`.
     pub(crate) fn on_leader_report(&self, level: u32, age: Duration) {
         let leader_start = time::now().checked_sub(age);
         if let (Some((own_level, since)), Some(leader_start)) =

@@ -1,6 +1,7 @@
 //! The methods of [`Consensus`] that change the membership or the leader.
 //!
-//! Except for [`Consensus::initialize`] and [`Consensus::campaign_now`], they must be called on the leader.
+//! Except for [`Consensus::initialize`] and [`Consensus::campaign_now`], they must be called on the
+//! leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,8 +24,8 @@ use crate::{
 };
 
 impl Consensus {
-    /// Bootstraps a Raft group whose voters are `members`. Fails with [`ChangeError::Refused`] if this node is already
-    /// initialized or is not among them.
+    /// Bootstraps a Raft group whose voters are `members`. Fails with [`ChangeError::Refused`] if
+    /// this node is already initialized or is not among them.
     pub async fn initialize(&self, members: Vec<Member>) -> Result<(), ChangeError> {
         let members: BTreeMap<_, _> = members
             .into_iter()
@@ -42,7 +43,8 @@ impl Consensus {
         }
     }
 
-    /// Adds `member` as a learner, which receives the log but does not vote. This does not wait for it to catch up.
+    /// Adds `member` as a learner, which receives the log but does not vote. This does not wait for
+    /// it to catch up.
     pub async fn add_learner(&self, member: Member) -> Result<(), ChangeError> {
         self.await_change(self.0.raft.add_learner(member.id, member.into(), false))
             .await
@@ -55,7 +57,8 @@ impl Consensus {
             .await
     }
 
-    /// Promotes the learner `new` to a voter. If `dead` is given, the same change removes that voter from the group.
+    /// Promotes the learner `new` to a voter. If `dead` is given, the same change removes that
+    /// voter from the group.
     pub async fn replace_voter(
         &self,
         dead: Option<NodeId>,
@@ -128,8 +131,8 @@ impl Consensus {
         let _ = timeout(self.0.settings.read_timeout, committed).await;
     }
 
-    /// Waits until [`Self::membership`] has reached `position`. openraft responds to a change before it publishes the
-    /// new membership.
+    /// Waits until [`Self::membership`] has reached `position`. openraft responds to a change
+    /// before it publishes the new membership.
     async fn wait_for_membership(&self, position: LogId) -> Result<(), ChangeError> {
         let mut server = self.0.raft.server_metrics();
         let published =
@@ -141,8 +144,8 @@ impl Consensus {
         }
     }
 
-    /// Starts to transfer leadership to the voter `to`, and returns without waiting for the result. This leader accepts
-    /// no proposals from then on.
+    /// Starts to transfer leadership to the voter `to`, and returns without waiting for the result.
+    /// This leader accepts no proposals from then on.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ChangeError> {
         if let Err(forward) = self.0.raft.as_leader() {
             return Err(ChangeError::NotLeader {
@@ -160,11 +163,11 @@ impl Consensus {
             .map_err(|_| ChangeError::Stopped)
     }
 
-    /// Campaigns immediately, as if the leader had transferred leadership to this node. Voters then ignore the leader
-    /// lease, so use this only when the leader is known to be gone (design 14.2).
+    /// Campaigns immediately, as if the leader had transferred leadership to this node. Voters then
+    /// ignore the leader lease, so use this only when the leader is known to be gone (design 14.2).
     ///
-    /// Fails with [`ChangeError::Refused`] if openraft rejects the request, for example because the local log is not
-    /// synced in time.
+    /// Fails with [`ChangeError::Refused`] if openraft rejects the request, for example because the
+    /// local log is not synced in time.
     pub async fn campaign_now(&self) -> Result<(), ChangeError> {
         self.check_started().ok_or(ChangeError::Stopped)?;
         let vote = self.0.raft.server_metrics().borrow_watched().vote;

@@ -1,12 +1,14 @@
 //! [`Consensus`], the handle through which a node uses Raft.
 //!
-//! Startup has two steps. [`Consensus::build`] loads the state and replays the committed log, but sends and accepts no
-//! messages. The node can then inspect its term, log and membership, and check that its data directory is not stale
-//! (design 12.5). [`Consensus::run`] starts Raft. openraft publishes no metrics before that, so the accessors fall back
-//! to the [`RecoveredState`] that was read from disk.
+//! Startup has two steps. [`Consensus::build`] loads the state and replays the committed log, but
+//! sends and accepts no messages. The node can then inspect its term, log and membership, and check
+//! that its data directory is not stale (design 12.5). [`Consensus::run`] starts Raft. openraft
+//! publishes no metrics before that, so the accessors fall back to the [`RecoveredState`] that was
+//! read from disk.
 //!
-//! The leader writes with [`Consensus::propose`]. For a linearizable read, it obtains a [`Consensus::read_index`], and
-//! the reading node waits until it has applied that index. See design 15 for how openraft is adapted.
+//! The leader writes with [`Consensus::propose`]. For a linearizable read, it obtains a
+//! [`Consensus::read_index`], and the reading node waits until it has applied that index. See
+//! design 15 for how openraft is adapted.
 
 use std::{
     sync::{
@@ -56,7 +58,8 @@ struct Inner {
     acks: Arc<AckTracker>,
     addresses: AddressBook,
     role: watch::Sender<Role>,
-    /// What the log and the stored state contained at startup. openraft publishes no metrics until it runs.
+    /// What the log and the stored state contained at startup. openraft publishes no metrics until
+    /// it runs.
     recovered: RecoveredState,
     started: AtomicBool,
     /// See [`Consensus::mark_state_diverged`].
@@ -73,13 +76,15 @@ struct RecoveredState {
 }
 
 impl Consensus {
-    /// Records that the member `id` has announced `address` (`host:port`). Raft uses it instead of the membership's
-    /// address until a later membership changes that member's record. Returns whether the address in use has changed.
+    /// Records that the member `id` has announced `address` (`host:port`). Raft uses it instead of
+    /// the membership's address until a later membership changes that member's record. Returns
+    /// whether the address in use has changed.
     pub fn on_address_announced(&self, id: NodeId, address: &str) -> bool {
         self.0.addresses.on_announced(id, address)
     }
 
-    /// Returns the `host:port` that Raft uses for the member `id`, or `None` if there is no such member.
+    /// Returns the `host:port` that Raft uses for the member `id`, or `None` if there is no such
+    /// member.
     pub fn address_of(&self, id: NodeId) -> Option<String> {
         self.0.addresses.address_of(id)
     }
@@ -99,14 +104,14 @@ impl Consensus {
         self.0.role.subscribe()
     }
 
-    /// Subscribes to the index of the last applied entry, which is published after each round of entries. It is 0 both
-    /// before the first entry and after entry 0, which carries no commands.
+    /// Subscribes to the index of the last applied entry, which is published after each round of
+    /// entries. It is 0 both before the first entry and after entry 0, which carries no commands.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.0.applied.published_index.subscribe()
     }
 
-    /// Resolves when the cluster's feature level exceeds what this binary supports. The node then applies no more
-    /// entries, and the caller must end the process.
+    /// Resolves when the cluster's feature level exceeds what this binary supports. The node then
+    /// applies no more entries, and the caller must end the process.
     pub async fn wait_for_unsupported_level(&self) -> UnsupportedLevelError {
         feature_level::wait_for_unsupported(self.0.applied.unsupported_level.subscribe()).await
     }
@@ -123,8 +128,8 @@ impl Consensus {
         committed.map_or_else(|| *self.0.applied.published_index.borrow(), |id| id.index)
     }
 
-    /// Returns an entry up to which the local log is synced. This is the last synced entry, unless the latest write was
-    /// a vote or nothing has been written since startup.
+    /// Returns an entry up to which the local log is synced. This is the last synced entry, unless
+    /// the latest write was a vote or nothing has been written since startup.
     pub fn flushed(&self) -> Option<Position> {
         let flushed = self
             .0
@@ -132,16 +137,16 @@ impl Consensus {
             .watch_log_progress()
             .get()
             .and_then(|point| point.last_log_id);
-        // openraft may report no entry. Of the entries found at startup, only the applied ones are safe from
-        // truncation.
+        // openraft may report no entry. Of the entries found at startup, only the applied ones are
+        // safe from truncation.
         flushed.map(Into::into).or(self.0.recovered.applied)
     }
 
-    /// Returns how far log writes have progressed, for detecting a stalled disk. Use [`Self::flushed`] to prove that an
-    /// entry is durable.
+    /// Returns how far log writes have progressed, for detecting a stalled disk. Use
+    /// [`Self::flushed`] to prove that an entry is durable.
     ///
-    /// openraft reports only its latest completed write, and names no entry if that was a vote. A vote is written after
-    /// all earlier entries, so this then returns the end of the log.
+    /// openraft reports only its latest completed write, and names no entry if that was a vote. A
+    /// vote is written after all earlier entries, so this then returns the end of the log.
     pub fn write_progress(&self) -> Option<Position> {
         match self.0.raft.watch_log_progress().get() {
             Some(point) => point.last_log_id.map(Into::into).or(self.last_log()),
@@ -150,8 +155,9 @@ impl Consensus {
         }
     }
 
-    /// Returns the time since this leader sent the latest message that a majority has acknowledged. This is zero if it
-    /// is the only voter. Returns `None` if this node is not the leader or has no acknowledgement yet.
+    /// Returns the time since this leader sent the latest message that a majority has acknowledged.
+    /// This is zero if it is the only voter. Returns `None` if this node is not the leader or has
+    /// no acknowledgement yet.
     pub fn quorum_ack_age(&self) -> Option<Duration> {
         let leader = self.0.raft.as_leader().ok()?;
         let membership = self
@@ -167,11 +173,12 @@ impl Consensus {
         leader.last_quorum_acked().map(|sent| sent.elapsed())
     }
 
-    /// Appends one entry if this node is the leader of `term` and a majority has acknowledged it within the leader
-    /// lease. Consecutive calls append their entries in order.
+    /// Appends one entry if this node is the leader of `term` and a majority has acknowledged it
+    /// within the leader lease. Consecutive calls append their entries in order.
     ///
-    /// This waits only for space in openraft's queue, and fails only with [`ProposeError::Stopped`]. The returned
-    /// [`Proposal`] resolves when this node has applied the entry, or reports any other failure.
+    /// This waits only for space in openraft's queue, and fails only with
+    /// [`ProposeError::Stopped`]. The returned [`Proposal`] resolves when this node has applied the
+    /// entry, or reports any other failure.
     pub async fn propose(&self, term: u64, payload: Payload) -> Result<Proposal, ProposeError> {
         self.check_started().ok_or(ProposeError::Stopped)?;
         let (responder, receiver) = Responder::channel();
@@ -188,10 +195,12 @@ impl Consensus {
         Ok(Proposal::new(receiver))
     }
 
-    /// Confirms this node's leadership with a majority, and returns the index that a node must apply before it serves a
-    /// linearizable read. Concurrent callers share a round of confirmation that starts after their calls.
+    /// Confirms this node's leadership with a majority, and returns the index that a node must
+    /// apply before it serves a linearizable read. Concurrent callers share a round of confirmation
+    /// that starts after their calls.
     ///
-    /// A confirmation that exceeds [`ConsensusSettings::read_timeout`] fails with [`ReadError::NoMajority`].
+    /// A confirmation that exceeds [`ConsensusSettings::read_timeout`] fails with
+    /// [`ReadError::NoMajority`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         self.check_started().ok_or(ReadError::Stopped)?;
         let read_start = tokio::time::Instant::now();
@@ -211,12 +220,14 @@ impl Consensus {
             .map_err(|_| ReadError::NoMajority)?
     }
 
-    /// Tells the followers without delay that the entry at `index` is committed, because one of them will wait for it.
+    /// Tells the followers without delay that the entry at `index` is committed, because one of
+    /// them will wait for it.
     pub fn announce_commit(&self, index: u64) {
         self.0.applied.needed_commits.raise(index, |_| true);
     }
 
-    /// Returns whether a majority has acknowledged a message that was sent in the current term, at or after `since`.
+    /// Returns whether a majority has acknowledged a message that was sent in the current term, at
+    /// or after `since`.
     fn has_quorum_since(&self, since: tokio::time::Instant) -> bool {
         let metrics = self.0.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -250,13 +261,15 @@ impl Consensus {
         reached.map_err(|_| Elapsed)?.map(drop).map_err(|_| Elapsed)
     }
 
-    /// Runs `read` on the state machine under its read lock. It must be short, because it blocks `apply`.
+    /// Runs `read` on the state machine under its read lock. It must be short, because it blocks
+    /// `apply`.
     pub fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> R {
         read(&self.0.applied.machine.read())
     }
 
-    /// Like [`Self::with_machine`], but also passes the index of the last entry that the machine includes. That index
-    /// can be ahead of [`Self::applied`], which advances only at the end of a round.
+    /// Like [`Self::with_machine`], but also passes the index of the last entry that the machine
+    /// includes. That index can be ahead of [`Self::applied`], which advances only at the end of a
+    /// round.
     pub fn with_machine_and_index<R>(&self, read: impl FnOnce(&Machine, u64) -> R) -> R {
         let machine = self.0.applied.machine.read();
         read(
@@ -265,9 +278,9 @@ impl Consensus {
         )
     }
 
-    /// Like [`Self::with_machine`], but runs `read` on the apply task, after the observer has processed the last entry.
-    /// Any body that a reply to that entry needs has therefore been pinned already. Returns `None` if Raft is not
-    /// running.
+    /// Like [`Self::with_machine`], but runs `read` on the apply task, after the observer has
+    /// processed the last entry. Any body that a reply to that entry needs has therefore been
+    /// pinned already. Returns `None` if Raft is not running.
     pub async fn between_entries<R: Send + 'static>(
         &self,
         read: impl FnOnce(&Machine) -> R + Send + 'static,
@@ -307,8 +320,8 @@ impl Consensus {
         let _ = self.0.raft.trigger().purge_log(up_to).await;
     }
 
-    /// Allows or forbids this node to campaign, for example while its log writes are stalled (design 10.7). A node
-    /// whose state has diverged stays forbidden.
+    /// Allows or forbids this node to campaign, for example while its log writes are stalled
+    /// (design 10.7). A node whose state has diverged stays forbidden.
     pub fn allow_campaign(&self, allowed: bool) {
         let allowed = allowed && !self.0.state_diverged.load(Ordering::Relaxed);
         let config = self.0.raft.runtime_config();
@@ -318,23 +331,24 @@ impl Consensus {
         }
     }
 
-    /// Limits the bytes of entries that this node accepts from the leader until the next call. The request that uses up
-    /// the quota is still accepted whole. `u64::MAX` means unlimited.
+    /// Limits the bytes of entries that this node accepts from the leader until the next call. The
+    /// request that uses up the quota is still accepted whole. `u64::MAX` means unlimited.
     ///
-    /// With a quota of zero, the node still votes and answers heartbeats, but contributes to no commit. The other nodes
-    /// continue if they form a majority (ADR 0009).
+    /// With a quota of zero, the node still votes and answers heartbeats, but contributes to no
+    /// commit. The other nodes continue if they form a majority (ADR 0009).
     pub fn set_append_quota(&self, bytes: u64) {
         self.0.inbound.set_append_quota(bytes);
     }
 
-    /// Returns the reason why the most recently offered snapshot does not fit on this node's disk, or `None` if it fits
-    /// or none was offered.
+    /// Returns the reason why the most recently offered snapshot does not fit on this node's disk,
+    /// or `None` if it fits or none was offered.
     pub fn snapshot_space_error(&self) -> Option<String> {
         self.0.inbound.snapshot_space_error()
     }
 
-    /// Records that this node's state machine is incorrect, although its log is intact (ADR 0005). The node no longer
-    /// campaigns, accepts leadership or sends snapshots. It still votes and accepts entries.
+    /// Records that this node's state machine is incorrect, although its log is intact (ADR 0005).
+    /// The node no longer campaigns, accepts leadership or sends snapshots. It still votes and
+    /// accepts entries.
     pub fn mark_state_diverged(&self) {
         self.0.state_diverged.store(true, Ordering::Relaxed);
         self.allow_campaign(false);
@@ -375,17 +389,20 @@ impl Consensus {
         }
     }
 
-    /// Sets the source of the clock readings in this node's replies to vote requests. Call this before [`Self::run`].
+    /// Sets the source of the clock readings in this node's replies to vote requests. Call this
+    /// before [`Self::run`].
     pub fn set_clock_source(&self, clock: ClockSource) {
         self.0.clocks.set_source(clock);
     }
 
-    /// Returns the clock readings from the replies to this node's vote and pre-vote requests for `term`.
+    /// Returns the clock readings from the replies to this node's vote and pre-vote requests for
+    /// `term`.
     pub fn voter_clocks(&self, term: u64) -> Vec<VoterClock> {
         self.0.clocks.for_term(term)
     }
 
-    /// Returns the receiving end of Raft's RPCs, which a transport other than gRPC can call directly.
+    /// Returns the receiving end of Raft's RPCs, which a transport other than gRPC can call
+    /// directly.
     pub fn inbound(&self) -> RaftInbound {
         self.0.inbound.clone()
     }

@@ -24,8 +24,8 @@ use crate::{
 };
 
 impl Consensus {
-    /// Loads the state and the log, and replays the committed entries that the stored state lacks. Raft's tasks do not
-    /// run, and its messages are rejected, until [`Self::run`] is called.
+    /// Loads the state and the log, and replays the committed entries that the stored state lacks.
+    /// Raft's tasks do not run, and its messages are rejected, until [`Self::run`] is called.
     pub async fn build(
         settings: ConsensusSettings,
         me: NodeId,
@@ -40,7 +40,8 @@ impl Consensus {
         let mut machine =
             StateMachine::open(state.clone(), observer).map_err(|error| storage_error(&error))?;
         let recovered = read_recovered_state(me, &mut log, &mut machine).await?;
-        // Entries that were found at startup are durable, so the store may write the state up to the last one.
+        // Entries that were found at startup are durable, so the store may write the state up to
+        // the last one.
         if let Some(last) = recovered.last_log {
             state.log_flushed(last.index);
         }
@@ -55,8 +56,8 @@ impl Consensus {
         let clocks = Arc::new(ElectionClocks::default());
         let acks = Arc::new(AckTracker::default());
         let addresses = AddressBook::default();
-        // Members can announce new addresses before Raft runs, so the address book needs the membership now. A new node
-        // has none yet.
+        // Members can announce new addresses before Raft runs, so the address book needs the
+        // membership now. A new node has none yet.
         if let Ok(membership) = recovered.membership.to_stored() {
             addresses.set_membership(&membership);
         }
@@ -72,8 +73,8 @@ impl Consensus {
             needed_commits: applied.needed_commits.clone(),
             committed_at_start: committed,
         };
-        // The replay blocks forever at an entry that raises the feature level beyond this binary's, so wait for that
-        // case too.
+        // The replay blocks forever at an entry that raises the feature level beyond this binary's,
+        // so wait for that case too.
         let raft = tokio::select! {
             built = Raft::build(me, config, network, log, machine) => {
                 built.map_err(|error| storage_error(&error))?
@@ -127,8 +128,8 @@ impl Consensus {
     }
 }
 
-/// Reads the vote, the log's bounds and the membership before openraft takes ownership of the log and the state
-/// machine.
+/// Reads the vote, the log's bounds and the membership before openraft takes ownership of the log
+/// and the state machine.
 async fn read_recovered_state(
     me: NodeId,
     log: &mut impl RaftLogStorage<TypeConfig>,
@@ -153,8 +154,8 @@ async fn read_recovered_state(
         .applied_state()
         .await
         .map_err(|error| storage_error(&error))?;
-    // The state can be ahead of the log if the node crashed after installing a snapshot and before purging the log up
-    // to it.
+    // The state can be ahead of the log if the node crashed after installing a snapshot and before
+    // purging the log up to it.
     let last_log = state.last_log_id.max(applied);
     Ok(RecoveredState {
         vote,

@@ -13,8 +13,8 @@ use crate::{
     raft::{StateMachine, TypeConfig},
 };
 
-/// Publishes this node's role and keeps the address book up to date until Raft stops. If Raft stopped because of a
-/// storage error or a panic, this ends the process.
+/// Publishes this node's role and keeps the address book up to date until Raft stops. If Raft
+/// stopped because of a storage error or a panic, this ends the process.
 pub(super) async fn watch_role(consensus: Consensus) {
     let mut server = consensus.0.raft.server_metrics();
     loop {

@@ -1,11 +1,12 @@
 //! Tracks the current address of each member.
 //!
-//! openraft passes a member's address only when it creates a client, and a leader can keep that client for its whole
-//! term. A member can restart at another address, so clients look up the address here for each call.
+//! openraft passes a member's address only when it creates a client, and a leader can keep that
+//! client for its whole term. A member can restart at another address, so clients look up the
+//! address here for each call.
 //!
-//! An address normally comes from the latest membership in the log. A member that has moved can also announce its new
-//! address directly (design 12.6). This is necessary because, if a majority has moved, no leader could be elected to
-//! record the new addresses.
+//! An address normally comes from the latest membership in the log. A member that has moved can
+//! also announce its new address directly (design 12.6). This is necessary because, if a majority
+//! has moved, no leader could be elected to record the new addresses.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,10 +49,11 @@ impl AddressBook {
         inner.recorded = recorded;
     }
 
-    /// Records that the member `id` has announced `address`, and returns whether its address has changed.
+    /// Records that the member `id` has announced `address`, and returns whether its address has
+    /// changed.
     ///
-    /// The announcement is ignored if `id` is not a member, or if the address is empty or is recorded for another
-    /// member, because two members cannot share an address.
+    /// The announcement is ignored if `id` is not a member, or if the address is empty or is
+    /// recorded for another member, because two members cannot share an address.
     pub(crate) fn on_announced(&self, id: NodeId, address: &str) -> bool {
         let mut inner = self.0.lock();
         let Some(recorded) = inner.recorded.get(&id) else {
@@ -85,8 +87,8 @@ impl AddressBook {
         )
     }
 
-    /// Returns the member `id` with its current address. Uses `fallback` if the membership does not include it, or not
-    /// yet.
+    /// Returns the member `id` with its current address. Uses `fallback` if the membership does not
+    /// include it, or not yet.
     pub(crate) fn member(&self, id: NodeId, fallback: &MemberInfo) -> Member {
         let inner = self.0.lock();
         let mut member = inner.recorded.get(&id).unwrap_or(fallback).to_member(id);

@@ -1,4 +1,5 @@
-//! Matches the replies on an append stream with their requests, and detects a follower that has stopped replying.
+//! Matches the replies on an append stream with their requests, and detects a follower that has
+//! stopped replying.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -44,8 +45,8 @@ pub(super) struct ReplyReader {
 impl ReplyReader {
     /// Returns the next reply and its request, or `None` at the end of the stream.
     ///
-    /// This times out if a request is outstanding at the end of two consecutive periods of `limit` without a reply. A
-    /// stream with no outstanding request never times out.
+    /// This times out if a request is outstanding at the end of two consecutive periods of `limit`
+    /// without a reply. A stream with no outstanding request never times out.
     pub(super) async fn next(
         &mut self,
         limit: Duration,
@@ -58,8 +59,8 @@ impl ReplyReader {
                         self.follower
                             .send_if_modified(|hints| hints.update(accepted));
                     }
-                    // A rejection may belong to a request with `omit_reply`, which is not in the queue. A mismatch is
-                    // harmless, because a rejection ends the stream.
+                    // A rejection may belong to a request with `omit_reply`, which is not in the
+                    // queue. A mismatch is harmless, because a rejection ends the stream.
                     let sent = self.inflight.lock().pop_front();
                     return Some(sent.map(|sent| (reply, sent)).ok_or_else(|| {
                         TransportError::Broken("received a reply without a matching request".into())

@@ -3,7 +3,8 @@
 use trellis_queue::{Change, Entry, EntryContent, Event, Key, LeaderCommand, Outcome};
 use trellis_types::NodeId;
 
-/// Returns whether `node` has to act on the log entry that consists of `entries` and has produced `outcome`.
+/// Returns whether `node` has to act on the log entry that consists of `entries` and has produced
+/// `outcome`.
 pub(super) fn is_concerned(node: NodeId, entries: &[Entry], outcome: &Outcome) -> bool {
     let has_event = outcome.events.iter().any(|event| match event {
         Event::Batch { incarnation, .. } => incarnation.node == node,
@@ -19,14 +20,15 @@ pub(super) fn is_concerned(node: NodeId, entries: &[Entry], outcome: &Outcome) -
         || outcome.changes.iter().any(is_configuration)
 }
 
-/// Returns whether the entry has a leader command other than a tick, such as a setting or a suspension.
+/// Returns whether the entry has a leader command other than a tick, such as a setting or a
+/// suspension.
 fn changes_cluster(entry: &Entry) -> bool {
     matches!(&entry.content, EntryContent::Leader(commands)
         if commands.iter().any(|command| !matches!(command, LeaderCommand::Tick)))
 }
 
-/// A node reads queue settings, documents such as tokens, and the routing table from its local state. The client that
-/// changed one may use any node next.
+/// A node reads queue settings, documents such as tokens, and the routing table from its local
+/// state. The client that changed one may use any node next.
 fn is_configuration(change: &Change) -> bool {
     matches!(
         change,

@@ -1,12 +1,12 @@
 //! Reduces the cost of *commit notices*, the append requests that only advance the commit position.
 //!
-//! openraft sends such a notice to every follower after each commit. Most entries do not concern a given follower: they
-//! carry none of its batches and deliver nothing to its clients. The leader knows this once it has applied the entry
-//! ([`NeededCommits`]). It holds the other notices back, and drops them if another request follows, because every
-//! request carries the commit position.
+//! openraft sends such a notice to every follower after each commit. Most entries do not concern a
+//! given follower: they carry none of its batches and deliver nothing to its clients. The leader
+//! knows this once it has applied the entry ([`NeededCommits`]). It holds the other notices back,
+//! and drops them if another request follows, because every request carries the commit position.
 //!
-//! The reply to a notice gives the leader no new information, so it asks a follower that supports this to omit it. See
-//! design 15.
+//! The reply to a notice gives the leader no new information, so it asks a follower that supports
+//! this to omit it. See design 15.
 
 use std::{collections::BTreeMap, pin::Pin, time::Duration};
 
@@ -22,12 +22,12 @@ use trellis_types::NodeId;
 /// The longest time for which a notice is held back. It bounds the age of a follower's local reads.
 const NOTICE_DELAY_MAX: Duration = Duration::from_millis(10);
 
-/// A follower counts as idle after this many consecutive replies with `is_idle`. A single such reply may fall between
-/// two requests of a busy client.
+/// A follower counts as idle after this many consecutive replies with `is_idle`. A single such
+/// reply may fall between two requests of a busy client.
 const IDLE_REPLIES_MIN: u32 = 16;
 
-/// What a follower has reported about itself on one replication stream. The default is correct for a follower of an
-/// earlier release, which reports nothing.
+/// What a follower has reported about itself on one replication stream. The default is correct for
+/// a follower of an earlier release, which reports nothing.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct FollowerHints {
     can_omit_replies: bool,
@@ -74,9 +74,9 @@ impl NeededCommits {
     }
 }
 
-/// Holds back the commit notices in `requests` while the follower is idle and has been told of the entry `needed`, and
-/// drops those that a later request replaces. The remaining notices ask for no reply if the follower supports that. All
-/// other requests pass unchanged.
+/// Holds back the commit notices in `requests` while the follower is idle and has been told of the
+/// entry `needed`, and drops those that a later request replaces. The remaining notices ask for no
+/// reply if the follower supports that. All other requests pass unchanged.
 pub(super) fn coalesce(
     requests: impl Stream<Item = pb::AppendRequest> + Send + Unpin + 'static,
     follower: watch::Receiver<FollowerHints>,
@@ -100,7 +100,8 @@ struct NoticeFilter<S> {
     needed: watch::Receiver<u64>,
     /// The commit position of the previous request.
     committed: Option<pb::LogId>,
-    /// Consecutive notices share this timer until it expires, because setting one can cost a system call.
+    /// Consecutive notices share this timer until it expires, because setting one can cost a system
+    /// call.
     delay: Pin<Box<Sleep>>,
 }
 
@@ -120,7 +121,8 @@ impl<S: Stream<Item = pb::AppendRequest> + Unpin> NoticeFilter<S> {
             while is_notice(&request) {
                 tokio::select! {
                     biased;
-                    // The next request carries the same or a later commit position, so it replaces the notice.
+                    // The next request carries the same or a later commit position, so it replaces
+                    // the notice.
                     next = self.requests.next() => match next {
                         Some(next) => request = next,
                         None => break,
@@ -191,7 +193,8 @@ mod tests {
                 .expect("the channel is open");
         }
 
-        /// Returns the commit index and `omit_reply` flag of the next request, if one is ready without waiting.
+        /// Returns the commit index and `omit_reply` flag of the next request, if one is ready
+        /// without waiting.
         fn ready(&mut self) -> Option<(u64, bool)> {
             let request = self.output.next().now_or_never()??;
             Some((request.committed?.index, request.omit_reply))

@@ -164,8 +164,8 @@ impl From<&RaftMembership> for Membership {
 }
 
 impl Membership {
-    /// Converts this to openraft's membership, which has no position. Fails if a set of voters is empty or a voter is
-    /// not a member.
+    /// Converts this to openraft's membership, which has no position. Fails if a set of voters is
+    /// empty or a voter is not a member.
     pub(crate) fn to_raft(&self) -> Result<RaftMembership, String> {
         let nodes = self.members.values().cloned();
         let nodes: BTreeMap<_, _> = nodes

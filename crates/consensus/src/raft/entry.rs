@@ -13,15 +13,16 @@ use crate::{Membership, Payload, Position};
 
 /// The version of the encoding. Entries of any other version are rejected (design 13.3).
 const VERSION: u32 = 1;
-/// The protobuf tag of the checksum, a `fixed32` in field 1. That field comes first and covers all bytes after it.
+/// The protobuf tag of the checksum, a `fixed32` in field 1. That field comes first and covers all
+/// bytes after it.
 const CRC_TAG: u8 = 0x0d;
 /// The length of the checksum field, including its tag.
 const CRC_BYTES: usize = 5;
 
 /// An entry of the Raft log.
 ///
-/// The leader's log encodes an entry once, when it is appended. Replication and the followers' logs reuse those bytes,
-/// and a decoded payload consists of slices of them.
+/// The leader's log encodes an entry once, when it is appended. Replication and the followers' logs
+/// reuse those bytes, and a decoded payload consists of slices of them.
 #[derive(Clone)]
 pub struct Entry {
     log_id: LogId,
@@ -68,8 +69,8 @@ impl Entry {
         self.payload
     }
 
-    /// Returns the encoded entry, and caches it for later calls and later clones. The payload becomes slices of the
-    /// encoding, which releases its original buffers.
+    /// Returns the encoded entry, and caches it for later calls and later clones. The payload
+    /// becomes slices of the encoding, which releases its original buffers.
     pub fn seal(&mut self) -> Bytes {
         if let Some(encoded) = &self.encoded {
             return encoded.clone();
@@ -86,7 +87,8 @@ impl Entry {
         self.encoded.clone().unwrap_or_else(|| self.encode())
     }
 
-    /// Verifies the checksum and decodes the output of [`Self::seal`]. The payload consists of slices of `encoded`.
+    /// Verifies the checksum and decodes the output of [`Self::seal`]. The payload consists of
+    /// slices of `encoded`.
     pub fn decode(encoded: Bytes) -> Result<Self, EntryDecodeError> {
         let Some(([CRC_TAG, crc @ ..], rest)) = encoded.split_first_chunk::<CRC_BYTES>() else {
             return Err(EntryDecodeError::Checksum);

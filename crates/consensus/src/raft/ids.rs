@@ -18,7 +18,8 @@ pub type LeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 /// openraft's identifier of a log entry. The rest of the code uses [`Position`](crate::Position).
 pub type LogId = openraft::LogId<LeaderId>;
 
-/// A node's current term, the node that it voted for or follows, and whether a majority granted that vote.
+/// A node's current term, the node that it voted for or follows, and whether a majority granted
+/// that vote.
 pub type RaftVote = Vote<LeaderId>;
 
 /// openraft's form of a [`Membership`](crate::Membership), which has no position.

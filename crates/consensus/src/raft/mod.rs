@@ -1,5 +1,5 @@
-//! The types and adapters that openraft needs. Outside this crate, they serve the store, which implements the log, and
-//! tests.
+//! The types and adapters that openraft needs. Outside this crate, they serve the store, which
+//! implements the log, and tests.
 
 mod addresses;
 mod append_replies;

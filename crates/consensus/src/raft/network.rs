@@ -1,12 +1,13 @@
 //! Sends openraft's RPCs through a [`Transport`].
 //!
-//! This module encodes the requests, applies timeouts, and converts the replies. It also extracts what openraft does
-//! not track:
-//! - It matches each accepted append or heartbeat with its request, to confirm read indexes ([`AckTracker`]).
+//! This module encodes the requests, applies timeouts, and converts the replies. It also extracts
+//! what openraft does not track:
+//! - It matches each accepted append or heartbeat with its request, to confirm read indexes
+//!   ([`AckTracker`]).
 //! - It stores the clock readings in replies to vote requests ([`ElectionClocks`]).
 //!
-//! Both are recorded before openraft sees the reply, so they are available when openraft reports a read index or a won
-//! election.
+//! Both are recorded before openraft sees the reply, so they are available when openraft reports a
+//! read index or a won election.
 
 use std::{
     collections::VecDeque,
@@ -109,14 +110,16 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     }
 }
 
-/// openraft's client for one member. The transport decides which network connection each kind of message uses.
+/// openraft's client for one member. The transport decides which network connection each kind of
+/// message uses.
 pub(crate) struct PeerConnection {
     me: NodeId,
     target: NodeId,
     /// The member's name and address when openraft created this client.
     info: MemberInfo,
     addresses: AddressBook,
-    /// Whether openraft uses this client for heartbeats. Each append is then a single call instead of a stream.
+    /// Whether openraft uses this client for heartbeats. Each append is then a single call instead
+    /// of a stream.
     is_heartbeat_client: bool,
     settings: ConsensusSettings,
     transport: Arc<dyn Transport>,
@@ -128,7 +131,8 @@ pub(crate) struct PeerConnection {
 }
 
 impl PeerConnection {
-    /// Returns the target with its current address, which may have changed since this client was created.
+    /// Returns the target with its current address, which may have changed since this client was
+    /// created.
     fn member(&self) -> Member {
         self.addresses.member(self.target, &self.info)
     }
@@ -188,8 +192,8 @@ impl PeerConnection {
             self.transport.vote(&target, request)
         };
         let reply = self.with_timeout(RPCTypes::Vote, limit, call).await?;
-        // Record the clock before openraft counts the vote, so that a new leader has the clocks of the majority that
-        // elected it.
+        // Record the clock before openraft counts the vote, so that a new leader has the clocks of
+        // the majority that elected it.
         if let Some(clock) = reply.clock {
             self.clocks.record(term, self.target, clock);
         }
@@ -204,7 +208,8 @@ impl PeerConnection {
         ))
     }
 
-    /// Sends one heartbeat. It times out after the heartbeat interval at the latest, when the next one is due.
+    /// Sends one heartbeat. It times out after the heartbeat interval at the latest, when the next
+    /// one is due.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -220,7 +225,8 @@ impl PeerConnection {
         self.append_result(reply, sent)
     }
 
-    /// Converts the reply to the request `sent`, and records the acknowledgement if the request was accepted.
+    /// Converts the reply to the request `sent`, and records the acknowledgement if the request was
+    /// accepted.
     fn append_result(
         &self,
         reply: pb::AppendReply,
@@ -231,8 +237,8 @@ impl PeerConnection {
             .ok_or_else(|| self.invalid_reply("without a reply"))?
         {
             Reply::Accepted(accepted) => {
-                // Record this before openraft counts the reply, so that `Consensus::read_index` finds it when openraft
-                // responds.
+                // Record this before openraft counts the reply, so that `Consensus::read_index`
+                // finds it when openraft responds.
                 self.acks.record(self.target, sent.term, sent.sent_at);
                 Ok(Ok(convert::log_id_from_pb(accepted.matched)))
             }
@@ -246,8 +252,9 @@ impl PeerConnection {
         }
     }
 
-    /// Sends appends on one stream without waiting for replies. The results are in request order, and requests with
-    /// `omit_reply` have none. The stream lasts until `input` ends, or until the first rejection or error.
+    /// Sends appends on one stream without waiting for replies. The results are in request order,
+    /// and requests with `omit_reply` have none. The stream lasts until `input` ends, or until the
+    /// first rejection or error.
     async fn pipeline<'s>(
         &'s self,
         input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
@@ -422,8 +429,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         };
         loop {
             let parts_before = parts_sent.load(Ordering::Relaxed);
-            // After the last chunk, the receiver syncs and loads the snapshot. No parts are sent during that time, so a
-            // longer timeout applies.
+            // After the last chunk, the receiver syncs and loads the snapshot. No parts are sent
+            // during that time, so a longer timeout applies.
             let stall_timeout = if all_read.load(Ordering::Relaxed) {
                 self.settings.snapshot_install_timeout
             } else {
@@ -439,8 +446,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
                         return Ok(SnapshotResponse::new(convert::vote_from_pb(vote)));
                     }
                     Some(SnapshotReply::Start(resume_from)) => {
-                        // The reader task waits for this position before it sends the first chunk. Only the first such
-                        // reply is used.
+                        // The reader task waits for this position before it sends the first chunk.
+                        // Only the first such reply is used.
                         resume_sender.take().map(|sender| sender.send(resume_from));
                         continue;
                     }
@@ -468,7 +475,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         };
         let target = self.member();
         let call = self.transport.transfer_leader(&target, message);
-        // This uses the longer, hard timeout, because the transferee waits for its log to be synced before it replies.
+        // This uses the longer, hard timeout, because the transferee waits for its log to be synced
+        // before it replies.
         let reply = self
             .with_timeout(RPCTypes::TransferLeader, option.hard_ttl(), call)
             .await?;

@@ -1,19 +1,22 @@
 //! The adapter through which openraft applies committed entries and handles snapshots.
 //!
-//! For each entry with commands, [`StateMachine`] decodes them, applies them to the queue's [`Machine`], passes the
-//! changes to the [`StateStore`], and reports the outcome to the [`ApplyObserver`].
+//! For each entry with commands, [`StateMachine`] decodes them, applies them to the queue's
+//! [`Machine`], passes the changes to the [`StateStore`], and reports the outcome to the
+//! [`ApplyObserver`].
 //!
-//! Entries are applied in *rounds*. A round ends when no further entry is available, when the store has no capacity, or
-//! after [`ROUND_ENTRIES_MAX`] entries. The applied index is then published, and the observer sends its collected
-//! replies (ADR 0002).
+//! Entries are applied in *rounds*. A round ends when no further entry is available, when the store
+//! has no capacity, or after [`ROUND_ENTRIES_MAX`] entries. The applied index is then published,
+//! and the observer sends its collected replies (ADR 0002).
 //!
 //! Invariants:
-//! - Readers of the machine see only whole entries, because each is applied under the machine's write lock.
-//! - An entry that raises the feature level beyond this binary's is not applied, and neither is any later one.
+//! - Readers of the machine see only whole entries, because each is applied under the machine's
+//!   write lock.
+//! - An entry that raises the feature level beyond this binary's is not applied, and neither is any
+//!   later one.
 //! - A store error or a panic while applying stops the process.
 //!
-//! Lock order: the machine, then the locks of the store or the observer, because an entry is recorded and reported
-//! while the machine's lock is held.
+//! Lock order: the machine, then the locks of the store or the observer, because an entry is
+//! recorded and reported while the machine's lock is held.
 
 use std::{
     future::pending,
@@ -47,24 +50,26 @@ use crate::{
     },
 };
 
-/// The maximum number of entries in a round, so that a long backlog does not delay the replies to its first entries.
+/// The maximum number of entries in a round, so that a long backlog does not delay the replies to
+/// its first entries.
 const ROUND_ENTRIES_MAX: usize = 64;
 
 /// The state machine and its progress, shared between the apply task and readers.
 pub(crate) struct AppliedState {
     pub(crate) machine: RwLock<Machine>,
-    /// The index of the last entry that `machine` includes. It changes only while the machine's lock is held, so a
-    /// reader with that lock gets an index that matches the state.
+    /// The index of the last entry that `machine` includes. It changes only while the machine's
+    /// lock is held, so a reader with that lock gets an index that matches the state.
     pub(crate) machine_index: AtomicU64,
     /// The applied index, as published at the end of each round.
     pub(crate) published_index: watch::Sender<u64>,
     pub(crate) needed_commits: Arc<NeededCommits>,
-    /// Set when an entry or a snapshot requires a feature level that this binary does not support. It is not applied,
-    /// and the process must end.
+    /// Set when an entry or a snapshot requires a feature level that this binary does not support.
+    /// It is not applied, and the process must end.
     pub(crate) unsupported_level: watch::Sender<Option<UnsupportedLevelError>>,
 }
 
-/// Applies each committed entry to the machine, then records it in the store, then notifies the observer.
+/// Applies each committed entry to the machine, then records it in the store, then notifies the
+/// observer.
 pub struct StateMachine {
     applied: Arc<AppliedState>,
     store: Arc<dyn StateStore>,
@@ -207,7 +212,8 @@ impl StateMachine {
                 self.applied
                     .unsupported_level
                     .send_replace(Some(level_error));
-                // Wait forever without applying or recording the entry, so that a newer binary can resume from it.
+                // Wait forever without applying or recording the entry, so that a newer binary can
+                // resume from it.
                 pending::<()>().await;
             }
             if !self.store.has_capacity() {
@@ -232,8 +238,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Stops the process after a panic. Otherwise only the apply task would end, and the node would keep responding to
-    /// clients and peers.
+    /// Stops the process after a panic. Otherwise only the apply task would end, and the node would
+    /// keep responding to clients and peers.
     fn stop_after_panic(&self) -> io::Error {
         let last_applied = self.position.unwrap_or_default();
         stop_on_error(
@@ -255,8 +261,8 @@ impl StateMachine {
         }
     }
 
-    /// Copies a local snapshot into a receiver of the same store, so that it can be installed. This is needed at
-    /// startup if the stored state is older than the latest snapshot.
+    /// Copies a local snapshot into a receiver of the same store, so that it can be installed. This
+    /// is needed at startup if the stored state is older than the latest snapshot.
     async fn copy_snapshot(
         &self,
         snapshot: Arc<dyn Snapshot>,
@@ -318,8 +324,8 @@ impl StateMachine {
 /// An entry that can move more jobs than this may take longer than a few milliseconds.
 const LONG_APPLY_JOBS: u64 = 5_000;
 
-/// Returns whether applying `entry` may take long enough to delay heartbeats on the same thread. A kick moves up to
-/// `bound` jobs, and a leader command can end all sessions of a node.
+/// Returns whether applying `entry` may take long enough to delay heartbeats on the same thread. A
+/// kick moves up to `bound` jobs, and a leader command can end all sessions of a node.
 fn may_take_long(entry: &trellis_queue::Entry) -> bool {
     match &entry.content {
         EntryContent::Leader(commands) => commands
@@ -335,8 +341,8 @@ fn may_take_long(entry: &trellis_queue::Entry) -> bool {
     }
 }
 
-/// Fails if `entry` raises the feature level beyond what this binary supports. No other check is needed, because
-/// entries that require a level follow the entry that set it.
+/// Fails if `entry` raises the feature level beyond what this binary supports. No other check is
+/// needed, because entries that require a level follow the entry that set it.
 fn check_feature_level(entry: &Entry) -> Result<(), UnsupportedLevelError> {
     let EntryPayload::Normal(payload) = entry.payload() else {
         return Ok(());
@@ -350,8 +356,8 @@ fn check_feature_level(entry: &Entry) -> Result<(), UnsupportedLevelError> {
 }
 
 impl LoadedState {
-    /// Applies a log entry without a store or an observer, for offline tools that inspect a stopped node. Fails if the
-    /// entry sets an unsupported feature level.
+    /// Applies a log entry without a store or an observer, for offline tools that inspect a stopped
+    /// node. Fails if the entry sets an unsupported feature level.
     pub fn replay(&mut self, entry: Entry) -> Result<(), UnsupportedLevelError> {
         check_feature_level(&entry)?;
         let position = entry.position();
@@ -374,8 +380,9 @@ impl LoadedState {
     }
 }
 
-/// Decodes a payload into entries for the machine: one for the leader commands, then one for the batches. Usually only
-/// one of the two is needed. An empty payload yields an entry that only advances the time.
+/// Decodes a payload into entries for the machine: one for the leader commands, then one for the
+/// batches. Usually only one of the two is needed. An empty payload yields an entry that only
+/// advances the time.
 ///
 /// A command or batch that cannot be decoded is logged and skipped, identically on every node.
 fn decode_entries(position: Position, payload: Payload) -> Vec<trellis_queue::Entry> {

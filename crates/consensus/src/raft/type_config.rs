@@ -1,4 +1,5 @@
-//! The types with which openraft is instantiated, including the channel on which it returns the result of a proposal.
+//! The types with which openraft is instantiated, including the channel on which it returns the
+//! result of a proposal.
 
 use openraft::{
     ChangeMembers, EntryPayload, OptionalSend, RaftTypeConfig,
@@ -10,8 +11,8 @@ use trellis_types::NodeId;
 use super::{Entry, LeaderId, MemberInfo, RaftMembership, RaftVote};
 use crate::Payload;
 
-/// The types with which openraft is instantiated. Entries carry a [`Payload`], and nodes are described by a
-/// [`MemberInfo`].
+/// The types with which openraft is instantiated. Entries carry a [`Payload`], and nodes are
+/// described by a [`MemberInfo`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
@@ -39,8 +40,8 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// Delivers the result of a proposal to its caller. If it is dropped without a result, the proposal's outcome is
-/// unknown.
+/// Delivers the result of a proposal to its caller. If it is dropped without a result, the
+/// proposal's outcome is unknown.
 pub struct Responder<T>(oneshot::Sender<T>);
 
 impl<T> Responder<T> {

@@ -1,4 +1,5 @@
-//! The forms in which openraft builds snapshots and passes them between the state machine and the network.
+//! The forms in which openraft builds snapshots and passes them between the state machine and the
+//! network.
 
 use std::{io, sync::Arc};
 
@@ -27,8 +28,8 @@ pub type RaftSnapshot = openraft::Snapshot<LeaderId, RaftMembership, SnapshotHan
 
 /// Writes a snapshot of a frozen state, concurrently with `apply`.
 pub struct SnapshotBuilder {
-    // The mutex is never locked, and only makes the struct `Sync`. The value is `None` if no entry has been applied
-    // yet.
+    // The mutex is never locked, and only makes the struct `Sync`. The value is `None` if no entry
+    // has been applied yet.
     pub(crate) pending: Mutex<Option<PendingSnapshot>>,
 }
 
@@ -56,7 +57,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// Wraps a snapshot for openraft. The position and membership come from the snapshot itself (design 10.4).
+/// Wraps a snapshot for openraft. The position and membership come from the snapshot itself
+/// (design 10.4).
 pub(crate) fn to_raft_snapshot(snapshot: Arc<dyn Snapshot>) -> io::Result<RaftSnapshot> {
     Ok(RaftSnapshot {
         meta: SnapshotMeta {

@@ -1,16 +1,17 @@
 //! Downloads a snapshot from the leader and installs it.
 //!
-//! The leader sends a manifest that lists the snapshot's files. This node replies with the file and offset at which to
-//! start, and the leader then streams chunks. A separate task verifies each chunk's position and checksum and writes it
-//! to the state store. When all files are complete, openraft installs the snapshot, and this node replies with its
-//! vote.
+//! The leader sends a manifest that lists the snapshot's files. This node replies with the file and
+//! offset at which to start, and the leader then streams chunks. A separate task verifies each
+//! chunk's position and checksum and writes it to the state store. When all files are complete,
+//! openraft installs the snapshot, and this node replies with its vote.
 //!
 //! Invariants:
-//! - At most one download runs at a time. It holds the lock on [`DownloadState`] until the installation has finished.
-//! - An interrupted download is kept, and resumes if the next manifest describes the same snapshot. A download with
-//!   corrupt data is discarded.
-//! - This node confirms a snapshot to the current leader only when the entries that the snapshot covers are on this
-//!   node's disk, either as the snapshot or in the log.
+//! - At most one download runs at a time. It holds the lock on [`DownloadState`] until the
+//!   installation has finished.
+//! - An interrupted download is kept, and resumes if the next manifest describes the same snapshot.
+//!   A download with corrupt data is discarded.
+//! - This node confirms a snapshot to the current leader only when the entries that the snapshot
+//!   covers are on this node's disk, either as the snapshot or in the log.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -60,11 +61,13 @@ type DownloadGuard = OwnedMutexGuard<DownloadState>;
 pub(crate) struct DownloadState {
     /// The progress of the last download, if it was interrupted.
     partial: Option<PartialSnapshot>,
-    /// The result of the last free-space check. A refusal is logged only if this holds no error yet.
+    /// The result of the last free-space check. A refusal is logged only if this holds no error
+    /// yet.
     space_error: SharedSpaceError,
 }
 
-/// The reason why the most recently offered snapshot does not fit on the disk, or `None` if it fits.
+/// The reason why the most recently offered snapshot does not fit on the disk, or `None` if it
+/// fits.
 pub(crate) type SharedSpaceError = Arc<parking_lot::Mutex<Option<String>>>;
 
 impl DownloadState {
@@ -89,7 +92,8 @@ struct WriteCursor {
     file_opened: bool,
 }
 
-/// Downloads and installs one snapshot, and returns the stream of replies. See [`RaftInbound::snapshot`].
+/// Downloads and installs one snapshot, and returns the stream of replies. See
+/// [`RaftInbound::snapshot`].
 ///
 /// [`RaftInbound::snapshot`]: crate::RaftInbound::snapshot
 pub(crate) fn receive(
@@ -155,8 +159,8 @@ impl DownloadStep {
     }
 }
 
-/// Reads and checks the manifest, and starts the writer task. Returns the first reply, and the next step if there is
-/// one.
+/// Reads and checks the manifest, and starts the writer task. Returns the first reply, and the next
+/// step if there is one.
 async fn start_download(
     commit_guard: CommitGuard,
     applied: Arc<AppliedState>,
@@ -171,8 +175,8 @@ async fn start_download(
     };
     let (raft, store) = (commit_guard.raft.clone(), commit_guard.store.clone());
     let vote = vote_from_pb(manifest.vote.ok_or_else(|| missing_field("vote"))?);
-    // Rejecting a deposed leader now saves the whole transfer. openraft checks the vote again before it installs the
-    // snapshot.
+    // Rejecting a deposed leader now saves the whole transfer. openraft checks the vote again
+    // before it installs the snapshot.
     let local_vote = raft.server_metrics().borrow_watched().vote;
     if vote < local_vote {
         return Ok((Reply::Vote(vote_to_pb(local_vote)), None));
@@ -277,8 +281,8 @@ impl SnapshotDownload {
             .unwrap_or_else(|error| Err(io::Error::other(error)));
         let (receiver, _download_guard) = match (written, stream_error) {
             (Ok(written), _) => written,
-            // The stream's error is the cause. The writer only noticed that the chunks ended early, and has saved its
-            // progress.
+            // The stream's error is the cause. The writer only noticed that the chunks ended early,
+            // and has saved its progress.
             (Err(error), Some(stream_error)) if error.kind() == io::ErrorKind::InvalidData => {
                 return Err(stream_error);
             }
@@ -311,8 +315,8 @@ async fn next_part(
     Ok(part.transpose()?.and_then(|part| part.part))
 }
 
-/// Verifies the chunks and writes them on a blocking thread. If they end early, the progress is saved for the next
-/// download. After any other error it is discarded.
+/// Verifies the chunks and writes them on a blocking thread. If they end early, the progress is
+/// saved for the next download. After any other error it is discarded.
 async fn write_chunks(
     partial: PartialSnapshot,
     mut chunks: mpsc::Receiver<pb::SnapshotChunk>,
@@ -375,8 +379,8 @@ fn invalid_data(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Converts an error from storing a snapshot into a status. Invalid data and a full disk only fail the transfer. Any
-/// other error is a disk failure, which stops the process.
+/// Converts an error from storing a snapshot into a status. Invalid data and a full disk only fail
+/// the transfer. Any other error is a disk failure, which stops the process.
 fn storage_error_status(error: io::Error) -> Status {
     if error.kind() == io::ErrorKind::InvalidData {
         tracing::warn!(%error, "snapshot rejected");

@@ -1,9 +1,10 @@
 //! Reads a snapshot as a stream of parts for another node.
 //!
-//! A file that was damaged before the snapshot was built matches the manifest, and would replace the receiver's intact
-//! copy. The sender therefore verifies the snapshot once the receiver has accepted it. That can take longer than the
-//! receiver waits for a chunk, and a repeated transfer may use a newer snapshot, which must be verified again. So the
-//! sender keeps the transfer alive with chunks of one byte, because receivers refuse empty ones.
+//! A file that was damaged before the snapshot was built matches the manifest, and would replace
+//! the receiver's intact copy. The sender therefore verifies the snapshot once the receiver has
+//! accepted it. That can take longer than the receiver waits for a chunk, and a repeated transfer
+//! may use a newer snapshot, which must be verified again. So the sender keeps the transfer alive
+//! with chunks of one byte, because receivers refuse empty ones.
 //!
 //! Invariant: the last byte is sent only after the verification has succeeded.
 
@@ -31,11 +32,11 @@ use crate::{
 /// The number of parts that may be read before the connection has sent them.
 const READ_AHEAD_PARTS: usize = 4;
 
-/// Spawns a task that produces the manifest, waits for `resume_from`, and then produces the chunks from that position,
-/// at no more than the configured rate.
+/// Spawns a task that produces the manifest, waits for `resume_from`, and then produces the chunks
+/// from that position, at no more than the configured rate.
 ///
-/// The task sets `all_read` after the last chunk. It ends early if the returned receiver is dropped, and a read error
-/// stops the process.
+/// The task sets `all_read` after the last chunk. It ends early if the returned receiver is
+/// dropped, and a read error stops the process.
 pub(crate) fn read_parts(
     vote: RaftVote,
     snapshot: Arc<dyn Snapshot>,
@@ -186,7 +187,8 @@ mod tests {
         }
     }
 
-    /// Starts a transfer. Returns its parts after the manifest, and the sender that ends the verification.
+    /// Starts a transfer. Returns its parts after the manifest, and the sender that ends the
+    /// verification.
     async fn start_transfer(
         stall_timeout: Duration,
     ) -> (

@@ -19,7 +19,8 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::raft::{Entry, LogId, RaftVote, TypeConfig};
 
-/// The maximum size of the entries in one read for replication. A single larger entry is still returned.
+/// The maximum size of the entries in one read for replication. A single larger entry is still
+/// returned.
 const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A Raft log in memory that distinguishes appended entries from synced ones. Clones share the log.
@@ -119,21 +120,24 @@ impl MemoryLog {
         self.0.lock().syncs_fail = true;
     }
 
-    /// Simulates a power failure, and returns the log that a restart would find. Unsynced entries are lost.
+    /// Simulates a power failure, and returns the log that a restart would find. Unsynced entries
+    /// are lost.
     ///
-    /// This instance completes no more syncs. The caller must disconnect any node that still uses it from the network.
+    /// This instance completes no more syncs. The caller must disconnect any node that still uses
+    /// it from the network.
     pub fn crash(&self) -> Self {
         self.crash_keeping(0)
     }
 
-    /// Like [`Self::crash`], but the first `kept` unsynced appends survive whole. A real log would discard a partly
-    /// written append at startup, so none is simulated.
+    /// Like [`Self::crash`], but the first `kept` unsynced appends survive whole. A real log would
+    /// discard a partly written append at startup, so none is simulated.
     pub fn crash_keeping(&self, kept: usize) -> Self {
         self.0.lock().crashed = true;
         self.copy_keeping(kept)
     }
 
-    /// Returns the synced part of the log, as a copy of the disk would contain it. This log continues to work.
+    /// Returns the synced part of the log, as a copy of the disk would contain it. This log
+    /// continues to work.
     pub fn copy(&self) -> Self {
         self.copy_keeping(0)
     }

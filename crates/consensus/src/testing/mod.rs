@@ -1,4 +1,5 @@
-//! An in-memory log, state store and network with fault injection, for tests in this crate and others.
+//! An in-memory log, state store and network with fault injection, for tests in this crate and
+//! others.
 
 mod log;
 mod network;

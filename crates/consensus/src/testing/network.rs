@@ -19,15 +19,15 @@ use trellis_types::NodeId;
 
 use crate::{Member, RaftInbound, Transport, TransportError, TransportResult};
 
-/// A network within one process, whose links can be cut in either direction. As with TCP, a message on a cut link is
-/// not lost but waits until the link is healed. Clones share the network.
+/// A network within one process, whose links can be cut in either direction. As with TCP, a message
+/// on a cut link is not lost but waits until the link is healed. Clones share the network.
 #[derive(Clone, Default)]
 pub struct LocalNetwork(Arc<Inner>);
 
 struct Inner {
     nodes: Mutex<HashMap<NodeId, RaftInbound>>,
-    /// How often each node has been detached. A transport that was created before its node's latest exit can no longer
-    /// send.
+    /// How often each node has been detached. A transport that was created before its node's latest
+    /// exit can no longer send.
     exit_counts: Mutex<HashMap<NodeId, u64>>,
     /// The cut links, as pairs of sender and receiver.
     cuts: watch::Sender<HashSet<(NodeId, NodeId)>>,
@@ -57,7 +57,8 @@ impl LocalNetwork {
             .unwrap_or_default()
     }
 
-    /// Returns a transport for the current process of `node`. It stops working when the node is detached.
+    /// Returns a transport for the current process of `node`. It stops working when the node is
+    /// detached.
     pub fn transport(&self, node: NodeId) -> Arc<dyn Transport> {
         Arc::new(LocalTransport {
             network: self.clone(),
@@ -71,7 +72,8 @@ impl LocalNetwork {
         self.0.nodes.lock().insert(node, inbound);
     }
 
-    /// Simulates the exit of the node's process. Calls to it are refused, and its existing transports fail.
+    /// Simulates the exit of the node's process. Calls to it are refused, and its existing
+    /// transports fail.
     pub fn detach(&self, node: NodeId) {
         self.0.nodes.lock().remove(&node);
         *self.0.exit_counts.lock().entry(node).or_default() += 1;
@@ -84,7 +86,8 @@ impl LocalNetwork {
         });
     }
 
-    /// Cuts the links between `node` and all attached nodes, in both directions. Calls hang instead of failing.
+    /// Cuts the links between `node` and all attached nodes, in both directions. Calls hang instead
+    /// of failing.
     pub fn isolate(&self, node: NodeId) {
         let others: Vec<_> = self.0.nodes.lock().keys().copied().collect();
         for other in others.into_iter().filter(|other| *other != node) {
@@ -138,7 +141,8 @@ impl LocalTransport {
         inbound.ok_or_else(|| TransportError::Unreachable("connection refused".into()))
     }
 
-    /// Fails if either process has exited since `inbound` was obtained, even if the node has restarted.
+    /// Fails if either process has exited since `inbound` was obtained, even if the node has
+    /// restarted.
     fn check_connection(&self, to: NodeId, inbound: &RaftInbound) -> TransportResult<()> {
         if self.connect(to)?.is_same_instance(inbound) {
             Ok(())
@@ -147,7 +151,8 @@ impl LocalTransport {
         }
     }
 
-    /// Makes a bidirectional streaming call. Each message waits for its link, and fails if either process has exited.
+    /// Makes a bidirectional streaming call. Each message waits for its link, and fails if either
+    /// process has exited.
     fn call_streaming<A, B>(
         &self,
         to: &Member,

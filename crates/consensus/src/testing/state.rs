@@ -28,8 +28,8 @@ use crate::{
 /// The default number of unwritten windows at which `apply` must wait.
 const WINDOWS_MAX: usize = 1_000;
 
-/// A [`StateStore`] in memory. Each entry's changes form one window, which becomes durable once the log is synced up to
-/// that entry. Clones share the store.
+/// A [`StateStore`] in memory. Each entry's changes form one window, which becomes durable once the
+/// log is synced up to that entry. Clones share the store.
 #[derive(Clone, Default)]
 pub struct MemoryState(Arc<Shared>);
 
@@ -47,12 +47,13 @@ struct Inner {
     windows: VecDeque<Window>,
     /// The bodies of the state machine's jobs, including those in unwritten windows.
     bodies: BTreeMap<JobId, Bytes>,
-    /// The jobs that the last entry deleted. Their bodies are kept until the next entry, because replies to that entry
-    /// may still pin them.
+    /// The jobs that the last entry deleted. Their bodies are kept until the next entry, because
+    /// replies to that entry may still pin them.
     deleted_jobs: Vec<JobId>,
     log_flushed: Option<u64>,
     snapshot: Option<Arc<MemorySnapshot>>,
-    /// Counts installed snapshots, so that a snapshot in progress notices that the state was replaced.
+    /// Counts installed snapshots, so that a snapshot in progress notices that the state was
+    /// replaced.
     install_count: u64,
     windows_held: bool,
     writes_fail: bool,
@@ -125,7 +126,8 @@ impl MemoryState {
         self.0.inner.lock().writes_fail = true;
     }
 
-    /// Returns the store that a restart after a power failure would find. Unwritten windows are lost.
+    /// Returns the store that a restart after a power failure would find. Unwritten windows are
+    /// lost.
     pub fn crash(&self) -> Self {
         let inner = self.0.inner.lock();
         let recovered = Inner {
@@ -148,7 +150,8 @@ impl MemoryState {
     fn write_windows(&self) {
         let mut inner = self.0.inner.lock();
         while let Some(window) = inner.windows.front() {
-            // The stored state must not include entries that the log could still lose (design 10.2).
+            // The stored state must not include entries that the log could still lose
+            // (design 10.2).
             if inner.windows_held || inner.log_flushed < Some(window.applied.index) {
                 break;
             }
@@ -194,8 +197,8 @@ impl StoredState {
         })
     }
 
-    /// Encodes the state as one file of length-prefixed parts: the header, the row count and rows, the history count
-    /// and records, and the bodies.
+    /// Encodes the state as one file of length-prefixed parts: the header, the row count and rows,
+    /// the history count and records, and the bodies.
     fn encode(&self) -> Bytes {
         let header = pb::SnapshotManifest {
             position: self.applied.map(Into::into),
@@ -368,7 +371,8 @@ impl StateStore for MemoryState {
         };
         let shared = self.0.clone();
         Ok(async move {
-            // The real store writes the frozen window at this point, which must also wait until the log is synced.
+            // The real store writes the frozen window at this point, which must also wait until the
+            // log is synced.
             let position = frozen.applied.ok_or(io::ErrorKind::NotFound)?;
             loop {
                 let written = shared.written.notified();

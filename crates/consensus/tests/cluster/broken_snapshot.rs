@@ -1,4 +1,5 @@
-//! Tests of snapshot transfers that are interrupted, corrupt, or sent to a follower whose disk is stalled.
+//! Tests of snapshot transfers that are interrupted, corrupt, or sent to a follower whose disk is
+//! stalled.
 
 use std::sync::Arc;
 
@@ -223,9 +224,9 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
     node.consensus.shutdown().await;
 }
 
-/// openraft skips a snapshot whose entries it has already committed, and responds at once. The leader takes the reply
-/// as proof that those entries are on disk. If they are not, a crash would leave the node behind its reported progress,
-/// and it would be rejected as a stale copy of itself.
+/// openraft skips a snapshot whose entries it has already committed, and responds at once. The
+/// leader takes the reply as proof that those entries are on disk. If they are not, a crash would
+/// leave the node behind its reported progress, and it would be rejected as a stale copy of itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_acknowledges_a_snapshot_only_once_its_log_is_synced() {
     let mut cluster = Cluster::with_nodes(3).await;

@@ -1,5 +1,5 @@
-//! Tests that a disk failure stops a node. The fail-stop hook can be set only once per process, so no other test in
-//! this binary may set it.
+//! Tests that a disk failure stops a node. The fail-stop hook can be set only once per process, so
+//! no other test in this binary may set it.
 
 use std::sync::Arc;
 
@@ -43,8 +43,8 @@ async fn a_failed_sync_or_write_stops_only_the_affected_node() {
         role => Err(format!("{role:?}")),
     })
     .await;
-    // The followers may have synced the entry, so it could still be committed, but the proposal must not report
-    // success.
+    // The followers may have synced the entry, so it could still be committed, but the proposal
+    // must not report success.
     assert!(
         timeout(TEST_TIMEOUT, proposal)
             .await

@@ -10,8 +10,8 @@ use trellis_types::{NodeId, Timestamp};
 
 use crate::support::{Cluster, TEST_TIMEOUT};
 
-/// A node may be downgraded after the cluster has raised its feature level. The old binary must neither apply nor
-/// record the entry that raised it, so that a newer binary can resume from there.
+/// A node may be downgraded after the cluster has raised its feature level. The old binary must
+/// neither apply nor record the entry that raised it, so that a newer binary can resume from there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn apply_stops_before_an_unsupported_feature_level() {
     let mut cluster = Cluster::with_nodes(1).await;
@@ -39,8 +39,8 @@ async fn apply_stops_before_an_unsupported_feature_level() {
     assert_eq!(node.applied(), before);
     assert_eq!(node.consensus.with_machine(Machine::feature_level), 0);
 
-    // After a restart, the node stops at the same entry, either while it replays the log or once it learns that the
-    // entry is committed.
+    // After a restart, the node stops at the same entry, either while it replays the log or once it
+    // learns that the entry is committed.
     let (log, state) = (node.log.crash(), node.state.crash());
     let restarted = Consensus::build(
         ConsensusSettings::default(),

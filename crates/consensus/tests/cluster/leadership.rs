@@ -74,8 +74,9 @@ async fn slow_disks_depose_no_leader_and_nothing_is_acknowledged_unsynced() {
     cluster.shutdown().await;
 }
 
-/// After writing a vote, openraft reports no last entry. A node that mistook this for a stalled log would stop
-/// campaigning. If a candidate collected all votes and then failed, no node would ever campaign again.
+/// After writing a vote, openraft reports no last entry. A node that mistook this for a stalled log
+/// would stop campaigning. If a candidate collected all votes and then failed, no node would ever
+/// campaign again.
 #[tokio::test(start_paused = true)]
 async fn writing_a_vote_does_not_reset_the_write_progress() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -218,8 +219,8 @@ async fn a_diverged_node_refuses_a_leadership_transfer() {
         .transfer_leader(NodeId(transferee))
         .await
         .expect("the leader does not know of the divergence");
-    // The old leader accepts no proposals once the transfer has started, so the next leader must win a regular
-    // election.
+    // The old leader accepts no proposals once the transfer has started, so the next leader must
+    // win a regular election.
     let later_term = |role: &Role| role.leader_term().filter(|new| *new > term);
     eventually("next leader", || {
         match cluster

@@ -149,8 +149,8 @@ async fn the_next_leader_finishes_an_interrupted_replacement() {
     cluster.shutdown().await;
 }
 
-/// A node that still counted the removed voter could form a majority with it, and commit entries that the other members
-/// never receive.
+/// A node that still counted the removed voter could form a majority with it, and commit entries
+/// that the other members never receive.
 #[tokio::test(start_paused = true)]
 async fn a_removed_voter_stays_removed_after_all_nodes_restart() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -168,8 +168,8 @@ async fn a_removed_voter_stays_removed_after_all_nodes_restart() {
     cluster.wait_for_agreement(index).await;
 
     let remaining: Vec<u64> = cluster.nodes.keys().copied().collect();
-    // Wait until the stored state includes the change, so that the restart reads the membership from the state instead
-    // of the log.
+    // Wait until the stored state includes the change, so that the restart reads the membership
+    // from the state instead of the log.
     for id in &remaining {
         let state = &cluster.node(*id).state;
         eventually("written state", || match state.durable_position() {

@@ -1,5 +1,5 @@
-//! Puts jobs while injecting random faults into one node at a time. Every acknowledged job must exist exactly once, and
-//! all nodes must reach the same state.
+//! Puts jobs while injecting random faults into one node at a time. Every acknowledged job must
+//! exist exactly once, and all nodes must reach the same state.
 
 use std::time::{Duration, SystemTime};
 
@@ -28,8 +28,8 @@ impl SeededRng {
     }
 }
 
-/// Proposes `payload` to the current leader, and retries after any failure or timeout. Returns the index at which it
-/// was applied.
+/// Proposes `payload` to the current leader, and retries after any failure or timeout. Returns the
+/// index at which it was applied.
 async fn propose_until_applied(cluster: &Cluster, payload: Payload) -> u64 {
     let deadline = Instant::now() + 2 * support::TEST_TIMEOUT;
     loop {
@@ -96,7 +96,8 @@ async fn acknowledged_jobs_survive_random_faults_exactly_once() {
             }
             4 => cluster.node(victim).log.hold_syncs(true),
             5 => {
-                // Nodes other than the leader refuse this. There may be no leader at all, which is fine.
+                // Nodes other than the leader refuse this. There may be no leader at all, which is
+                // fine.
                 for node in cluster.nodes.values() {
                     let _ = node.consensus.transfer_leader(NodeId(victim)).await;
                 }

@@ -80,7 +80,8 @@ async fn a_proposal_for_an_earlier_term_is_refused() {
         "{refused:?}"
     );
 
-    // Isolate the leader until another is elected, then reconnect it so that it learns of the new term.
+    // Isolate the leader until another is elected, then reconnect it so that it learns of the new
+    // term.
     cluster.network.isolate(NodeId(old));
     cluster.leader_other_than(&[old]).await;
     cluster.network.heal();

@@ -17,7 +17,8 @@ struct InMemory;
 impl StoreBuilder<TypeConfig, MemoryLog, StateMachine> for InMemory {
     async fn build(&self) -> Result<((), MemoryLog, StateMachine), StorageError<TypeConfig>> {
         let state = MemoryState::new();
-        // The suite applies entries that were never in the log, so the store must not wait for log syncs.
+        // The suite applies entries that were never in the log, so the store must not wait for log
+        // syncs.
         state.log_flushed(u64::MAX);
         let machine = StateMachine::open(Arc::new(state), Box::new(())).expect("an empty state");
         Ok(((), MemoryLog::new(), machine))

@@ -118,7 +118,8 @@ pub(crate) async fn build(
     )
     .await
     .expect("the log and the state can be loaded");
-    // Odd-numbered nodes report that they are idle, so that the tests cover both delayed and immediate commit notices.
+    // Odd-numbered nodes report that they are idle, so that the tests cover both delayed and
+    // immediate commit notices.
     consensus.inbound().report_idle_with(move || id % 2 == 1);
     Node {
         consensus,
@@ -183,8 +184,8 @@ impl Cluster {
         self.start(id, log, state).await;
     }
 
-    /// Simulates a power failure of all nodes at once. None restarts until all are down, so none can recover an entry
-    /// from another's memory.
+    /// Simulates a power failure of all nodes at once. None restarts until all are down, so none
+    /// can recover an entry from another's memory.
     pub(crate) async fn crash_all(&mut self) {
         for id in self.nodes.keys() {
             self.network.detach(NodeId(*id));
@@ -229,8 +230,9 @@ impl Cluster {
             .collect()
     }
 
-    /// Proposes `payload` to the current leader, and returns the index at which it was applied. Retrying after an
-    /// unknown outcome is safe, because the state machine skips duplicate batches.
+    /// Proposes `payload` to the current leader, and returns the index at which it was applied.
+    /// Retrying after an unknown outcome is safe, because the state machine skips duplicate
+    /// batches.
     pub(crate) async fn propose(&self, payload: Payload) -> u64 {
         let deadline = Instant::now() + TEST_TIMEOUT;
         loop {

@@ -1,7 +1,8 @@
 //! Maps Adf actions to commands on managed queues.
 //!
-//! The two ends of a queue are two adjacent priorities, of which the left one is delivered first. Within its priority,
-//! a message pushed left goes to the front and one pushed right goes to the back.
+//! The two ends of a queue are two adjacent priorities, of which the left one is delivered first.
+//! Within its priority, a message pushed left goes to the front and one pushed right goes to the
+//! back.
 
 use bytes::Bytes;
 use trellis_api::{Code, Problem};
@@ -21,8 +22,8 @@ const RIGHT_PRIORITY: Priority = Priority(1 << 31);
 /// The priority of messages that are pushed or returned to the left end.
 const LEFT_PRIORITY: Priority = Priority((1 << 31) - 1);
 
-/// The length of the pause that [`return_to_front`] sets. It bounds the pause if this node fails before resuming the
-/// queue.
+/// The length of the pause that [`return_to_front`] sets. It bounds the pause if this node fails
+/// before resuming the queue.
 const RETURN_PAUSE_SECONDS: u32 = 3;
 
 /// The result of an action, or the error text for the client.
@@ -38,8 +39,8 @@ pub(super) struct Delivery {
 /// The error text for an Adf client, without advice that applies only to the HTTP API.
 pub(super) fn error_text(problem: &Problem, queue: &TubeName) -> String {
     match problem.code() {
-        // Only the advice on creating a queue is replaced. While a name is being assigned to another group, the code is
-        // the same, but the detail has no such advice and is kept.
+        // Only the advice on creating a queue is replaced. While a name is being assigned to
+        // another group, the code is the same, but the detail has no such advice and is kept.
         Code::QueueNotFound if problem.reason() != problem.detail() => {
             format!("queue {queue} does not exist: create it with createqueue or a push")
         }
@@ -47,7 +48,8 @@ pub(super) fn error_text(problem: &Problem, queue: &TubeName) -> String {
     }
 }
 
-/// Pushes messages to one queue in order, and returns one result for each. Creates the queue if it does not exist.
+/// Pushes messages to one queue in order, and returns one result for each. Creates the queue if it
+/// does not exist.
 pub(super) async fn push(
     local: &LocalQueues,
     queue: &TubeName,
@@ -99,8 +101,8 @@ pub(super) fn is_queue_not_found(problem: &Problem) -> bool {
     problem.code() == Code::QueueNotFound
 }
 
-/// Creates a queue with unlimited retries and no retry delay. Returns false if it already exists. A plain tube is
-/// converted and keeps its jobs.
+/// Creates a queue with unlimited retries and no retry delay. Returns false if it already exists. A
+/// plain tube is converted and keeps its jobs.
 pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Result<bool, Problem> {
     let command = SetQueue {
         tube: queue.clone(),
@@ -120,8 +122,8 @@ pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Resul
     }
 }
 
-/// Converts an existing plain tube to a queue, so that Adf clients can pull the jobs that beanstalkd clients put there.
-/// Fails if no tube has this name.
+/// Converts an existing plain tube to a queue, so that Adf clients can pull the jobs that
+/// beanstalkd clients put there. Fails if no tube has this name.
 pub(super) async fn convert_tube(local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
     if local.queue(queue).await?.0.is_some() {
         create_queue(local, queue).await.map(|_| ())
@@ -194,7 +196,8 @@ pub(super) fn disposition_of(action: Action) -> Disposition {
     }
 }
 
-/// Settles deliveries of one queue in order, with one command. Returns for each whether the settlement took effect.
+/// Settles deliveries of one queue in order, with one command. Returns for each whether the
+/// settlement took effect.
 pub(super) async fn settle(
     local: &LocalQueues,
     queue: &TubeName,
@@ -219,8 +222,8 @@ pub(super) async fn settle(
 
 /// Returns deliveries to the left end of their queue, so that the first of `messages` is leftmost.
 ///
-/// They are released in reverse order. A waiting worker must not get one before all are back, or it would get the last
-/// one first.
+/// They are released in reverse order. A waiting worker must not get one before all are back, or it
+/// would get the last one first.
 pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messages: &[Delivery]) {
     let remaining_pause = async || {
         let name = queue.clone();
@@ -228,8 +231,8 @@ pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messa
             .read_linearizable(move |replica| replica.machine.queue(&name, replica.now)?.paused)
             .await
     };
-    // From feature level 3, a queue delivers nothing until the settle command ends. Below that level, the queue is
-    // paused for the release, unless it is paused already.
+    // From feature level 3, a queue delivers nothing until the settle command ends. Below that
+    // level, the queue is paused for the release, unless it is paused already.
     let needs_pause = messages.len() > 1
         && !local.has(Feature::ArrivalOrder)
         && matches!(remaining_pause().await, Ok(None));
@@ -243,8 +246,8 @@ pub(super) async fn return_to_front(local: &LocalQueues, queue: &TubeName, messa
         .map(|message| (*message, disposition_of(Action::LeftCancel)))
         .collect();
     let _ = settle(local, queue, reversed).await;
-    // If the remaining pause is longer than the one set above, an operator has paused the queue meanwhile, and it stays
-    // paused.
+    // If the remaining pause is longer than the one set above, an operator has paused the queue
+    // meanwhile, and it stays paused.
     if needs_pause
         && matches!(remaining_pause().await, Ok(Some(remaining)) if remaining <= RETURN_PAUSE_SECONDS.into())
     {

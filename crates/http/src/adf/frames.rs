@@ -10,8 +10,8 @@ use trellis_wire::adf::Encoding;
 
 use crate::websocket::{ReadError, WebSocket, close_frame_for, protocol_error};
 
-/// The maximum number of requests that are read before any is executed. Reading ahead lets consecutive pushes or
-/// settlements share one command.
+/// The maximum number of requests that are read before any is executed. Reading ahead lets
+/// consecutive pushes or settlements share one command.
 const READ_AHEAD_FRAMES_MAX: usize = limits::MESSAGES_PER_COMMAND_MAX;
 /// Reading ahead also stops once the frames total this many bytes.
 const READ_AHEAD_BYTES_MAX: usize = 512 * 1024;
@@ -24,7 +24,8 @@ pub(super) struct ReceivedFrames {
     pub(super) close: Option<Option<CloseFrame>>,
 }
 
-/// Collects `first` and the frames that can be read after it without waiting, up to the read-ahead limits.
+/// Collects `first` and the frames that can be read after it without waiting, up to the read-ahead
+/// limits.
 pub(super) fn read_available(
     encoding: Encoding,
     first: Option<Result<Message, ReadError>>,

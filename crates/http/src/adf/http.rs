@@ -59,7 +59,8 @@ pub(super) async fn serve_action(
         )
             .into_response();
     }
-    // Link checkers and proxies send HEAD requests, which must change nothing. Only `count` is read-only.
+    // Link checkers and proxies send HEAD requests, which must change nothing. Only `count` is
+    // read-only.
     if method == Method::HEAD && action != Action::Count {
         return (
             StatusCode::METHOD_NOT_ALLOWED,

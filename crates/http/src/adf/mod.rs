@@ -1,12 +1,13 @@
-//! The frontend for clients of Adf.QueueServer, another queue server (docs/guides/adf.md). It has its own port and speaks
-//! WebSocket and HTTP.
+//! The frontend for clients of Adf.QueueServer, another queue server (docs/guides/adf.md). It has
+//! its own port and speaks WebSocket and HTTP.
 //!
-//! An Adf queue has a left end (the front) and a right end (the back). A client pushes to either end and pulls from the
-//! left. Each pull has a request ID that the client chooses. With that ID the client *settles* the message: `delete`
-//! acknowledges it, and `lcancel` and `rcancel` return it to the left or right end.
+//! An Adf queue has a left end (the front) and a right end (the back). A client pushes to either
+//! end and pulls from the left. Each pull has a request ID that the client chooses. With that ID
+//! the client *settles* the message: `delete` acknowledges it, and `lcancel` and `rcancel` return
+//! it to the left or right end.
 //!
-//! Adf queues are ordinary managed queues, shared with the other protocols. This frontend serves only the queues of the
-//! node's own group.
+//! Adf queues are ordinary managed queues, shared with the other protocols. This frontend serves
+//! only the queues of the node's own group.
 
 mod actions;
 mod frames;

@@ -1,11 +1,11 @@
 //! Adf pulls over HTTP.
 //!
-//! A client settles a message by the request ID of its pull, possibly on another node, so no connection can hold that
-//! state. A pull therefore takes a lease, and stores a [`PullRecord`] as a replicated document (design 16.6) under a
-//! hash of the request ID.
+//! A client settles a message by the request ID of its pull, possibly on another node, so no
+//! connection can hold that state. A pull therefore takes a lease, and stores a [`PullRecord`] as a
+//! replicated document (design 16.6) under a hash of the request ID.
 //!
-//! A record is valid only while its delivery is in flight. Settling deletes it. Records of deliveries that ended
-//! otherwise, such as by a timeout, are overwritten or swept later.
+//! A record is valid only while its delivery is in flight. Settling deletes it. Records of
+//! deliveries that ended otherwise, such as by a timeout, are overwritten or swept later.
 
 use std::time::{Duration, Instant};
 
@@ -72,8 +72,8 @@ fn document_name(id: &str) -> String {
     format!("{first:016x}{second:016x}")
 }
 
-/// Reads the record of a request ID. Returns the document's version, which is 0 if there is none, and the record if its
-/// delivery is still in flight.
+/// Reads the record of a request ID. Returns the document's version, which is 0 if there is none,
+/// and the record if its delivery is still in flight.
 async fn find_record(local: &LocalQueues, id: &str) -> Result<(u64, Option<PullRecord>), Problem> {
     let name = document_name(id);
     let read = move |replica: &StateView<'_>| {
@@ -85,7 +85,8 @@ async fn find_record(local: &LocalQueues, id: &str) -> Result<(u64, Option<PullR
     Ok(local.read_linearizable(read).await?.unwrap_or_default())
 }
 
-/// Stores a record, or deletes it if `record` is `None`. Fails with a conflict unless the document has `version`.
+/// Stores a record, or deletes it if `record` is `None`. Fails with a conflict unless the document
+/// has `version`.
 async fn write_record(
     local: &LocalQueues,
     name: &str,
@@ -120,8 +121,8 @@ impl Drop for WaitingIdGuard<'_> {
 }
 
 impl AdfState {
-    /// Pulls one message, waiting for it if necessary, and records the delivery. The permit covers the memory of the
-    /// response.
+    /// Pulls one message, waiting for it if necessary, and records the delivery. The permit covers
+    /// the memory of the response.
     pub(super) async fn pull(
         &self,
         caller: &Caller,
@@ -170,7 +171,8 @@ impl AdfState {
         Ok((success, permit))
     }
 
-    /// Stores the record of a delivery. Fails if another pull with the same request ID already has a message in flight.
+    /// Stores the record of a delivery. Fails if another pull with the same request ID already has
+    /// a message in flight.
     async fn record_pull(&self, request: &Request, record: &PullRecord) -> Result<(), String> {
         let problem = |problem: Problem| error_text(&problem, &request.queue);
         self.sweep();
@@ -189,8 +191,8 @@ impl AdfState {
             )
             .await
             {
-                // The document changed since it was read: the stale record was deleted, or another pull took the ID.
-                // Read it again.
+                // The document changed since it was read: the stale record was deleted, or another
+                // pull took the ID. Read it again.
                 Err(error) if error.code() == Code::Conflict => {}
                 result => return result.map_err(problem),
             }
@@ -225,8 +227,8 @@ impl AdfState {
         Ok(delivered.into_iter().next())
     }
 
-    /// Returns a pulled message to the left end because the client's encoding cannot represent its body. The result is
-    /// the error text for the client.
+    /// Returns a pulled message to the left end because the client's encoding cannot represent its
+    /// body. The result is the error text for the client.
     pub(super) async fn on_encoding_error(
         &self,
         request: &Request,
@@ -240,7 +242,8 @@ impl AdfState {
         }
     }
 
-    /// Executes `delete`, `lcancel` or `rcancel` for the message that was pulled with the request's ID.
+    /// Executes `delete`, `lcancel` or `rcancel` for the message that was pulled with the request's
+    /// ID.
     pub(super) async fn settle(&self, request: &Request, action: Action) -> ActionResult {
         let problem = |problem: Problem| error_text(&problem, &request.queue);
         let (version, record) = find_record(&self.local, &request.id)
@@ -261,8 +264,8 @@ impl AdfState {
         }
     }
 
-    /// Starts a background task that deletes records whose deliveries have ended, unless this node did so within
-    /// [`SWEEP_INTERVAL`].
+    /// Starts a background task that deletes records whose deliveries have ended, unless this node
+    /// did so within [`SWEEP_INTERVAL`].
     fn sweep(&self) {
         let now = Instant::now();
         let mut last_sweep = self.last_sweep.lock();
@@ -284,7 +287,8 @@ impl AdfState {
                     .collect::<Vec<_>>()
             });
             for (name, version) in expired.await.unwrap_or_default() {
-                // A conflict is harmless: another node has deleted the record, or the request ID is in use again.
+                // A conflict is harmless: another node has deleted the record, or the request ID is
+                // in use again.
                 let _ = write_record(&local, &name, version, None).await;
             }
         });

@@ -1,11 +1,12 @@
 //! Adf over WebSocket: `/queue/json` and `/queue/bin`.
 //!
-//! A connection may have many pulls at once. Each waits in its own worker session, because a session can wait for only
-//! one pull at a time. The pulled message is reserved by that session without a timeout, so the session is kept, and
-//! reused for later pulls, until the connection ends.
+//! A connection may have many pulls at once. Each waits in its own worker session, because a
+//! session can wait for only one pull at a time. The pulled message is reserved by that session
+//! without a timeout, so the session is kept, and reused for later pulls, until the connection
+//! ends.
 //!
-//! Within a queue, pulls get their responses in request order. When the connection closes, its unsettled messages
-//! return to the left end of their queues, in that same order.
+//! Within a queue, pulls get their responses in request order. When the connection closes, its
+//! unsettled messages return to the left end of their queues, in that same order.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -56,7 +57,8 @@ use crate::{
 const PULLS_MAX: usize = 1_000;
 /// The maximum total size of the request IDs of a connection's pulls.
 const IDS_BYTES_MAX: usize = 1024 * 1024;
-/// The processing timeout of a WebSocket pull. The message stays reserved until it is settled or the connection ends.
+/// The processing timeout of a WebSocket pull. The message stays reserved until it is settled or
+/// the connection ends.
 const NO_TIMEOUT: Seconds = Seconds(u32::MAX);
 
 pub(super) async fn open(
@@ -92,13 +94,13 @@ struct AdfConnection {
     last_pull_number: u64,
     /// The waits in progress. Each yields the number of its pull.
     waits: FuturesUnordered<BoxFuture<'static, (u64, PullOutcome)>>,
-    /// Worker sessions without a waiting pull. They must stay open, because they hold the reservations of their earlier
-    /// pulls.
+    /// Worker sessions without a waiting pull. They must stay open, because they hold the
+    /// reservations of their earlier pulls.
     idle_workers: Vec<Worker>,
     /// Set to true to cancel all waits.
     cancel: watch::Sender<bool>,
-    /// Set when a worker session has ended during a pull. New pulls are then refused, and the connection closes once it
-    /// has no message to deliver or settle.
+    /// Set when a worker session has ended during a pull. New pulls are then refused, and the
+    /// connection closes once it has no message to deliver or settle.
     is_closing: bool,
 }
 
@@ -112,8 +114,8 @@ struct PendingPull {
 enum PullState {
     /// The pull is waiting for a message.
     Waiting,
-    /// The wait has ended with a message or an error text. The response is sent once no earlier pull of the same queue
-    /// is waiting.
+    /// The wait has ended with a message or an error text. The response is sent once no earlier
+    /// pull of the same queue is waiting.
     Completed(Result<Box<DeliveredMessage>, String>),
     /// The client has received the message and has not settled it.
     Reserved(Delivery),
@@ -134,8 +136,8 @@ impl AdfConnection {
         }
     }
 
-    /// Serves the connection until the client disconnects or must be disconnected. Returns the close frame to send, if
-    /// any.
+    /// Serves the connection until the client disconnects or must be disconnected. Returns the
+    /// close frame to send, if any.
     async fn serve(&mut self, socket: &mut WebSocket) -> Option<CloseFrame> {
         let local = self.adf.local.clone();
         let mut closed = std::pin::pin!(local.closed());
@@ -177,8 +179,9 @@ impl AdfConnection {
         }
     }
 
-    /// Executes the requests in `frames` and returns the encoded responses in order. Consecutive pushes or settlements
-    /// for one queue share a command. A pull that starts waiting gets its response later.
+    /// Executes the requests in `frames` and returns the encoded responses in order. Consecutive
+    /// pushes or settlements for one queue share a command. A pull that starts waiting gets its
+    /// response later.
     ///
     /// An `Err` is a protocol error, after which the caller must close the connection.
     async fn execute_frames(&mut self, frames: &[Bytes]) -> Vec<Result<Vec<u8>, &'static str>> {
@@ -260,8 +263,8 @@ impl AdfConnection {
             .local
             .reserve_wait(&self.caller)
             .map_err(|error| error_text(&error, &request.queue))?;
-        // A request ID in the binary encoding can have 64 KiB, and is kept until the pull is settled, so a large one
-        // counts against the request budget.
+        // A request ID in the binary encoding can have 64 KiB, and is kept until the pull is
+        // settled, so a large one counts against the request budget.
         let id_memory = match id.len() {
             ..=UNBUDGETED_BYTES => Some(Permit::default()),
             bytes => {
@@ -304,14 +307,16 @@ impl AdfConnection {
         let cancel = self.cancel.subscribe();
         let waiting = pull_until(worker, command, cancel).map(move |outcome| (number, outcome));
         let mut waiting = waiting.boxed();
-        // The first poll submits the pull now, so that pulls join the queue's waiters in request order.
+        // The first poll submits the pull now, so that pulls join the queue's waiters in request
+        // order.
         match futures::poll!(&mut waiting) {
             std::task::Poll::Ready(outcome) => self.waits.push(future::ready(outcome).boxed()),
             std::task::Poll::Pending => self.waits.push(waiting),
         }
     }
 
-    /// Stores the result of a pull's wait. If the queue turns out to be a plain tube, converts it and waits again.
+    /// Stores the result of a pull's wait. If the queue turns out to be a plain tube, converts it
+    /// and waits again.
     async fn on_wait_ended(&mut self, number: u64, (worker, result): PullOutcome) {
         let Some(queue) = self
             .pulls
@@ -349,8 +354,9 @@ impl AdfConnection {
             }
 
             Err(CommandError::Submit(SubmitError::OutcomeUnknown)) => {
-                // The worker session has ended. The pull gets no response; the client can repeat it on another node
-                // once the connection closes. Removing it keeps it from blocking later pulls of the same queue.
+                // The worker session has ended. The pull gets no response; the client can repeat it
+                // on another node once the connection closes. Removing it keeps it from blocking
+                // later pulls of the same queue.
                 self.pulls.remove(&number);
                 self.is_closing = true;
                 return;
@@ -367,7 +373,8 @@ impl AdfConnection {
         }
     }
 
-    /// Returns the first completed pull for which no earlier pull of the same queue is still waiting.
+    /// Returns the first completed pull for which no earlier pull of the same queue is still
+    /// waiting.
     fn next_deliverable(&self) -> Option<u64> {
         let mut blocked_queues = HashSet::new();
         let found = self.pulls.iter().find(|(_, pull)| match pull.state {
@@ -381,8 +388,8 @@ impl AdfConnection {
         found.map(|(number, _)| *number)
     }
 
-    /// Sends the responses of completed pulls, in order. A message that cannot be read or encoded returns to the left
-    /// end. Returns false if the connection has failed.
+    /// Sends the responses of completed pulls, in order. A message that cannot be read or encoded
+    /// returns to the left end. Returns false if the connection has failed.
     async fn deliver(&mut self, socket: &mut WebSocket) -> bool {
         while let Some(number) = self.next_deliverable() {
             let Some(mut pull) = self.pulls.remove(&number) else {
@@ -449,8 +456,8 @@ impl AdfConnection {
         true
     }
 
-    /// Executes `delete`, `lcancel` and `rcancel` requests for one queue with one command, and returns their results in
-    /// order.
+    /// Executes `delete`, `lcancel` and `rcancel` requests for one queue with one command, and
+    /// returns their results in order.
     async fn settle(&mut self, requests: &[Request]) -> Vec<ActionResult> {
         let mut matched = HashSet::new();
         let found: Vec<_> = requests
@@ -498,8 +505,8 @@ impl AdfConnection {
         results.collect()
     }
 
-    /// Cancels the waits, and returns all unsettled messages to the left ends of their queues, in the order of their
-    /// pulls.
+    /// Cancels the waits, and returns all unsettled messages to the left ends of their queues, in
+    /// the order of their pulls.
     async fn close(mut self) {
         self.cancel.send_replace(true);
         while let Some((number, (worker, result))) = self.waits.next().await {
@@ -528,12 +535,13 @@ impl AdfConnection {
         for (queue, messages) in reserved {
             return_to_front(&self.adf.local, queue, &messages).await;
         }
-        // Dropping `self` ends the worker sessions. Doing that earlier would return the messages to their original
-        // positions instead.
+        // Dropping `self` ends the worker sessions. Doing that earlier would return the messages to
+        // their original positions instead.
     }
 }
 
-/// Whether two consecutive requests can share a command: both are pushes or both are settlements, for the same queue.
+/// Whether two consecutive requests can share a command: both are pushes or both are settlements,
+/// for the same queue.
 fn can_batch(first: &Request, next: &Request) -> bool {
     let is_settlement = |action| {
         matches!(

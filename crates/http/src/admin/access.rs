@@ -1,5 +1,5 @@
-//! Access control of the admin port. It accepts only tokens from the access file, not replicated ones, so that it works
-//! without a quorum.
+//! Access control of the admin port. It accepts only tokens from the access file, not replicated
+//! ones, so that it works without a quorum.
 
 use axum::{
     body::Bytes,
@@ -18,18 +18,19 @@ use crate::{
     listener::Connection,
 };
 
-/// Refuses cross-origin requests of web pages, except plain reads other than a backup. It wraps all routes, so that
-/// none can omit it.
+/// Refuses cross-origin requests of web pages, except plain reads other than a backup. It wraps all
+/// routes, so that none can omit it.
 pub(crate) async fn refuse_cross_origin(request: Request, next: Next) -> Response {
     let headers = request.headers();
-    // A page on another origin cannot read the response to a GET, so links to this port are harmless. With DNS
-    // rebinding it could. The check of `Host` below prevents that only if a header identifies the page, which a GET
-    // over plain HTTP can avoid. `check_backup` therefore checks `Host` itself.
+    // A page on another origin cannot read the response to a GET, so links to this port are
+    // harmless. With DNS rebinding it could. The check of `Host` below prevents that only if a
+    // header identifies the page, which a GET over plain HTTP can avoid. `check_backup` therefore
+    // checks `Host` itself.
     let is_link = request.method().is_safe() && request.uri().path() != "/v1/backup";
     let offending_header = match cross_site_header(headers) {
         Some(offending_header) => (!is_link).then_some(offending_header),
-        // Monitoring systems call this port by host name, so only requests of web pages must use an IP address or
-        // `localhost`.
+        // Monitoring systems call this port by host name, so only requests of web pages must use an
+        // IP address or `localhost`.
         None if is_from_page(headers) => {
             disallowed_host(headers, &[]).map(|name| format!("Host: {name}"))
         }
@@ -44,7 +45,8 @@ pub(crate) async fn refuse_cross_origin(request: Request, next: Next) -> Respons
     }
 }
 
-/// Middleware that requires the cluster permission for routes that change the cluster, and writes the audit log.
+/// Middleware that requires the cluster permission for routes that change the cluster, and writes
+/// the audit log.
 pub(crate) async fn require_admin(
     State(control): State<AccessControl>,
     ConnectInfo(connection): ConnectInfo<Connection>,
@@ -85,7 +87,8 @@ pub(crate) async fn require_admin(
     response
 }
 
-/// Returns the known fields of a request's body and query. An unknown field may be a misplaced secret.
+/// Returns the known fields of a request's body and query. An unknown field may be a misplaced
+/// secret.
 fn describe_change(uri: &Uri, body: &[u8]) -> Option<Value> {
     const FIELDS: [&str; 7] = [
         "address", "empty", "pattern", "groups", "to", "force", "wait",

@@ -16,8 +16,8 @@ use trellis_node::{ClusterHandle, Node};
 
 use super::state::AdminState;
 
-/// After this time the request fails with 504, but the change continues. Adding a member does not wait for it to become
-/// a voter.
+/// After this time the request fails with 504, but the change continues. Adding a member does not
+/// wait for it to become a voter.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Deserialize)]
@@ -44,7 +44,8 @@ pub(crate) struct SnapshotQuery {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct DrainQuery {
-    /// The most seconds to wait for other nodes and for reserved jobs. If it is set, the drain runs in the background.
+    /// The most seconds to wait for other nodes and for reserved jobs. If it is set, the drain runs
+    /// in the background.
     wait: Option<u64>,
 }
 
@@ -237,7 +238,8 @@ where
     }
 }
 
-/// The response for a task that did not finish because the main runtime shut down or the task panicked.
+/// The response for a task that did not finish because the main runtime shut down or the task
+/// panicked.
 pub(crate) fn task_failed_response(error: &JoinError) -> Response {
     if error.is_cancelled() {
         return error_response(
@@ -265,7 +267,8 @@ pub(crate) fn not_started_response(state: &AdminState) -> Response {
     }
 }
 
-/// An error in this port's format. The JSON field `again` tells the client whether a retry may succeed.
+/// An error in this port's format. The JSON field `again` tells the client whether a retry may
+/// succeed.
 pub(crate) fn error_response(status: StatusCode, error: &str, retryable: bool) -> Response {
     (status, Json(json!({ "error": error, "again": retryable }))).into_response()
 }

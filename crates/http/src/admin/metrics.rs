@@ -39,8 +39,8 @@ pub struct Metrics {
     pub queues: Vec<QueueMetrics>,
     /// The counters of all queues together, since this node started.
     pub all_queues: Option<QueueMetrics>,
-    /// The number of deliveries since startup that cost no attempt because a cluster fault may have ended them (ADR
-    /// 0015).
+    /// The number of deliveries since startup that cost no attempt because a cluster fault may have
+    /// ended them (ADR 0015).
     pub deliveries_excused: u64,
     /// The number of queues and plain tubes in each status.
     pub statuses: Vec<(String, u64)>,
@@ -55,7 +55,8 @@ pub struct QueueMetrics {
     pub name: String,
     /// The number of messages by event, such as `sent`.
     pub messages: Vec<(&'static str, u64)>,
-    /// Histograms of the time until a message's first delivery and of its processing time, since this node started.
+    /// Histograms of the time until a message's first delivery and of its processing time, since
+    /// this node started.
     pub times: Times,
 }
 

@@ -1,7 +1,7 @@
 //! The admin port: probes, metrics and cluster operations.
 //!
-//! It has its own thread and runtime, so that a busy main runtime neither fails a probe nor hides that it is stuck. Changes
-//! run on the main runtime.
+//! It has its own thread and runtime, so that a busy main runtime neither fails a probe nor hides
+//! that it is stuck. Changes run on the main runtime.
 
 mod access;
 mod actions;

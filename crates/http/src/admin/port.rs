@@ -33,16 +33,18 @@ pub struct AdminPort {
     tls: Option<Tls>,
 }
 
-/// The size limit of a request body. The largest requests have only an address, or a pattern and a list of groups.
+/// The size limit of a request body. The largest requests have only an address, or a pattern and a
+/// list of groups.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The connection limit, which is ample for probes, scrapers and operators.
 const CONNECTIONS_MAX: usize = 256;
-/// The maximum number of concurrent tube listings. Each takes a thread, and memory for up to several thousand tubes at
-/// a time.
+/// The maximum number of concurrent tube listings. Each takes a thread, and memory for up to
+/// several thousand tubes at a time.
 const LISTINGS_MAX: usize = 4;
 
 impl AdminPort {
-    /// Binds the address. `[::]` means all IPv6 addresses and, unless `net.ipv6.bindv6only` is set, all IPv4 addresses.
+    /// Binds the address. `[::]` means all IPv6 addresses and, unless `net.ipv6.bindv6only` is set,
+    /// all IPv4 addresses.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         Ok(Self {
             listener: crate::listener::bind(address)?,

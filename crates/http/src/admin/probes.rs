@@ -30,7 +30,8 @@ pub(crate) async fn livez(State(state): State<AdminState>) -> Response {
                 .collect();
             probe_response(health.live, json!({ "checks": runtime }))
         }
-        // Opening storage can take minutes. If a write to the open log hangs, the process exits by itself.
+        // Opening storage can take minutes. If a write to the open log hangs, the process exits by
+        // itself.
         None => probe_response(true, json!({ "checks": [], "stage": stage(&state) })),
     }
 }
@@ -49,7 +50,8 @@ pub(crate) async fn startupz(State(state): State<AdminState>) -> Response {
     probe_response(started, json!({ "stage": stage_name }))
 }
 
-/// Succeeds if clients should be sent to this node: all health checks pass, except those named in `exclude`.
+/// Succeeds if clients should be sent to this node: all health checks pass, except those named in
+/// `exclude`.
 pub(crate) async fn readyz(
     State(state): State<AdminState>,
     Query(query): Query<ProbeQuery>,
@@ -87,8 +89,8 @@ fn with_unknown_checks(mut body: Value, exclude: &str) -> Value {
     body
 }
 
-/// For load balancers: 200 if ready, 404 if draining, otherwise 503. With `http-check disable-on-404`, HAProxy keeps
-/// existing connections but sends no new ones.
+/// For load balancers: 200 if ready, 404 if draining, otherwise 503. With
+/// `http-check disable-on-404`, HAProxy keeps existing connections but sends no new ones.
 pub(crate) async fn lb(State(state): State<AdminState>) -> Response {
     let health = state.cluster().map(|cluster| cluster.health());
     let (status, text) = match health {

@@ -78,8 +78,8 @@ pub(crate) async fn queues(
     }
 }
 
-/// Builds the equivalent request for the API of other groups. It replaces `limit` with the clamped value, because the
-/// API refuses one above the maximum.
+/// Builds the equivalent request for the API of other groups. It replaces `limit` with the clamped
+/// value, because the API refuses one above the maximum.
 fn peer_request(query: &str, limit: usize) -> RawRequest {
     let parts = query.split('&').filter(|part| !part.starts_with("limit="));
     let parts = parts.filter(|part| !part.is_empty());

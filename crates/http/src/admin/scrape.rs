@@ -25,7 +25,8 @@ use crate::listener::Connection;
 /// The content type of a scrape.
 pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The memory for the scrapes that one client address has not read yet. With long queue names, each can have a megabyte.
+/// The memory for the scrapes that one client address has not read yet. With long queue names, each
+/// can have a megabyte.
 const UNREAD_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) async fn metrics(
@@ -34,8 +35,8 @@ pub(crate) async fn metrics(
 ) -> Response {
     let mut text = String::with_capacity(16 * 1024);
     let mut scrape_registry = Registry::with_prefix("trellis");
-    // Collecting visits every tube. It runs on a blocking thread so that probes do not wait for it, and for one scrape
-    // at a time.
+    // Collecting visits every tube. It runs on a blocking thread so that probes do not wait for it,
+    // and for one scrape at a time.
     static SCRAPE_LOCK: Mutex<()> = Mutex::const_new(());
     let (guard, collect) = (SCRAPE_LOCK.lock().await, Arc::clone(&state.metrics));
     let collected = tokio::task::spawn_blocking(move || {
@@ -75,7 +76,8 @@ pub(crate) async fn metrics(
     respond(&UNREAD, connection.endpoints.client(), text)
 }
 
-/// Charges a scrape to `budget` until it has been sent, or refuses it if the client's share is used up.
+/// Charges a scrape to `budget` until it has been sent, or refuses it if the client's share is used
+/// up.
 fn respond(budget: &Budget, client: IpAddr, mut text: String) -> Response {
     text.shrink_to_fit();
     match budget.try_reserve(&client.to_string(), text.len()) {

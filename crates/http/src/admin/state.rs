@@ -13,7 +13,8 @@ use trellis_node::{Backups, ClusterHandle, Node};
 
 use super::metrics::Metrics;
 
-/// The state of the admin port. It exists before the node does, because opening storage can take minutes.
+/// The state of the admin port. It exists before the node does, because opening storage can take
+/// minutes.
 #[derive(Clone)]
 pub struct AdminState {
     /// The configured node name.
@@ -36,10 +37,12 @@ pub struct AdminState {
 
 /// Operations that the binary implements.
 pub trait AdminActions: Send + Sync + 'static {
-    /// Transfers leadership and closes the client ports. The process keeps running, so that probes can observe it.
+    /// Transfers leadership and closes the client ports. The process keeps running, so that probes
+    /// can observe it.
     fn drain(&self) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
-    /// Moves a quarantined node's data aside, so that it rejoins as a new member. Resolves to a description of the result.
+    /// Moves a quarantined node's data aside, so that it rejoins as a new member. Resolves to a
+    /// description of the result.
     fn rebuild(&self) -> Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
 }
 

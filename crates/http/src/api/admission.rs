@@ -22,8 +22,8 @@ use crate::{browser, listener::Connection, websocket::BudgetAccount};
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a large request waits for memory before it is refused.
 const MEMORY_WAIT: Duration = Duration::from_secs(10);
-/// The values of `Content-Encoding` that are refused. Others are ignored, because a value such as a character set sent
-/// by mistake leaves the body readable.
+/// The values of `Content-Encoding` that are refused. Others are ignored, because a value such as a
+/// character set sent by mistake leaves the body readable.
 const COMPRESSIONS: [&str; 6] = ["gzip", "x-gzip", "deflate", "br", "zstd", "compress"];
 
 /// The authentication, host name check and memory budgets of one port.
@@ -55,7 +55,8 @@ impl Admission {
         &self.0.read_budget
     }
 
-    /// The account that a caller's WebSocket messages count against. They share the budget of request bodies.
+    /// The account that a caller's WebSocket messages count against. They share the budget of
+    /// request bodies.
     pub(crate) fn account(&self, caller: &Caller) -> BudgetAccount {
         BudgetAccount {
             budget: Arc::clone(&self.0.request_budget),
@@ -64,16 +65,16 @@ impl Admission {
         }
     }
 
-    /// Applies the browser checks to a caller that is accepted without a token, and forbids long polls on an overflow
-    /// connection.
+    /// Applies the browser checks to a caller that is accepted without a token, and forbids long
+    /// polls on an overflow connection.
     pub(super) fn check_caller(
         &self,
         caller: Caller,
         client: &Connection,
         headers: &HeaderMap,
     ) -> Result<Caller, Problem> {
-        // A caller that lacks a required token skips these checks. It gets 401 from its route instead, which makes the
-        // dashboard prompt for a token.
+        // A caller that lacks a required token skips these checks. It gets 401 from its route
+        // instead, which makes the dashboard prompt for a token.
         if caller.is_identified() && !caller.has_token() {
             self.check_browser(headers)?;
         }
@@ -84,8 +85,8 @@ impl Admission {
         })
     }
 
-    /// Without a token, the network is the only protection. Refuses cross-site requests and DNS rebinding, which would let
-    /// a web page use its visitor's network access.
+    /// Without a token, the network is the only protection. Refuses cross-site requests and DNS
+    /// rebinding, which would let a web page use its visitor's network access.
     fn check_browser(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let detail = if let Some(header) = browser::cross_site_header(headers) {
             format!(
@@ -101,7 +102,8 @@ impl Admission {
         Err(Problem::new(Code::NotAllowed, detail))
     }
 
-    /// Reads a request body. A large one counts against the caller's share of the request budget until it is dropped.
+    /// Reads a request body. A large one counts against the caller's share of the request budget
+    /// until it is dropped.
     pub(crate) async fn read_body(
         &self,
         caller: &Caller,
@@ -142,8 +144,8 @@ impl Admission {
             if size > max {
                 return Err(Problem::request_exceeds(max));
             }
-            // Memory is reserved only once the data arrives, so that a client cannot hold it by announcing a body and
-            // sending nothing.
+            // Memory is reserved only once the data arrives, so that a client cannot hold it by
+            // announcing a body and sending nothing.
             if size > UNBUDGETED_BYTES && permit.is_none() {
                 let (owner, bytes) = (caller.budget_owner(), length.unwrap_or(max));
                 let reserved = self
@@ -222,13 +224,14 @@ pub(crate) fn refuse(problem: Problem) -> Response {
     RawResponse::from(problem).map(Body::from)
 }
 
-/// Refuses a request whose body has not been read. If it has one, the connection cannot be reused, and the response
-/// says so.
+/// Refuses a request whose body has not been read. If it has one, the connection cannot be reused,
+/// and the response says so.
 pub(crate) fn refuse_unread(problem: Problem, request: &HeaderMap) -> Response {
     close_if_unread(refuse(problem), request)
 }
 
-/// Adds `Connection: close` to the response if the request has a body, which the caller has not read.
+/// Adds `Connection: close` to the response if the request has a body, which the caller has not
+/// read.
 pub(super) fn close_if_unread(mut response: Response, request: &HeaderMap) -> Response {
     let has_length = request
         .get(header::CONTENT_LENGTH)

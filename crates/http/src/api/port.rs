@@ -22,7 +22,8 @@ pub struct ApiPort {
 }
 
 impl ApiPort {
-    /// Binds the address. `[::]` means all IPv6 addresses and, unless `net.ipv6.bindv6only` is set, all IPv4 addresses.
+    /// Binds the address. `[::]` means all IPv6 addresses and, unless `net.ipv6.bindv6only` is set,
+    /// all IPv4 addresses.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         Ok(Self {
             listener: crate::listener::bind(address)?,

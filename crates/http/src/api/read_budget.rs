@@ -1,4 +1,5 @@
-//! Bounds the memory of reads: how many run at once, and the size of the results that clients have not received yet.
+//! Bounds the memory of reads: how many run at once, and the size of the results that clients have
+//! not received yet.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -12,9 +13,9 @@ use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
 /// How long a read waits for a slot, and then again for the memory of its result.
 const BUDGET_WAIT: Duration = Duration::from_secs(10);
 
-/// The budgets of reads. They are separate from those of sends and pulls, so that lists and searches do not use up the
-/// memory of these. The body of a single message and the response of another group also count against the response
-/// budget that pulls use.
+/// The budgets of reads. They are separate from those of sends and pulls, so that lists and
+/// searches do not use up the memory of these. The body of a single message and the response of
+/// another group also count against the response budget that pulls use.
 pub(super) struct ReadBudget {
     /// Limits the number of concurrent reads.
     slots: Budget,
@@ -22,8 +23,9 @@ pub(super) struct ReadBudget {
     results: Budget,
 }
 
-/// Whether a request reads or scans the state, and thus runs within the [`ReadBudget`]. Of these, only `ActOnMessages`
-/// also changes the state. Its response is too small to be refused after the change.
+/// Whether a request reads or scans the state, and thus runs within the [`ReadBudget`]. Of these,
+/// only `ActOnMessages` also changes the state. Its response is too small to be refused after the
+/// change.
 pub(super) fn is_read(request: &RawRequest) -> bool {
     request.method == Method::GET
         || request.method == Method::HEAD
@@ -51,7 +53,8 @@ impl ReadBudget {
         address: IpAddr,
         read: impl FnOnce() -> F,
     ) -> RawResponse {
-        // The slot is held until the result has its memory, which bounds the number of results that wait for memory.
+        // The slot is held until the result has its memory, which bounds the number of results that
+        // wait for memory.
         let Some(_slot) = self.slots.reserve(owner, 1, BUDGET_WAIT).await else {
             return Overload::Requests.refuse(&address).into();
         };

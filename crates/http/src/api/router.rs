@@ -73,8 +73,8 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
             admit_or_serve_sqs,
         ))
         .with_state((service, admission.clone()))
-        // The dashboard's files skip authentication and the browser checks. They contain no secrets, and other sites
-        // may link to them.
+        // The dashboard's files skip authentication and the browser checks. They contain no
+        // secrets, and other sites may link to them.
         .merge(dashboard::routes().layer(middleware::from_fn_with_state(
             (admission, frontend),
             serve_sqs_first,
@@ -83,8 +83,8 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
 
 type SqsState = State<(Admission, Arc<Frontend>)>;
 
-/// Middleware that passes SQS requests to their frontend and authenticates all others. SQS has its own authentication,
-/// and paths that no route of the API matches.
+/// Middleware that passes SQS requests to their frontend and authenticates all others. SQS has its
+/// own authentication, and paths that no route of the API matches.
 async fn admit_or_serve_sqs(
     State((admission, frontend)): SqsState,
     client: ConnectInfo<Connection>,
@@ -98,7 +98,8 @@ async fn admit_or_serve_sqs(
     }
 }
 
-/// Middleware that intercepts SQS requests on the dashboard's routes, because both use the path `/`.
+/// Middleware that intercepts SQS requests on the dashboard's routes, because both use the path
+/// `/`.
 async fn serve_sqs_first(
     State((admission, frontend)): SqsState,
     request: Request,
@@ -145,7 +146,8 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
         Ok(body) => body,
         Err(problem) => return refuse_unread(problem, &raw.headers),
     };
-    // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
+    // The future is created late and boxed, so that a request that is waiting for a budget does not
+    // yet use its memory.
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
     let response = if is_read(&raw) {
         let (owner, address) = (caller.budget_owner(), caller.address());

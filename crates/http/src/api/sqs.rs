@@ -31,8 +31,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Authenticates and executes an SQS request. `Err` is a refusal for which the body may not have been read completely.
-/// Sets `action` once the request is decoded.
+/// Authenticates and executes an SQS request. `Err` is a refusal for which the body may not have
+/// been read completely. Sets `action` once the request is decoded.
 async fn call(
     admission: &Admission,
     frontend: &Frontend,
@@ -61,7 +61,8 @@ async fn call(
         Ok(call) => call,
         Err(refusal) => return Ok(*refusal),
     };
-    // The future is created late and boxed, so that a request that is waiting for a budget does not yet use its memory.
+    // The future is created late and boxed, so that a request that is waiting for a budget does not
+    // yet use its memory.
     let execute = || Box::pin(frontend.call(&admitted, parts, &call, client.is_tls()));
     Ok(if call.action.is_read() {
         admission

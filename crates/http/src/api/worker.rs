@@ -8,7 +8,8 @@ use trellis_service::{QueueService, WorkerAuth, WorkerEvent, WorkerTransport};
 
 use crate::websocket::{BudgetAccount, ReadError, Upgrade, WebSocket, close_frame_for, going_away};
 
-/// The close code with which a worker announces a planned exit if it cannot send 1001 (going away), as in JavaScript.
+/// The close code with which a worker announces a planned exit if it cannot send 1001 (going away),
+/// as in JavaScript.
 const PLANNED_EXIT_CODE: u16 = 4001;
 
 pub(super) fn accept(

@@ -1,8 +1,8 @@
 //! The server side of WebSocket (RFC 6455), shared by workers and Adf clients.
 //!
-//! It replaces axum's implementation, which keeps a buffer as large as the largest frame for the life of a socket, and
-//! reads a frame before memory can be reserved for it. This one reserves memory for a large message before buffering
-//! it, and otherwise keeps only a small input buffer.
+//! It replaces axum's implementation, which keeps a buffer as large as the largest frame for the
+//! life of a socket, and reads a frame before memory can be reserved for it. This one reserves
+//! memory for a large message before buffering it, and otherwise keeps only a small input buffer.
 
 mod decoder;
 mod socket;

@@ -1,4 +1,5 @@
-//! An open WebSocket: receiving within a memory budget, sending, replies to pings, and the closing handshake.
+//! An open WebSocket: receiving within a memory budget, sending, replies to pings, and the closing
+//! handshake.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -50,10 +51,11 @@ pub(crate) struct WebSocket<S = TokioIo<Upgraded>> {
     account: BudgetAccount,
     input: BytesMut,
     decoder: Decoder,
-    /// The wait for memory that is in progress. It is stored here so that a canceled `recv` does not lose its position
-    /// in the budget's queue.
+    /// The wait for memory that is in progress. It is stored here so that a canceled `recv` does
+    /// not lose its position in the budget's queue.
     pending_permit: Option<BoxFuture<'static, Option<Permit>>>,
-    /// When the current message must be complete. It is set while an unfinished message holds memory.
+    /// When the current message must be complete. It is set while an unfinished message holds
+    /// memory.
     deadline: Option<Instant>,
     /// The unsent part of the reply to a ping or close frame.
     reply: Option<Bytes>,
@@ -84,8 +86,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    /// Receives a message, or `None` after a close frame or an error. Cancel-safe. A large message counts against the
-    /// budget until it is dropped.
+    /// Receives a message, or `None` after a close frame or an error. Cancel-safe. A large message
+    /// counts against the budget until it is dropped.
     pub(crate) async fn recv(&mut self) -> Option<Result<Message, ReadError>> {
         if self.read_state != ReadState::Open {
             return None;
@@ -124,14 +126,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         is_sent
     }
 
-    /// Reads until the client closes, for at most [`CLOSE_TIMEOUT`]. Dropping a socket with unread data resets it,
-    /// which can discard the last frames sent.
+    /// Reads until the client closes, for at most [`CLOSE_TIMEOUT`]. Dropping a socket with unread
+    /// data resets it, which can discard the last frames sent.
     pub(crate) async fn finish_close(mut self) {
         let closing = async {
             while self.recv().await.is_some() {}
             match self.read_state {
-                // After a read error the frame boundaries are unknown. Shutting down the stream discards the remaining
-                // input instead.
+                // After a read error the frame boundaries are unknown. Shutting down the stream
+                // discards the remaining input instead.
                 ReadState::Failed => self.stream.shutdown().await,
                 ReadState::Open | ReadState::Closed => self.send_reply().await,
             }
@@ -146,8 +148,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             match self.decoder.step(&mut self.input)? {
                 DecodeResult::Message(message) => return Ok(message),
                 DecodeResult::NeedInput => {
-                    // The buffer holds at most an incomplete frame header or control frame, so this reuses its
-                    // allocation.
+                    // The buffer holds at most an incomplete frame header or control frame, so this
+                    // reuses its allocation.
                     self.input.reserve(INPUT_BYTES / 2);
                     if with_deadline(self.deadline, self.stream.read_buf(&mut self.input)).await?
                         == 0
@@ -169,8 +171,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         }
     }
 
-    /// Queues the reply to a ping or close frame. It overwrites nothing, because `read_message` sends the previous
-    /// reply before it reads a frame.
+    /// Queues the reply to a ping or close frame. It overwrites nothing, because `read_message`
+    /// sends the previous reply before it reads a frame.
     fn queue_reply(&mut self, message: Message) {
         if self.may_send {
             let mut frame = encode(message);

@@ -1,10 +1,11 @@
 //! [`NodeContext`], the state that the sessions and tasks of the data plane share.
 //!
-//! The tasks depend on this module, never the reverse. It therefore also holds the operations that several of them
-//! need, such as running the session table's effects and submitting polls (zero-timeout reserves and pulls).
+//! The tasks depend on this module, never the reverse. It therefore also holds the operations that
+//! several of them need, such as running the session table's effects and submitting polls
+//! (zero-timeout reserves and pulls).
 //!
-//! Lock order: state machine, then session table. [`NodeContext::with_sessions`] delivers replies only after it has
-//! released the session table.
+//! Lock order: state machine, then session table. [`NodeContext::with_sessions`] delivers replies
+//! only after it has released the session table.
 
 mod discards;
 mod own_jobs;
@@ -72,14 +73,15 @@ pub(crate) struct NodeContext {
     /// Empty until `DataPlane::start`.
     pub(crate) running: OnceLock<RunningParts>,
     pub(crate) serving_state: watch::Sender<ServingState>,
-    /// Whether the beanstalkd frontend has opened its listeners. It is true until a frontend reports otherwise.
+    /// Whether the beanstalkd frontend has opened its listeners. It is true until a frontend
+    /// reports otherwise.
     pub(crate) is_listening: AtomicBool,
     /// When the latest ping from a leader with a quorum arrived.
     pub(crate) last_leader_contact: Mutex<Option<Instant>>,
     /// Set once the node drains. The drain waits for the receivers to be dropped; see `DrainGuard`.
     pub(crate) drain: watch::Sender<Option<ClientDrain>>,
-    /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain uses this to see
-    /// whether load balancers still send clients.
+    /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain
+    /// uses this to see whether load balancers still send clients.
     pub(crate) last_arrival: Mutex<Option<Instant>>,
     pub(crate) totals: Mutex<TotalsTable>,
     /// Set when the node shuts down. It then opens no further incarnation.
@@ -141,7 +143,8 @@ impl NodeContext {
         }
     }
 
-    /// Calls `update` with the session table locked, and runs the resulting effects after unlocking it.
+    /// Calls `update` with the session table locked, and runs the resulting effects after unlocking
+    /// it.
     pub(crate) fn with_sessions<R>(&self, update: impl FnOnce(&mut SessionTable) -> R) -> R {
         let (result, effects) = {
             let mut sessions = self.sessions.lock();
@@ -153,10 +156,12 @@ impl NodeContext {
         result
     }
 
-    /// Runs the effects of the session table. The caller must hold neither its lock nor the state machine's.
+    /// Runs the effects of the session table. The caller must hold neither its lock nor the state
+    /// machine's.
     pub(crate) fn run_effects(&self, effects: Effects) {
         let mut next = Some(effects);
-        // This loops instead of recursing, because a pipeline may contain thousands of reads that are answered here.
+        // This loops instead of recursing, because a pipeline may contain thousands of reads that
+        // are answered here.
         while let Some(mut effects) = next {
             let answered = self.consensus().map_or_else(Vec::new, |consensus| {
                 own_jobs::take_stats(&self.sessions, consensus, &self.clock, &mut effects.reads)
@@ -173,10 +178,11 @@ impl NodeContext {
     }
 
     fn dispatch_effects(&self, effects: Effects) {
-        // Publish the phase before delivering replies, so that a client that reconnects at once finds the node closed.
+        // Publish the phase before delivering replies, so that a client that reconnects at once
+        // finds the node closed.
         if effects.new_phase.is_some() {
-            // Publish the current phase and hold the lock meanwhile. The phase in `effects` may be stale, because
-            // another task may have fenced the node since.
+            // Publish the current phase and hold the lock meanwhile. The phase in `effects` may be
+            // stale, because another task may have fenced the node since.
             let local = self.sessions.lock();
             let phase = local.phase();
             self.serving_state.send_if_modified(|state| {
@@ -236,15 +242,16 @@ impl NodeContext {
         }
     }
 
-    /// Records a ping from a leader with a quorum. It updates the estimate of cluster time and postpones fencing.
+    /// Records a ping from a leader with a quorum. It updates the estimate of cluster time and
+    /// postpones fencing.
     pub(crate) fn on_valid_ping(&self, ping_time: Timestamp) {
         let now = time::now();
         self.clock.on_ping(ping_time, now);
         *self.last_leader_contact.lock() = Some(now);
     }
 
-    /// Handles the leader's report that the incarnation `ended` is over. The node fences itself if that is its current
-    /// one.
+    /// Handles the leader's report that the incarnation `ended` is over. The node fences itself if
+    /// that is its current one.
     pub(crate) fn on_incarnation_ended(&self, ended: IncarnationId) {
         self.with_sessions(|sessions| {
             if matches!(sessions.phase(), Phase::Open(current) | Phase::Opening(current) if current == ended) {
@@ -254,7 +261,8 @@ impl NodeContext {
         });
     }
 
-    /// Returns a read index and the current cluster time. Fails unless this node leads and a majority confirms it.
+    /// Returns a read index and the current cluster time. Fails unless this node leads and a
+    /// majority confirms it.
     pub(crate) async fn read_index(&self) -> Result<(u64, Timestamp), Status> {
         let running = self
             .running
@@ -299,8 +307,9 @@ impl NodeContext {
             .is_none_or(|consensus| consensus.membership().members.len() <= 1)
     }
 
-    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned. A single node orphans
-    /// none, because it is a drop-in replacement for beanstalkd, whose restart releases them.
+    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned. A
+    /// single node orphans none, because it is a drop-in replacement for beanstalkd, whose restart
+    /// releases them.
     pub(crate) fn orphan_ms(&self, age: Duration) -> u64 {
         match self.settings.keep_reservations {
             _ if self.is_single_node() => 0,
@@ -314,7 +323,8 @@ impl NodeContext {
 
     /// Removes from `connections` those that have a reservation in this group.
     pub(crate) fn retain_without_jobs(&self, connections: &mut Vec<ConnectionId>) {
-        // Release the session table before locking the state machine, which comes first in the lock order.
+        // Release the session table before locking the state machine, which comes first in the lock
+        // order.
         let phase = self.with_sessions(|local| local.phase());
         if let (Phase::Open(local), Some(running)) = (phase, self.running.get()) {
             running.consensus.with_machine(|machine| {
@@ -329,8 +339,8 @@ impl NodeContext {
         }
     }
 
-    /// Returns the incident counts to report to a leader. The start of a drain and the start of a shutdown each count
-    /// as one incident.
+    /// Returns the incident counts to report to a leader. The start of a drain and the start of a
+    /// shutdown each count as one incident.
     pub(crate) fn incidents(&self) -> IncidentReport {
         let undelivered = std::mem::take(&mut self.sessions.lock().undelivered_message_queues);
         let mut incidents = self.incidents.lock();
@@ -348,10 +358,11 @@ impl NodeContext {
     }
 }
 
-/// Removes from `reads` the polls that need the log, and submits them as commands. A poll needs it if a job is ready,
-/// or if its session has a reservation and may thus get `DEADLINE_SOON`.
+/// Removes from `reads` the polls that need the log, and submits them as commands. A poll needs it
+/// if a job is ready, or if its session has a reservation and may thus get `DEADLINE_SOON`.
 ///
-/// This also runs before reads are queued, so that a poll that finds a job does not wait for a read index.
+/// This also runs before reads are queued, so that a poll that finds a job does not wait for a read
+/// index.
 pub(crate) fn submit_ready_polls(
     context: &NodeContext,
     running: &RunningParts,
@@ -397,8 +408,9 @@ fn session_id_lookup(context: &NodeContext) -> Option<impl Fn(&PendingRead) -> S
     }
 }
 
-/// Waits, for at most `commit_timeout`, until the log has released the reservations of the sessions that have closed on
-/// this node. Otherwise a poll could miss a job that a client has just given up by disconnecting (design 6.4).
+/// Waits, for at most `commit_timeout`, until the log has released the reservations of the sessions
+/// that have closed on this node. Otherwise a poll could miss a job that a client has just given up
+/// by disconnecting (design 6.4).
 pub(crate) async fn wait_for_closing_sessions(context: &NodeContext, running: &RunningParts) {
     let mut closing = context.with_sessions(|sessions| sessions.sessions_pending_close());
     let mut applied = running.consensus.applied();

@@ -1,9 +1,11 @@
 //! Answers `stats-job` for a session's own reservation without a read index (design 8.4).
 //!
-//! Laravel and other frameworks send this command after every reserve. The node has applied the reservation and all of
-//! the session's later commands. Other clients can change a reserved job only in three ways:
+//! Laravel and other frameworks send this command after every reserve. The node has applied the
+//! reservation and all of the session's later commands. Other clients can change a reserved job
+//! only in three ways:
 //! - Its TTR expires. The deadline must therefore be more than a safety margin ahead.
-//! - A claim takes it over after the node was suspended. The delivery lease must therefore be running.
+//! - A claim takes it over after the node was suspended. The delivery lease must therefore be
+//!   running.
 //! - An operator purges or deletes it. The reply can miss this if it has only just happened.
 
 use parking_lot::Mutex;
@@ -33,7 +35,8 @@ pub(super) fn take_stats(
     else {
         return answered;
     };
-    // The session table is unlocked again before the state machine, which comes first in the lock order, is locked.
+    // The session table is unlocked again before the state machine, which comes first in the lock
+    // order, is locked.
     let Some(incarnation) = sessions.lock().leased_incarnation(now) else {
         return answered;
     };

@@ -1,5 +1,5 @@
-//! Opens the session of a beanstalkd connection, with a router if the cluster is sharded, and tells proxies
-//! whether to use this node.
+//! Opens the session of a beanstalkd connection, with a router if the cluster is sharded, and tells
+//! proxies whether to use this node.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use trellis_wire::beanstalk::proxy::Heartbeat;
 use super::DataPlane;
 use crate::{OpenSessionError, ReplySink, Session, groups::client::connect, session::SessionKind};
 
-/// A node sends heartbeats to proxies until this long after its delivery lease has ended, which is before the leader
-/// suspends it.
+/// A node sends heartbeats to proxies until this long after its delivery lease has ended, which is
+/// before the leader suspends it.
 const HEARTBEAT_GRACE_MS: u64 = 500;
 
 /// Whether `trellis proxy` can open or resume a session on this node (ADR 0022).
@@ -38,8 +38,8 @@ impl DataPlane {
         }
     }
 
-    /// Returns a heartbeat for proxies if this node can execute commands. A delivery lease shows that it hears a valid
-    /// leader, that the leader hears it, and that it applies entries.
+    /// Returns a heartbeat for proxies if this node can execute commands. A delivery lease shows
+    /// that it hears a valid leader, that the leader hears it, and that it applies entries.
     pub fn heartbeat(&self) -> Option<Heartbeat> {
         let time = self.cluster_time()?;
         let recently = time.before_ms(HEARTBEAT_GRACE_MS);
@@ -51,7 +51,8 @@ impl DataPlane {
         })
     }
 
-    /// Resolves when proxies should move their sessions to another node, because this one has begun to drain.
+    /// Resolves when proxies should move their sessions to another node, because this one has begun
+    /// to drain.
     pub async fn wait_until_proxies_must_leave(&self) {
         self.drain_guard().draining().await;
         if self.0.is_single_node() {
@@ -59,8 +60,9 @@ impl DataPlane {
         }
     }
 
-    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. In a sharded cluster, the session gets
-    /// a router. Fails if the node is not serving clients or has reached its connection limit.
+    /// Opens a session for a beanstalkd connection, whose replies go to `sink`. In a sharded
+    /// cluster, the session gets a router. Fails if the node is not serving clients or has reached
+    /// its connection limit.
     pub fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
         *self.0.last_arrival.lock() = Some(time::now());
         if let Some(table) = self.0.sharding.table() {

@@ -1,4 +1,5 @@
-//! Implements [`DataPlaneControl`], the interface through which the `cluster` crate uses the data plane.
+//! Implements [`DataPlaneControl`], the interface through which the `cluster` crate uses the data
+//! plane.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -14,7 +15,8 @@ use crate::ServingState;
 /// How long a graceful shutdown waits for the sessions to finish their commands and close.
 const CLOSE_SESSIONS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Several methods call an inherent method of the same name, which takes precedence over the trait's.
+/// Several methods call an inherent method of the same name, which takes precedence over the
+/// trait's.
 impl DataPlaneControl for DataPlane {
     fn leader_contact_age(&self) -> Option<Duration> {
         self.leader_contact_age()

@@ -1,4 +1,5 @@
-//! Disconnects the clients of a draining node, by the [rules](crate::drain_policy) that let them finish their work.
+//! Disconnects the clients of a draining node, by the [rules](crate::drain_policy) that let them
+//! finish their work.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +16,9 @@ use crate::{
 /// If no client has arrived for this long, load balancers are assumed to have noticed the drain.
 const ARRIVAL_GAP: Duration = Duration::from_secs(1);
 
-/// Makes a drain wait until this guard is dropped. It stands for a client whose work is not visible in this node's
-/// sessions, such as a worker that consumes another group's queue. The drain still ends at its timeout, and a single
-/// node ignores guards after the quiet period.
+/// Makes a drain wait until this guard is dropped. It stands for a client whose work is not visible
+/// in this node's sessions, such as a worker that consumes another group's queue. The drain still
+/// ends at its timeout, and a single node ignores guards after the quiet period.
 pub struct DrainGuard(watch::Receiver<Option<ClientDrain>>);
 
 impl DrainGuard {
@@ -34,8 +35,8 @@ impl DataPlane {
         DrainGuard(self.0.drain.subscribe())
     }
 
-    /// Stops handing out jobs, and disconnects clients as they finish the ones that they have. Returns when none is
-    /// left to wait for, or after `timeout`.
+    /// Stops handing out jobs, and disconnects clients as they finish the ones that they have.
+    /// Returns when none is left to wait for, or after `timeout`.
     pub async fn drain_clients(&self, timeout: Duration) {
         let (context, start) = (&self.0, time::now());
         let drain = context.with_sessions(|sessions| sessions.begin_drain(start));
@@ -44,8 +45,8 @@ impl DataPlane {
         while time::since(start) < timeout {
             let is_done =
                 !context.advance_drain(drain, &mut last_job_at) && !context.expects_clients(drain);
-            // Refuse new clients once load balancers have had time to react. A single node accepts them until the drain
-            // is done, because they have no other node to go to.
+            // Refuse new clients once load balancers have had time to react. A single node accepts
+            // them until the drain is done, because they have no other node to go to.
             if is_done
                 || (time::since(drain.started_at) >= LOAD_BALANCER_DELAY
                     && !context.is_single_node())
@@ -65,8 +66,8 @@ impl DataPlane {
 }
 
 impl NodeContext {
-    /// Takes the next step of the drain for every session. Returns whether the drain must keep waiting. Updates
-    /// `last_job_at` if a client may have a job.
+    /// Takes the next step of the drain for every session. Returns whether the drain must keep
+    /// waiting. Updates `last_job_at` if a client may have a job.
     fn advance_drain(&self, drain: ClientDrain, last_job_at: &mut Instant) -> bool {
         let now = time::now();
         let ids = self.with_sessions(|sessions| sessions.session_ids());
@@ -74,7 +75,8 @@ impl NodeContext {
         self.retain_without_jobs(&mut without_jobs);
         let mut must_wait = self.drain.receiver_count() > 0;
         self.with_sessions(|sessions| {
-            // The jobs of guards and routers can be in other groups, where this node does not see them.
+            // The jobs of guards and routers can be in other groups, where this node does not see
+            // them.
             if must_wait || without_jobs.len() < ids.len() || sessions.has_routers() {
                 *last_job_at = now;
             }
@@ -83,8 +85,8 @@ impl NodeContext {
                     sessions.advance_drain(*id, without_jobs.binary_search(id).is_err(), now);
             }
         });
-        // The clients of a single node would only reconnect to it, so after the quiet period it waits only for reserved
-        // jobs.
+        // The clients of a single node would only reconnect to it, so after the quiet period it
+        // waits only for reserved jobs.
         if self.is_single_node() && time::since(drain.started_at) > QUIET_PERIOD {
             without_jobs.len() < ids.len()
         } else {

@@ -7,13 +7,14 @@ use trellis_types::TubeName;
 use super::DataPlane;
 
 impl DataPlane {
-    /// Reports that this node may have kept a message of any queue from its worker, or a worker from settling one. The
-    /// leader then records a cluster fault (ADR 0015).
+    /// Reports that this node may have kept a message of any queue from its worker, or a worker
+    /// from settling one. The leader then records a cluster fault (ADR 0015).
     pub fn report_incident(&self) {
         self.0.incidents.lock().add();
     }
 
-    /// Like [`Self::report_incident`], but only for the deliveries of one queue, which may belong to another group.
+    /// Like [`Self::report_incident`], but only for the deliveries of one queue, which may belong
+    /// to another group.
     pub fn report_queue_incident(&self, queue: &TubeName) {
         self.0.incidents.lock().add_for_queue(queue.clone());
     }

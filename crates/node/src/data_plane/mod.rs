@@ -1,8 +1,9 @@
 //! The data plane: the half of a node that serves clients.
 //!
-//! [`DataPlane`] is the public handle, and [`NodeContext`] the state that its tasks share. At its center is the session
-//! table, a state machine without I/O. [`DataPlane::start`] spawns the [tasks](crate::tasks) around it. Replies to
-//! writes come from `apply`, through [`DataPlaneObserver`]. See design 5 to 9.
+//! [`DataPlane`] is the public handle, and [`NodeContext`] the state that its tasks share. At its
+//! center is the session table, a state machine without I/O. [`DataPlane::start`] spawns the
+//! [tasks](crate::tasks) around it. Replies to writes come from `apply`, through
+//! [`DataPlaneObserver`]. See design 5 to 9.
 
 mod connect;
 mod control;
@@ -46,11 +47,11 @@ pub use connect::ProxyStatus;
 pub use drain::DrainGuard;
 pub use submit::SubmitError;
 
-/// A handle to the half of a node that serves clients: its sessions, its stream to the leader, and the leader task
-/// while it leads.
+/// A handle to the half of a node that serves clients: its sessions, its stream to the leader, and
+/// the leader task while it leads.
 ///
-/// It is created before consensus, which needs its [`apply_observer`](Self::apply_observer), and is started once Raft
-/// runs.
+/// It is created before consensus, which needs its [`apply_observer`](Self::apply_observer), and is
+/// started once Raft runs.
 #[derive(Clone)]
 pub struct DataPlane(pub(crate) Arc<NodeContext>);
 
@@ -60,8 +61,8 @@ pub struct DataPlaneParts {
     pub consensus: Consensus,
     /// The client for calls to other nodes.
     pub peers: Arc<dyn PeerCalls>,
-    /// Increments and syncs the epoch on disk, and returns it. It is called on a blocking thread before each new
-    /// incarnation. An error means that the disk has failed, and stops the process.
+    /// Increments and syncs the epoch on disk, and returns it. It is called on a blocking thread
+    /// before each new incarnation. An error means that the disk has failed, and stops the process.
     pub next_epoch: Arc<dyn Fn() -> io::Result<Epoch> + Send + Sync>,
 }
 
@@ -77,7 +78,8 @@ pub enum LeaderCommandError {
 }
 
 impl DataPlane {
-    /// Creates a data plane that does not serve clients yet. `bodies` reads job bodies from the state store.
+    /// Creates a data plane that does not serve clients yet. `bodies` reads job bodies from the
+    /// state store.
     pub fn new(node_id: NodeId, settings: NodeSettings, bodies: Arc<dyn BodyStore>) -> Self {
         Self::with_wall_clock(WallClock::default(), node_id, settings, bodies)
     }
@@ -99,8 +101,8 @@ impl DataPlane {
         DataPlaneObserver::new(self.0.clone())
     }
 
-    /// Spawns the tasks. Call this once, inside a runtime. The node serves clients after it has applied the entry that
-    /// opens its incarnation.
+    /// Spawns the tasks. Call this once, inside a runtime. The node serves clients after it has
+    /// applied the entry that opens its incarnation.
     pub fn start(&self, parts: DataPlaneParts) {
         let DataPlaneParts {
             consensus,
@@ -150,9 +152,10 @@ impl DataPlane {
 
     /// Closes all sessions gracefully for a shutdown. This cannot be undone.
     ///
-    /// New sessions are refused, and each existing one closes when its submitted commands have been answered. Those
-    /// that remain after half of `timeout` are closed anyway. The wait ends when the log has recorded the end of all
-    /// sessions, or after `timeout`. The node then fences itself and sends its final counters to its peers.
+    /// New sessions are refused, and each existing one closes when its submitted commands have been
+    /// answered. Those that remain after half of `timeout` are closed anyway. The wait ends when
+    /// the log has recorded the end of all sessions, or after `timeout`. The node then fences
+    /// itself and sends its final counters to its peers.
     pub async fn close_sessions(&self, timeout: Duration) {
         *self.0.stopping.lock() = true;
         let deadline = tokio::time::Instant::now() + timeout;
@@ -201,8 +204,8 @@ impl DataPlane {
         }
     }
 
-    /// With a reason, closes all sessions and opens no new incarnation, so that the node serves no clients. `None`
-    /// lifts the block.
+    /// With a reason, closes all sessions and opens no new incarnation, so that the node serves no
+    /// clients. `None` lifts the block.
     pub fn block_clients(&self, reason: Option<&'static str>) {
         let changed = self
             .0
@@ -227,13 +230,15 @@ impl DataPlane {
         }
     }
 
-    /// Returns the time since the latest ping from a leader with a quorum, or `None` if there has been none.
+    /// Returns the time since the latest ping from a leader with a quorum, or `None` if there has
+    /// been none.
     pub fn leader_contact_age(&self) -> Option<Duration> {
         let last_contact = *self.0.last_leader_contact.lock();
         last_contact.map(|last_contact| time::now().saturating_duration_since(last_contact))
     }
 
-    /// Whether this node serves clients and has had contact with a leader within [`NodeSettings::ready_within`].
+    /// Whether this node serves clients and has had contact with a leader within
+    /// [`NodeSettings::ready_within`].
     pub fn is_ready(&self) -> bool {
         matches!(*self.0.serving_state.borrow(), ServingState::Open { .. })
             && self
@@ -256,8 +261,8 @@ impl DataPlane {
         read(&self.0.queue_metrics.lock())
     }
 
-    /// Reads the state machine as this node has applied it, without a read index. Returns `None` before
-    /// [`Self::start`]. `read` must be quick, because it blocks `apply`.
+    /// Reads the state machine as this node has applied it, without a read index. Returns `None`
+    /// before [`Self::start`]. `read` must be quick, because it blocks `apply`.
     pub fn with_machine<R>(&self, read: impl FnOnce(&trellis_queue::Machine) -> R) -> Option<R> {
         self.0
             .running
@@ -265,8 +270,8 @@ impl DataPlane {
             .map(|running| running.consensus.with_machine(read))
     }
 
-    /// Keeps the body of a job readable, even if the job is deleted. Call this inside the [`Self::with_machine`]
-    /// closure that found the job.
+    /// Keeps the body of a job readable, even if the job is deleted. Call this inside the
+    /// [`Self::with_machine`] closure that found the job.
     pub fn pin_body(&self, job: JobId, bytes: u32) -> PinnedBody {
         self.0.bodies.pin_body(job, bytes)
     }
@@ -278,8 +283,8 @@ impl DataPlane {
 
     /// Whether the leader may delay its commit notices to this node.
     ///
-    /// From feature level 4, every leader recognizes the entries that have a reply for this node. It does not know the
-    /// reserves that wait in several groups, which watch all entries.
+    /// From feature level 4, every leader recognizes the entries that have a reply for this node.
+    /// It does not know the reserves that wait in several groups, which watch all entries.
     pub(crate) fn is_idle(&self) -> bool {
         let may_be_missed = {
             let sessions = self.0.sessions.lock();
@@ -288,8 +293,8 @@ impl DataPlane {
         !may_be_missed && self.0.sharding.notifier.is_idle()
     }
 
-    /// Asks the other nodes which tubes are unused, so that a read can hide them. If `tube` is given, only that one is
-    /// considered.
+    /// Asks the other nodes which tubes are unused, so that a read can hide them. If `tube` is
+    /// given, only that one is considered.
     pub async fn unused_tubes(&self, tube: Option<&TubeName>) -> UnusedTubes {
         match self.0.running.get() {
             Some(running) => find_unused_tubes(&self.0, running, tube).await,
@@ -307,8 +312,8 @@ impl DataPlane {
         self.0.clock.now()
     }
 
-    /// Returns the lower median of the wall clocks of this node and its peers, in milliseconds since 1970. Unlike
-    /// cluster time, it can jump in either direction.
+    /// Returns the lower median of the wall clocks of this node and its peers, in milliseconds
+    /// since 1970. Unlike cluster time, it can jump in either direction.
     pub fn wall_ms(&self) -> u64 {
         self.0.clock.median_wall_ms()
     }
@@ -329,8 +334,9 @@ impl DataPlane {
         })
     }
 
-    /// Proposes `commands` in one entry, and returns its index once this node has applied it. Only the leader can do
-    /// this. After [`LeaderCommandError::Failed`], the entry may still be committed.
+    /// Proposes `commands` in one entry, and returns its index once this node has applied it. Only
+    /// the leader can do this. After [`LeaderCommandError::Failed`], the entry may still be
+    /// committed.
     pub async fn propose(&self, commands: Vec<LeaderCommand>) -> Result<u64, LeaderCommandError> {
         let leader = self.0.leader.lock().clone();
         let leader = leader.ok_or(LeaderCommandError::NotLeader)?;
@@ -346,7 +352,8 @@ impl DataPlane {
         }
     }
 
-    /// Serves a forward stream. If `from` is given, the stream must belong to an incarnation of that node.
+    /// Serves a forward stream. If `from` is given, the stream must belong to an incarnation of
+    /// that node.
     pub fn forward(
         &self,
         from: Option<NodeId>,
@@ -355,8 +362,8 @@ impl DataPlane {
         serve_forward(self.0.clone(), from, upstream)
     }
 
-    /// Serves the `ReadIndex` call. Fails with `FAILED_PRECONDITION` if this node does not lead, and with `UNAVAILABLE`
-    /// if it is starting or no majority confirms it.
+    /// Serves the `ReadIndex` call. Fails with `FAILED_PRECONDITION` if this node does not lead,
+    /// and with `UNAVAILABLE` if it is starting or no majority confirms it.
     pub async fn read_index(&self) -> Result<pb::ReadIndexReply, Status> {
         let (index, timestamp) = self.0.read_index().await?;
         if let Some(consensus) = self.0.consensus() {
@@ -368,8 +375,8 @@ impl DataPlane {
         })
     }
 
-    /// Serves the `Census` call, which returns this node's counters and exchanges cumulative totals. Fails with
-    /// `INVALID_ARGUMENT` if the tube name is invalid.
+    /// Serves the `Census` call, which returns this node's counters and exchanges cumulative
+    /// totals. Fails with `INVALID_ARGUMENT` if the tube name is invalid.
     pub fn census(&self, request: &pb::CensusRequest) -> Result<pb::CensusReply, Status> {
         let tube = request
             .tube

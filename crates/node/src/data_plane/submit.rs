@@ -1,5 +1,5 @@
-//! Executes single commands and read barriers for callers without a connection, such as the HTTP and SQS frontends.
-//! Each command gets a temporary session.
+//! Executes single commands and read barriers for callers without a connection, such as the HTTP
+//! and SQS frontends. Each command gets a temporary session.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,18 +21,21 @@ use crate::{
 /// A request ended without a reply. The variant determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubmitError {
-    /// The node is not serving clients, or has reached its session limit. The request had no effect.
+    /// The node is not serving clients, or has reached its session limit. The request had no
+    /// effect.
     #[error("{0}")]
     Unavailable(#[from] OpenSessionError),
     /// No leader with a majority was reachable within `commit_timeout`. The request had no effect.
     #[error("no majority of the nodes is reachable")]
     NoMajority,
-    /// A leader may have received the command, so it may still be applied. Retry only if it is idempotent.
+    /// A leader may have received the command, so it may still be applied. Retry only if it is
+    /// idempotent.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
 }
 
-/// How long to wait for the reply to a canceled pull. It is also the margin that is added to the timeout of a command.
+/// How long to wait for the reply to a canceled pull. It is also the margin that is added to the
+/// timeout of a command.
 pub(crate) const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between attempts to get a read index.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -40,8 +43,8 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(50);
 impl DataPlane {
     /// Executes one command in a temporary session and returns its reply.
     ///
-    /// Dropping the future cancels a blocked pull and releases any messages that were leased to it. If the pull has an
-    /// idempotency key, they stay leased, so that a retry receives them.
+    /// Dropping the future cancels a blocked pull and releases any messages that were leased to it.
+    /// If the pull has an idempotency key, they stay leased, so that a retry receives them.
     pub async fn submit(&self, command: Command) -> Result<SessionReply, SubmitError> {
         let wait = match &command {
             Command::Pull(pull) => pull.wait.unwrap_or(Seconds(u32::MAX)),
@@ -74,8 +77,8 @@ impl DataPlane {
             pending: Some((session, receiver)),
             leased_queue,
         };
-        // The state machine times out a blocked pull, but only while there is a majority. This local timeout covers the
-        // other case.
+        // The state machine times out a blocked pull, but only while there is a majority. This
+        // local timeout covers the other case.
         let timeout = Duration::from_secs(wait.0.into())
             + 2 * self.0.settings.commit_timeout
             + LATE_REPLY_TIMEOUT;
@@ -87,14 +90,16 @@ impl DataPlane {
         to_submit_result(event.ok().and_then(Result::ok))
     }
 
-    /// A read barrier: waits until this node has applied every entry that was committed before the call. Returns the
-    /// leader's cluster time, or [`SubmitError::NoMajority`] after `commit_timeout`.
+    /// A read barrier: waits until this node has applied every entry that was committed before the
+    /// call. Returns the leader's cluster time, or [`SubmitError::NoMajority`] after
+    /// `commit_timeout`.
     pub async fn catch_up(&self) -> Result<Timestamp, SubmitError> {
         let running = self.0.running.get().ok_or(SubmitError::NoMajority)?;
         let timeout = self.0.settings.commit_timeout;
         let caught_up = async {
             loop {
-                // Retry during an election, so that a read waits for a new leader as a command does.
+                // Retry during an election, so that a read waits for a new leader as a command
+                // does.
                 if let Ok((index, timestamp)) = read_index(&self.0, running).await {
                     let applied = running.consensus.wait_applied(index, timeout).await;
                     return applied
@@ -115,8 +120,8 @@ pub(crate) type SinkEvent = Result<SessionReply, CloseReason>;
 /// Converts an event into the result of a command. `None` means that nothing arrived in time.
 pub(crate) fn to_submit_result(event: Option<SinkEvent>) -> Result<SessionReply, SubmitError> {
     match event {
-        // An API session gets this error only if the command had no effect. If the outcome is unknown, it is closed
-        // instead.
+        // An API session gets this error only if the command had no effect. If the outcome is
+        // unknown, it is closed instead.
         Some(Ok(SessionReply::InternalError)) => Err(SubmitError::NoMajority),
         // The pull found no message.
         Some(Ok(SessionReply::TimedOut)) => Ok(SessionReply::Pulled(Vec::new())),
@@ -173,8 +178,8 @@ impl Drop for CancelGuard {
                     items,
                     receipt_handles: false,
                 };
-                // If the release fails, the messages return when their leases expire. The incident keeps that from
-                // counting as a failed delivery.
+                // If the release fails, the messages return when their leases expire. The incident
+                // keeps that from counting as a failed delivery.
                 if data_plane
                     .submit(Command::Settle(Box::new(settle)))
                     .await

@@ -1,7 +1,8 @@
 //! Administrative commands that add, replace and remove groups, and place tubes.
 //!
-//! Any node accepts a change and forwards it to the leader of group 0, which executes it. The exception is a
-//! replacement of group 0, which the leader of the receiving node's own group executes.
+//! Any node accepts a change and forwards it to the leader of group 0, which executes it. The
+//! exception is a replacement of group 0, which the leader of the receiving node's own group
+//! executes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -27,7 +28,8 @@ use crate::tasks::unrouted::RECONNECT_GRACE;
 /// The timeout for a forwarded change.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The longest wait of a placement. With the calls to the other groups, it must end within [`FORWARD_TIMEOUT`].
+/// The longest wait of a placement. With the calls to the other groups, it must end within
+/// [`FORWARD_TIMEOUT`].
 const PLACEMENT_WAIT_MAX_S: u32 = 20;
 
 /// A description of the completed change for the operator, or the reason why it failed.
@@ -60,8 +62,8 @@ pub(crate) async fn submit_change(
     }
 }
 
-/// Executes a change if this node is the responsible leader. Otherwise forwards it to group 0 or to this group's
-/// leader.
+/// Executes a change if this node is the responsible leader. Otherwise forwards it to group 0 or to
+/// this group's leader.
 pub(super) async fn route_change(
     context: &Arc<ClusterContext>,
     request: pb::GroupChangeRequest,
@@ -205,8 +207,8 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     });
     let table = commit_table(context, &table, groups, rules(&table)).await?;
     adopt(context, address, number, Some(&table)).await?;
-    // Clients that connected before there was a routing table see only their own group. Wait until they have been
-    // disconnected.
+    // Clients that connected before there was a routing table see only their own group. Wait until
+    // they have been disconnected.
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
         "added shard {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
@@ -245,8 +247,9 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
     Ok(format!("removed shard {number}; its nodes can be stopped"))
 }
 
-/// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so that the other
-/// rules apply. For up to `wait_s` seconds, it holds back puts to these tubes while it waits for them to become empty.
+/// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so
+/// that the other rules apply. For up to `wait_s` seconds, it holds back puts to these tubes while
+/// it waits for them to become empty.
 async fn place(
     context: &Arc<ClusterContext>,
     pattern: String,

@@ -1,8 +1,9 @@
 //! Runs the router of one client connection and performs its I/O.
 //!
-//! One task owns the [`Router`], so it needs no lock. The client's requests and the events of its group sessions arrive
-//! on one channel. After each batch of inputs, the task drives the router and runs its actions: it opens group
-//! sessions, sends them requests, and delivers replies to the client.
+//! One task owns the [`Router`], so it needs no lock. The client's requests and the events of its
+//! group sessions arrive on one channel. After each batch of inputs, the task drives the router and
+//! runs its actions: it opens group sessions, sends them requests, and delivers replies to the
+//! client.
 
 use std::{
     collections::BTreeMap,
@@ -109,7 +110,8 @@ impl RouterTask {
         let mut drain_state = self.data_plane.0.drain.subscribe();
         let mut exit_at: Option<Instant> = None;
         loop {
-            // A proxy may already know of a new table, so no request that has arrived may be routed by an older one.
+            // A proxy may already know of a new table, so no request that has arrived may be routed
+            // by an older one.
             let current = table.borrow_and_update().clone();
             if let Some((_, table)) =
                 current.filter(|(_, table)| table.version != self.router.table_version())
@@ -192,8 +194,8 @@ impl RouterTask {
         }
     }
 
-    /// Runs the router's actions, batching consecutive requests to the same group. Returns whether the client's
-    /// connection was closed.
+    /// Runs the router's actions, batching consecutive requests to the same group. Returns whether
+    /// the client's connection was closed.
     fn run_actions(&mut self) -> bool {
         let mut replies: Vec<SessionReply> = Vec::new();
         let mut stats: Vec<RequestStats> = Vec::new();
@@ -217,14 +219,16 @@ impl RouterTask {
                     self.send(group, control);
                 }
                 RouterAction::Open(group) => {
-                    // Flush first, so that requests for a session that has ended do not reach its replacement.
+                    // Flush first, so that requests for a session that has ended do not reach its
+                    // replacement.
                     self.send_batch(&mut batch);
                     self.open(group);
                 }
                 RouterAction::Close(reason) => close_reason = Some(reason),
             }
         }
-        // Record the statistics before sending, so that the reply to `stats` includes that command itself.
+        // Record the statistics before sending, so that the reply to `stats` includes that command
+        // itself.
         self.record_stats(&mut stats);
         self.send_batch(&mut batch);
         let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
@@ -236,8 +240,9 @@ impl RouterTask {
         if must_deliver {
             self.reply_queue.deliver();
         }
-        // If the client left without `quit` and the node is not stopping, its reserved messages count as failed in
-        // every group. A proxy cannot resume the sessions in other groups, so losing it is the same for those.
+        // If the client left without `quit` and the node is not stopping, its reserved messages
+        // count as failed in every group. A proxy cannot resume the sessions in other groups, so
+        // losing it is the same for those.
         let has_client_left = close_reason
             .is_some_and(|reason| reason == CloseReason::HalfClosed || self.is_proxy_lost);
         if has_client_left && !self.data_plane.0.is_stopping() {

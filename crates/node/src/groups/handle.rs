@@ -14,7 +14,8 @@ use super::{
 };
 use crate::DataPlane;
 
-/// A node's interface to the other groups of a sharded cluster. Clones are cheap and share their state.
+/// A node's interface to the other groups of a sharded cluster. Clones are cheap and share their
+/// state.
 #[derive(Clone)]
 pub struct Groups {
     pub(crate) context: Arc<ClusterContext>,
@@ -53,8 +54,9 @@ impl Groups {
         submit_change(&self.context, GroupChange::Add(address.to_owned())).await
     }
 
-    /// Replaces group `number` with the cluster at the peer address `address`, which is a restored copy of that group.
-    /// With `empty`, it is a new cluster instead, and the group's jobs are given up.
+    /// Replaces group `number` with the cluster at the peer address `address`, which is a restored
+    /// copy of that group. With `empty`, it is a new cluster instead, and the group's jobs are
+    /// given up.
     pub async fn replace_group(
         &self,
         number: u16,
@@ -74,12 +76,13 @@ impl Groups {
         submit_change(&self.context, GroupChange::Remove(number.into())).await
     }
 
-    /// Assigns each tube that matches `pattern` to one of `groups`. A pattern is a tube name, or a prefix followed by
-    /// `*`. If `groups` is empty, the pattern's rule is removed.
+    /// Assigns each tube that matches `pattern` to one of `groups`. A pattern is a tube name, or a
+    /// prefix followed by `*`. If `groups` is empty, the pattern's rule is removed.
     ///
     /// # Errors
     ///
-    /// Fails, for example, if a matching tube still has jobs in another group after `wait_s` seconds.
+    /// Fails, for example, if a matching tube still has jobs in another group after `wait_s`
+    /// seconds.
     pub async fn place_tubes(
         &self,
         pattern: &str,

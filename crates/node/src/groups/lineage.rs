@@ -1,11 +1,13 @@
 //! Decides which clusters belong to a sharded cluster after restores and recoveries.
 //!
-//! A restored or recovered group has a new cluster ID, which no other group knows. Each group therefore remembers the
-//! clusters that it descends from, and those that were replaced as other groups. Two groups are related if they know a
-//! common cluster, however many of them were restored since.
+//! A restored or recovered group has a new cluster ID, which no other group knows. Each group
+//! therefore remembers the clusters that it descends from, and those that were replaced as other
+//! groups. Two groups are related if they know a common cluster, however many of them were restored
+//! since.
 //!
-//! Being related is not enough to be trusted, because a copy that was restored for a test is related too. A group
-//! trusts another cluster only after an operator's `group replace`, sent to that group or to a group 0 that it trusts.
+//! Being related is not enough to be trusted, because a copy that was restored for a test is
+//! related too. A group trusts another cluster only after an operator's `group replace`, sent to
+//! that group or to a group 0 that it trusts.
 
 use trellis_queue::{Machine, ReplacedCluster, RoutingTable};
 use trellis_rpc::{ClusterId, codec::decode_routing_table, pb};
@@ -66,13 +68,15 @@ impl Lineage {
         replaced.any(|cluster| cluster.cluster_id == cluster_id)
     }
 
-    /// Whether the cluster is a current group. The table of a restored group 0 may still list a replaced one.
+    /// Whether the cluster is a current group. The table of a restored group 0 may still list a
+    /// replaced one.
     pub(super) fn trusts(&self, cluster_id: [u64; 2]) -> bool {
         self.listed.iter().any(|(_, listed)| *listed == cluster_id)
             && !self.has_replaced(cluster_id)
     }
 
-    /// Whether the routing table names another copy of this group, which is not one that this cluster descends from.
+    /// Whether the routing table names another copy of this group, which is not one that this
+    /// cluster descends from.
     pub(super) fn is_superseded(&self) -> bool {
         self.listed.iter().any(|&(group, listed)| {
             group == self.group && listed != self.cluster_id && !self.has_replaced(listed)

@@ -1,11 +1,13 @@
 //! Notifies reserves that span several groups when this group has a job for them.
 //!
-//! Such a reserve cannot block in the state machines, because several groups could then assign it a job at once. Its
-//! router subscribes here instead. When it is notified, it competes for the job with an ordinary reserve. Each ready
-//! job is announced to one subscriber at a time, in order of subscription. If the job is still ready after
-//! [`RENOTIFY_DELAY`], the next subscriber is notified.
+//! Such a reserve cannot block in the state machines, because several groups could then assign it a
+//! job at once. Its router subscribes here instead. When it is notified, it competes for the job
+//! with an ordinary reserve. Each ready job is announced to one subscriber at a time, in order of
+//! subscription. If the job is still ready after [`RENOTIFY_DELAY`], the next subscriber is
+//! notified.
 //!
-//! Subscriptions are not replicated. A lost or useless notification is harmless, because routers poll again.
+//! Subscriptions are not replicated. A lost or useless notification is harmless, because routers
+//! poll again.
 //!
 //! Lock order: state machine, then subscribers. See design 17.4 and ADR 0013.
 
@@ -51,7 +53,8 @@ impl Drop for SubscriptionGuard<'_> {
 }
 
 impl Notifier {
-    /// Waits until one of `tubes` may have a job for the session, or one of its reservations is about to expire.
+    /// Waits until one of `tubes` may have a job for the session, or one of its reservations is
+    /// about to expire.
     pub(super) async fn wait(&self, session: SessionId, tubes: Vec<TubeName>) {
         let (sender, receiver) = oneshot::channel();
         let number = {
@@ -86,8 +89,9 @@ impl Notifier {
         self.subscribers.lock().by_number.is_empty()
     }
 
-    /// Notifies and removes the subscribers that have a ready job or an expiring reservation. `notified_jobs` holds the
-    /// jobs that were announced recently, each with the time from which it may be announced again.
+    /// Notifies and removes the subscribers that have a ready job or an expiring reservation.
+    /// `notified_jobs` holds the jobs that were announced recently, each with the time from which
+    /// it may be announced again.
     pub(crate) fn notify_subscribers(
         &self,
         machine: &Machine,
@@ -127,7 +131,8 @@ impl Notifier {
         }
         for number in to_notify {
             if let Some(subscriber) = subscribers.by_number.remove(&number) {
-                // The subscriber may just have left. The job is then announced to the next one after `RENOTIFY_DELAY`.
+                // The subscriber may just have left. The job is then announced to the next one
+                // after `RENOTIFY_DELAY`.
                 let _ = subscriber.sender.send(());
             }
         }

@@ -13,7 +13,8 @@ use super::table::{local_group_entry, with_machine};
 pub struct GroupsOverview {
     /// The group of the responding node.
     pub group: GroupId,
-    /// The version of the routing table. It increases with every change, and is 0 until the first one.
+    /// The version of the routing table. It increases with every change, and is 0 until the first
+    /// one.
     pub version: u64,
     /// All groups.
     pub groups: Vec<ListedGroup>,
@@ -39,7 +40,8 @@ pub struct ListedRule {
     pub pattern: String,
     /// The owning groups. If there are several, the name of a tube determines its owner.
     pub groups: Vec<GroupId>,
-    /// The rule is not in effect yet. The groups that have received it accept no new jobs for these tubes.
+    /// The rule is not in effect yet. The groups that have received it accept no new jobs for these
+    /// tubes.
     pub placing: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Detects faults of other groups' nodes. Workers may reach this group's queues through those nodes, so such a fault
-//! must not count against their messages (ADR 0015).
+//! Detects faults of other groups' nodes. Workers may reach this group's queues through those
+//! nodes, so such a fault must not count against their messages (ADR 0015).
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,12 +20,12 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that takes longer to respond counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(750);
 
-/// How long the loss of a node counts as a fault. Its blocked pulls still get messages until HTTP/2 keep-alives close
-/// its connections.
+/// How long the loss of a node counts as a fault. Its blocked pulls still get messages until HTTP/2
+/// keep-alives close its connections.
 const OUTAGE_FAULT_MS: u64 = 6_000;
 
-/// Probes all nodes of the other groups and reports each round to the leader task. It probes only while this node
-/// leads, and from feature level 3.
+/// Probes all nodes of the other groups and reports each round to the leader task. It probes only
+/// while this node leads, and from feature level 3.
 pub(crate) async fn probe_other_groups(groups: Groups) {
     let data_plane = &groups.data_plane;
     let mut tables = data_plane.0.sharding.subscribe();
@@ -62,12 +62,13 @@ pub(crate) async fn probe_other_groups(groups: Groups) {
     }
 }
 
-/// Compares each round of probes with the previous one. It is a fault when a node starts or stops serving, or reports
-/// an incident. A node or group that stays down is not a fault, because it has no workers.
+/// Compares each round of probes with the previous one. It is a fault when a node starts or stops
+/// serving, or reports an incident. A node or group that stays down is not a fault, because it has
+/// no workers.
 #[derive(Default)]
 struct ProbeHistory {
-    /// The nodes that serve clients, by address. Each has its node ID and epoch, and the incident counts of its
-    /// previous reply.
+    /// The nodes that serve clients, by address. Each has its node ID and epoch, and the incident
+    /// counts of its previous reply.
     serving: BTreeMap<String, ((u64, u64), IncidentCursor)>,
     /// Every round before this time reports a fault, because a node has recently stopped serving.
     fault_until: Timestamp,
@@ -111,8 +112,8 @@ async fn probe(groups: &Groups, table: &RoutingTable, address: &str) -> Option<p
     let reply = timeout(PROBE_TIMEOUT, client.probe(pb::ProbeRequest {})).await;
     match reply.ok()? {
         Ok(reply) => Some(reply.into_inner()),
-        // A node that supports only feature level 2 has no `Probe` call. It is alive, but cannot identify its
-        // incarnation.
+        // A node that supports only feature level 2 has no `Probe` call. It is alive, but cannot
+        // identify its incarnation.
         Err(status) if status.code() == tonic::Code::Unimplemented => Some(pb::ProbeReply {
             node: u64::MAX,
             ..pb::ProbeReply::default()

@@ -1,4 +1,5 @@
-//! Replaces a group with a restored or recovered copy of it, or with an empty cluster (`trellis group replace`).
+//! Replaces a group with a restored or recovered copy of it, or with an empty cluster
+//! (`trellis group replace`).
 
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, propose};
 use trellis_queue::{Feature, GroupEntry, LeaderCommand, Machine, RoutingTable};
@@ -13,12 +14,13 @@ use super::{
     },
 };
 
-/// An empty cluster that replaces a lost group skips up to this many job IDs, and at least half as many, because
-/// clients may still know those of the lost group. No state survives to show how many that group had assigned.
+/// An empty cluster that replaces a lost group skips up to this many job IDs, and at least half as
+/// many, because clients may still know those of the lost group. No state survives to show how many
+/// that group had assigned.
 const LOST_IDS_MAX: u64 = limits::JOB_ID_MAX / 2;
 
-/// Makes the cluster at `address` the group `number` in this group's routing table. It needs no consent from that
-/// cluster, so groups that were all restored can be reunited in any order.
+/// Makes the cluster at `address` the group `number` in this group's routing table. It needs no
+/// consent from that cluster, so groups that were all restored can be reunited in any order.
 pub(super) async fn replace(
     context: &ClusterContext,
     number: GroupId,
@@ -93,8 +95,8 @@ pub(super) async fn replace(
         hops_left: HOPS_MAX,
         skip_ids,
     };
-    // An empty cluster must skip the lost group's job IDs before the table is committed. From then on, it would also
-    // accept the table from the periodic rollout, which skips none.
+    // An empty cluster must skip the lost group's job IDs before the table is committed. From then
+    // on, it would also accept the table from the periodic rollout, which skips none.
     if is_empty {
         let next = RoutingTable::new(newest.version + 1, groups.clone(), rules(&table));
         let skip_ids = LOST_IDS_MAX - target.cluster_low % (LOST_IDS_MAX / 2);
@@ -108,8 +110,8 @@ pub(super) async fn replace(
     Ok(done)
 }
 
-/// Whether the reply comes from a group of an older release. That reports no table, but it responds only to the groups
-/// that it lists.
+/// Whether the reply comes from a group of an older release. That reports no table, but it responds
+/// only to the groups that it lists.
 fn is_older_shard(reply: &pb::AdoptReply) -> bool {
     reply.table.is_none() && reply.routing_version > 0
 }
@@ -131,7 +133,8 @@ fn with_remaining_step(
     )
 }
 
-/// Checks that `target` is a copy of the group `number` of this sharded cluster, and has not been replaced itself.
+/// Checks that `target` is a copy of the group `number` of this sharded cluster, and has not been
+/// replaced itself.
 fn check_copy(
     ours: &Lineage,
     table: &RoutingTable,

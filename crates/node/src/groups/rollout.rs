@@ -1,14 +1,15 @@
 //! Distributes the routing table from group 0 to the other groups, and completes placements.
 //!
-//! A tube must not have jobs in two groups, but the groups do not receive a new table at the same moment. Placing a
-//! tube therefore takes two versions of the table:
+//! A tube must not have jobs in two groups, but the groups do not receive a new table at the same
+//! moment. Placing a tube therefore takes two versions of the table:
 //!
-//! 1. The first marks the rule as pending. A group that has this version accepts no new jobs for the rule's tubes.
-//! 2. If every group has applied it, and no tube that would move has jobs or is a managed queue, the second version
-//!    names the new owner. Otherwise it restores the previous rule.
+//! 1. The first marks the rule as pending. A group that has this version accepts no new jobs for
+//!    the rule's tubes.
+//! 2. If every group has applied it, and no tube that would move has jobs or is a managed queue,
+//!    the second version names the new owner. Otherwise it restores the previous rule.
 //!
-//! The next step follows from the table alone, so a new leader of group 0 continues an interrupted placement. See
-//! design 17.2 and ADR 0013.
+//! The next step follows from the table alone, so a new leader of group 0 continues an interrupted
+//! placement. See design 17.2 and ADR 0013.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -28,24 +29,27 @@ use super::table::{
     commit_table, decode_table, link_client, local_group_entry, member_addresses, with_machine,
 };
 
-/// How long a group may take to respond. It is short because puts to a tube that is being placed wait for it.
+/// How long a group may take to respond. It is short because puts to a tube that is being placed
+/// wait for it.
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long to wait for a newly bootstrapped cluster to set its feature level. This must be less than
-/// [`ADOPT_TIMEOUT`].
+/// How long to wait for a newly bootstrapped cluster to set its feature level. This must be less
+/// than [`ADOPT_TIMEOUT`].
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the leader of group 0 checks whether the other groups have the current table.
 const ROLLOUT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a waiting placement checks whether its tubes are empty. Each check scans all tubes of every group.
+/// How often a waiting placement checks whether its tubes are empty. Each check scans all tubes of
+/// every group.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often the leader of group 0 contacts the groups that already have the table, to learn of changes to their addresses.
+/// How often the leader of group 0 contacts the groups that already have the table, to learn of
+/// changes to their addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Sends `table` to the cluster at `address`, as group `number`, and returns that cluster's status. Without a table, it
-/// only queries the status.
+/// Sends `table` to the cluster at `address`, as group `number`, and returns that cluster's status.
+/// Without a table, it only queries the status.
 pub(super) async fn adopt(
     context: &ClusterContext,
     address: &str,
@@ -92,7 +96,8 @@ pub(super) async fn send_adopt(
     }
 }
 
-/// Calls [`adopt`] on all nodes of a group concurrently, and returns the first success or permanent error.
+/// Calls [`adopt`] on all nodes of a group concurrently, and returns the first success or permanent
+/// error.
 pub(super) async fn adopt_in_group(
     context: &ClusterContext,
     group: &GroupEntry,
@@ -131,8 +136,8 @@ pub(super) async fn adopt_in_group(
     )))
 }
 
-/// Serves the `Adopt` call: installs the table, if there is one, and returns this group's status. A follower forwards
-/// the call to its leader.
+/// Serves the `Adopt` call: installs the table, if there is one, and returns this group's status. A
+/// follower forwards the call to its leader.
 pub(super) async fn serve_adopt(
     context: &Arc<ClusterContext>,
     request: pb::AdoptRequest,
@@ -192,8 +197,8 @@ pub(super) async fn serve_adopt(
     reply.ok_or_else(|| Status::unavailable("this node is still starting"))
 }
 
-/// Whether the group that sent `reply` has `table`. The version does not show that, because a group that replaces
-/// group 0 creates a version of its own. Older releases report only the version.
+/// Whether the group that sent `reply` has `table`. The version does not show that, because a group
+/// that replaces group 0 creates a version of its own. Older releases report only the version.
 fn has_table(reply: &pb::AdoptReply, table: &RoutingTable) -> bool {
     match &reply.table {
         Some(theirs) => *theirs == table.into(),
@@ -206,7 +211,8 @@ fn job_count(machine: &Machine) -> u64 {
     server.ready + server.reserved + server.delayed + server.buried
 }
 
-/// Waits until the cluster has a feature level. A cluster that has just been bootstrapped sets it shortly afterwards.
+/// Waits until the cluster has a feature level. A cluster that has just been bootstrapped sets it
+/// shortly afterwards.
 pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(), AdminError> {
     let mut level = context.watch_level();
     let result = timeout(FEATURE_LEVEL_TIMEOUT, level.wait_for(|level| *level > 0)).await;
@@ -216,8 +222,8 @@ pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(
     }
 }
 
-/// Proposes `table` unless this group already has that version or a newer one. A cluster that joins as a new group also
-/// records its `number`, and skips `skip_ids` job IDs.
+/// Proposes `table` unless this group already has that version or a newer one. A cluster that joins
+/// as a new group also records its `number`, and skips `skip_ids` job IDs.
 async fn install_table(
     context: &ClusterContext,
     number: GroupId,
@@ -247,7 +253,8 @@ async fn install_table(
             "that cluster has or had jobs: a new shard must start with empty data directories",
         ));
     }
-    // A cluster that starts with empty disks at a lost group's addresses must not take that group's place unnoticed.
+    // A cluster that starts with empty disks at a lost group's addresses must not take that group's
+    // place unnoticed.
     let own_id = context.cluster().map(|cluster| cluster.halves());
     if version == 0 && table.group(number).map(|entry| entry.cluster_id) != own_id {
         return Err(AdminError::permanent(
@@ -266,7 +273,8 @@ async fn install_table(
         .map_err(AdminError::retryable)
 }
 
-/// Sends `table` to all groups, and returns the first reason why its pending rules cannot be committed.
+/// Sends `table` to all groups, and returns the first reason why its pending rules cannot be
+/// committed.
 async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Option<AdminError> {
     let Some(local_misplaced) = with_machine(context, Machine::first_misplaced_tube) else {
         return Some(AdminError::retryable("this node is still starting"));
@@ -301,8 +309,8 @@ async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Opti
     first_error
 }
 
-/// Commits the pending rules if all groups agree within `wait`. Otherwise rolls them back and returns the reason. The
-/// caller must hold `change_lock`.
+/// Commits the pending rules if all groups agree within `wait`. Otherwise rolls them back and
+/// returns the reason. The caller must hold `change_lock`.
 pub(super) async fn finish_placement(
     context: &ClusterContext,
     wait: Duration,
@@ -328,8 +336,8 @@ pub(super) async fn finish_placement(
         rules.filter_map(roll_back_rule).collect()
     };
     let table = commit_table(context, &table, table.groups.clone(), rules).await?;
-    // Distribute the result now, so that the operator finds it in effect when the command returns. A group that does
-    // not respond receives it later from `run_rollout`.
+    // Distribute the result now, so that the operator finds it in effect when the command returns.
+    // A group that does not respond receives it later from `run_rollout`.
     join_all(
         groups
             .iter()
@@ -389,8 +397,8 @@ fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
     in_service.cloned().collect()
 }
 
-/// Keeps the other groups' routing tables, and the addresses in the table, up to date. It also finishes interrupted
-/// placements. Only the leader of group 0 in a sharded cluster does this work.
+/// Keeps the other groups' routing tables, and the addresses in the table, up to date. It also
+/// finishes interrupted placements. Only the leader of group 0 in a sharded cluster does this work.
 pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
     let mut last_replies: HashMap<GroupId, (u64, Instant)> = HashMap::new();
     loop {
@@ -426,8 +434,9 @@ fn group_0_table(context: &ClusterContext) -> Option<RoutingTable> {
     table.flatten()
 }
 
-/// Sends the table to the groups that lack it or are due for a refresh, and commits a new version if addresses have
-/// changed. `last_replies` holds the version that each group last reported, and when.
+/// Sends the table to the groups that lack it or are due for a refresh, and commits a new version
+/// if addresses have changed. `last_replies` holds the version that each group last reported, and
+/// when.
 async fn sync_groups(
     context: &ClusterContext,
     table: &RoutingTable,
@@ -463,8 +472,9 @@ async fn sync_groups(
     if let Some(group_0) = groups.iter_mut().find(|entry| entry.number == GroupId(0)) {
         *group_0 = local_group_entry(context, GroupId(0))?;
     }
-    // After group 0 was restored from a backup, other groups may have another table with the same or a higher
-    // version. Its table must still prevail, so it is committed with a version above theirs.
+    // After group 0 was restored from a backup, other groups may have another table with the same
+    // or a higher version. Its table must still prevail, so it is committed with a version above
+    // theirs.
     if groups != table.groups || has_diverged {
         let rules = table.rules().cloned().collect();
         let newest = RoutingTable::new(newest, Vec::new(), []);

@@ -36,8 +36,8 @@ impl Default for ShardingState {
 }
 
 impl ShardingState {
-    /// Publishes the state machine's routing table if its version has changed. Returns true if it is the first table
-    /// that this node has had.
+    /// Publishes the state machine's routing table if its version has changed. Returns true if it
+    /// is the first table that this node has had.
     pub(crate) fn update_table(&self, machine: &Machine) -> bool {
         let Some(table) = machine.routing() else {
             return false;
@@ -69,7 +69,8 @@ impl ShardingState {
         self.table.subscribe()
     }
 
-    /// Returns the number of clients that have a router. A router can outlive its session on this node.
+    /// Returns the number of clients that have a router. A router can outlive its session on this
+    /// node.
     pub(crate) fn routed_clients(&self) -> u64 {
         self.routed_clients.load(Ordering::Relaxed)
     }

@@ -1,8 +1,9 @@
 //! Combines the batches of all nodes into log entries, without decoding them.
 //!
-//! The batches of an incarnation are accepted only from its current stream and in sequence. Any irregularity resets the
-//! stream and drops its queued batches. That is safe, because the next stream resends every unapplied batch and the
-//! state machine skips those that it has already applied. See design 5.
+//! The batches of an incarnation are accepted only from its current stream and in sequence. Any
+//! irregularity resets the stream and drops its queued batches. That is safe, because the next
+//! stream resends every unapplied batch and the state machine skips those that it has already
+//! applied. See design 5.
 
 #[cfg(feature = "model")]
 pub(crate) mod model;
@@ -79,7 +80,8 @@ impl ProposalBatcher {
         previous
     }
 
-    /// Removes the incarnation's stream and returns its ID. Its queued batches are dropped; the node will resend them.
+    /// Removes the incarnation's stream and returns its ID. Its queued batches are dropped; the
+    /// node will resend them.
     pub(crate) fn close(&mut self, incarnation: IncarnationId) -> Option<u64> {
         let cursor = self.cursors.remove(&incarnation)?;
         if cursor.queued > 0 {
@@ -89,8 +91,8 @@ impl ProposalBatcher {
         Some(cursor.stream)
     }
 
-    /// Queues a batch that contains `commands` commands. An error is the reason for which the caller must close the
-    /// stream.
+    /// Queues a batch that contains `commands` commands. An error is the reason for which the
+    /// caller must close the stream.
     pub(crate) fn accept(
         &mut self,
         incarnation: IncarnationId,
@@ -119,7 +121,8 @@ impl ProposalBatcher {
         Ok(())
     }
 
-    /// Returns the last sequence number accepted on the incarnation's stream, or 0 if there is none.
+    /// Returns the last sequence number accepted on the incarnation's stream, or 0 if there is
+    /// none.
     pub(crate) fn last_accepted_seq(&self, incarnation: IncarnationId) -> u64 {
         self.cursors
             .get(&incarnation)
@@ -133,9 +136,9 @@ impl ProposalBatcher {
 
     /// Removes the next entry from the queue, if one should be proposed now.
     ///
-    /// A commit costs about the same whatever the entry's size, so queued batches wait while they have fewer commands
-    /// than the entries in flight. With many clients this settles into two large entries that alternate; an idle leader
-    /// proposes at once.
+    /// A commit costs about the same whatever the entry's size, so queued batches wait while they
+    /// have fewer commands than the entries in flight. With many clients this settles into two
+    /// large entries that alternate; an idle leader proposes at once.
     pub(crate) fn next_entry(&mut self) -> Option<DraftEntry> {
         let in_flight = total(self.in_flight.iter().copied());
         // A closure, because this function runs after every event and rarely needs the sum.
@@ -147,8 +150,8 @@ impl ProposalBatcher {
             queued_size.commands < in_flight.commands
                 && queued_size.bytes < limits::LARGE_ENTRY_BYTES_MIN
         };
-        // The byte limit sends huge entries one at a time. Several at once would keep followers too busy to process
-        // heartbeats.
+        // The byte limit sends huge entries one at a time. Several at once would keep followers too
+        // busy to process heartbeats.
         let full = self.in_flight.len() >= limits::ENTRIES_IN_FLIGHT_MAX
             || in_flight.bytes >= limits::ENTRIES_IN_FLIGHT_BYTES_MAX;
         if self.queue.is_empty() || full || (!self.in_flight.is_empty() && is_small()) {

@@ -1,5 +1,6 @@
-//! Decides when the leader records a cluster fault, and up to which time it can confirm that it has recorded all of
-//! them. A delivery that fails during a fault does not count against its message (ADR 0015).
+//! Decides when the leader records a cluster fault, and up to which time it can confirm that it has
+//! recorded all of them. A delivery that fails during a fault does not count against its message
+//! (ADR 0015).
 //!
 //! All times are cluster time.
 
@@ -11,8 +12,8 @@ use crate::incidents::{Faults, IncidentCursor, IncidentReport};
 
 /// A commit that takes longer than this many milliseconds is a fault.
 const COMMIT_STALL_MS: u64 = 750;
-/// The leader records a fault if a node has not caught up with a ping for this many milliseconds. This spans several
-/// pings.
+/// The leader records a fault if a node has not caught up with a ping for this many milliseconds.
+/// This spans several pings.
 const NODE_STALL_MS: u64 = 1_000;
 
 /// The faults and node progress that the leader has observed in its term.
@@ -38,7 +39,8 @@ struct NodeProgress {
 }
 
 impl FaultDetector {
-    /// Starts with a pending fault, because a change of leader is one. This also covers every restart and restore.
+    /// Starts with a pending fault, because a change of leader is one. This also covers every
+    /// restart and restore.
     pub(crate) fn new() -> Self {
         Self {
             pending: Faults {
@@ -63,14 +65,15 @@ impl FaultDetector {
         self.proposals.push_back(at);
     }
 
-    /// Records that a proposal was applied or has failed. Proposals complete in order unless they fail, so it is taken
-    /// to be the oldest.
+    /// Records that a proposal was applied or has failed. Proposals complete in order unless they
+    /// fail, so it is taken to be the oldest.
     pub(crate) fn on_proposal_completed(&mut self, succeeded: bool, now: Timestamp) {
         let took = self.proposals.pop_front().map_or(0, |at| now.ms_since(at));
         self.pending.cluster |= !succeeded || took > COMMIT_STALL_MS;
     }
 
-    /// Records a node's reply to a ping. `ping` holds the commit index and the time at which it was sent.
+    /// Records a node's reply to a ping. `ping` holds the commit index and the time at which it was
+    /// sent.
     pub(crate) fn on_pong(
         &mut self,
         incarnation: IncarnationId,

@@ -30,7 +30,8 @@ pub(crate) struct LeaderHandle {
 /// The state that other tasks read without sending an event.
 pub(crate) struct LeaderState {
     pub(crate) clock: LeaderClock,
-    /// No majority has acknowledged this leader within the election timeout, so it serves no streams or reads.
+    /// No majority has acknowledged this leader within the election timeout, so it serves no
+    /// streams or reads.
     pub(crate) quorum_lost: Mutex<bool>,
     /// The incarnations that were live at the latest check.
     pub(crate) live: Mutex<Vec<IncarnationId>>,

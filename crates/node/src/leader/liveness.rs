@@ -1,12 +1,13 @@
 //! Decides which incarnations are live, from their replies to the leader's pings.
 //!
-//! The *age* of an incarnation is the time since the leader sent the latest ping that it answered. A reply is valid
-//! only if the node's applied index has advanced or has reached the commit index of that ping, so a node whose `apply`
-//! is stuck ages like an unreachable one.
+//! The *age* of an incarnation is the time since the leader sent the latest ping that it answered.
+//! A reply is valid only if the node's applied index has advanced or has reached the commit index
+//! of that ping, so a node whose `apply` is stuck ages like an unreachable one.
 //!
-//! Above [`LIVE_AGE_MAX`] the incarnation is *suspended*: its blocked reserves get no jobs until it is resumed. Above
-//! the node lease it is *expired*, which ends its sessions. A leader that is new, was paused or has regained its quorum
-//! resets all ages to zero, because it cannot attribute the missing replies to the nodes. See design 6.3 and 7.4.
+//! Above [`LIVE_AGE_MAX`] the incarnation is *suspended*: its blocked reserves get no jobs until it
+//! is resumed. Above the node lease it is *expired*, which ends its sessions. A leader that is new,
+//! was paused or has regained its quorum resets all ages to zero, because it cannot attribute the
+//! missing replies to the nodes. See design 6.3 and 7.4.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +34,8 @@ pub(crate) struct LivenessTracker {
 struct Liveness {
     /// When the latest answered ping was sent, or when the ages were last reset.
     since: Instant,
-    /// Whether the node has replied since the last reset. A low age alone does not prove that it is live.
+    /// Whether the node has replied since the last reset. A low age alone does not prove that it is
+    /// live.
     answered: bool,
     applied: u64,
     last_proposal: Option<Instant>,
@@ -56,8 +58,8 @@ impl LivenessTracker {
         }
     }
 
-    /// Records a reply to the ping that was sent at `sent` with the commit index `committed`, and returns whether the
-    /// reply is valid.
+    /// Records a reply to the ping that was sent at `sent` with the commit index `committed`, and
+    /// returns whether the reply is valid.
     pub(crate) fn on_pong(
         &mut self,
         incarnation: IncarnationId,
@@ -78,7 +80,8 @@ impl LivenessTracker {
         is_valid
     }
 
-    /// Records that the node's process has ended, so that only a later reply can resume the incarnation.
+    /// Records that the node's process has ended, so that only a later reply can resume the
+    /// incarnation.
     pub(crate) fn on_process_ended(&mut self, incarnation: IncarnationId) {
         if let Some(liveness) = self.incarnations.get_mut(&incarnation) {
             liveness.answered = false;
@@ -101,11 +104,11 @@ impl LivenessTracker {
             .collect()
     }
 
-    /// Returns the commands that bring the state machine in line with the ages. The caller runs this every `interval`,
-    /// so a lost proposal is repeated.
+    /// Returns the commands that bring the state machine in line with the ages. The caller runs
+    /// this every `interval`, so a lost proposal is repeated.
     ///
-    /// Each of `views` has a flag that says whether its delivery lease is revoked. Such an incarnation needs a resume
-    /// even if it is not suspended.
+    /// Each of `views` has a flag that says whether its delivery lease is revoked. Such an
+    /// incarnation needs a resume even if it is not suspended.
     pub(crate) fn check(
         &mut self,
         now: Instant,

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 /// The time of the latest acknowledgement by a majority.
 ///
-/// Consensus stops reporting this once the leader is deposed, and the fallback is the time of the election. Keeping the
-/// maximum preserves the true value.
+/// Consensus stops reporting this once the leader is deposed, and the fallback is the time of the
+/// election. Keeping the maximum preserves the true value.
 #[derive(Debug)]
 pub(crate) struct LastQuorumAck(Instant);
 
@@ -36,7 +36,8 @@ mod tests {
         let at = |seconds| elected + Duration::from_secs(seconds);
         let mut last_ack = LastQuorumAck::new(elected);
         last_ack.observe(Duration::from_secs(1), at(360));
-        // The leader was paused for 20 s and deposed, so the reported age is now the time since its election.
+        // The leader was paused for 20 s and deposed, so the reported age is now the time since its
+        // election.
         last_ack.observe(Duration::from_secs(381), at(381));
         assert_eq!(last_ack.age(at(381)), Duration::from_secs(22));
     }

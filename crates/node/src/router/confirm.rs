@@ -1,9 +1,10 @@
 //! Prevents a stale reservation from reaching the client.
 //!
-//! If this node stalls, a reply with a job from another group can sit in its buffers. After a few seconds without
-//! contact, that group ends the session and may give the job to another client. If the reserve was sent more than
-//! [`TRUSTED_AGE_MAX`] ago, the router therefore delivers the job only after the group confirms that the session still
-//! has a reservation. If the session has none, the router repeats the reserve.
+//! If this node stalls, a reply with a job from another group can sit in its buffers. After a few
+//! seconds without contact, that group ends the session and may give the job to another client. If
+//! the reserve was sent more than [`TRUSTED_AGE_MAX`] ago, the router therefore delivers the job
+//! only after the group confirms that the session still has a reservation. If the session has none,
+//! the router repeats the reserve.
 
 use std::time::{Duration, Instant};
 
@@ -12,15 +13,16 @@ use trellis_types::GroupId;
 use super::{GroupRequest, JobAvailability, RouteState, Router, pending::Confirmation};
 use crate::SessionReply;
 
-/// How long after the request a reservation in another group is certain to outlast a broken link. It must be shorter
-/// than the grace period in `link::server`.
+/// How long after the request a reservation in another group is certain to outlast a broken link.
+/// It must be shorter than the grace period in `link::server`.
 const TRUSTED_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The delay before a group that could not confirm a reservation is polled again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// Completes the request at `index` with a reply from `group`. A reservation that may be stale is confirmed first.
+    /// Completes the request at `index` with a reply from `group`. A reservation that may be stale
+    /// is confirmed first.
     pub(super) fn complete(
         &mut self,
         index: usize,
@@ -104,8 +106,8 @@ impl Router {
         true
     }
 
-    /// If a reservation in `group` awaits confirmation, queues its request again. The reservation ended before the
-    /// client learned of it.
+    /// If a reservation in `group` awaits confirmation, queues its request again. The reservation
+    /// ended before the client learned of it.
     pub(super) fn retry_unconfirmed(&mut self, group: GroupId, retry_at: Instant) {
         if self
             .confirming()

@@ -46,8 +46,8 @@ impl Router {
         }
     }
 
-    /// Polls the groups in which an idle client has jobs, to learn whether those reservations have expired. Otherwise
-    /// only a reserve would reveal that.
+    /// Polls the groups in which an idle client has jobs, to learn whether those reservations have
+    /// expired. Otherwise only a reserve would reveal that.
     fn poll_reservations(&mut self, now: Instant) {
         let is_idle = self.slots.len() == usize::from(self.refused_reserve().is_some());
         if !is_idle
@@ -91,8 +91,8 @@ impl Router {
         }
     }
 
-    /// Returns the first request if it is a reserve that got no job because the node is draining. Its reply is
-    /// withheld.
+    /// Returns the first request if it is a reserve that got no job because the node is draining.
+    /// Its reply is withheld.
     pub(super) fn refused_reserve(&self) -> Option<&SessionRequest> {
         let slot = self.slots.front()?;
         let is_refused = self.quiet_since.is_some()

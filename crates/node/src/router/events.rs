@@ -52,7 +52,8 @@ impl Router {
         }
     }
 
-    /// Converts a slot's number into its index, or returns `None` if the slot has left the pipeline.
+    /// Converts a slot's number into its index, or returns `None` if the slot has left the
+    /// pipeline.
     pub(super) fn slot_index(&self, number: u64) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
         (index < self.slots.len()).then_some(index)
@@ -79,15 +80,17 @@ impl Router {
                 };
                 let slot = &mut self.slots[index];
                 let retry_at = match &reply {
-                    // Unsent requests wait for the retry. A later put that is already in flight can still overtake this
-                    // one, if the group starts to accept the tube between the two.
+                    // Unsent requests wait for the retry. A later put that is already in flight can
+                    // still overtake this one, if the group starts to accept the tube between the
+                    // two.
                     SessionReply::WrongGroup => Some(now + RETRY_DELAY),
                     SessionReply::TimedOut
                         if std::mem::take(&mut slot.rerouted) && !self.has_hung_up =>
                     {
                         Some(now)
                     }
-                    // The group has a newer routing table, so the tube may only appear empty because it has moved.
+                    // The group has a newer routing table, so the tube may only appear empty
+                    // because it has moved.
                     reply
                         if version > self.table.version
                             && reports_empty_tube(&slot.request, reply) =>
@@ -195,9 +198,9 @@ impl Router {
         self.reserved_jobs.retain(|job| job.group() != group);
     }
 
-    /// Handles the end of a group session. If it was in another group, its requests are retried unless the client had a
-    /// reservation there or the outcome of a write is unknown. In those cases, and for the home group, the connection
-    /// closes.
+    /// Handles the end of a group session. If it was in another group, its requests are retried
+    /// unless the client had a reservation there or the outcome of a write is unknown. In those
+    /// cases, and for the home group, the connection closes.
     pub(super) fn on_session_end(&mut self, group: GroupId, end: GroupSessionEnd, now: Instant) {
         let Some(outstanding) = self.sessions.remove(&group) else {
             return;

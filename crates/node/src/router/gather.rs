@@ -94,7 +94,8 @@ impl PartialReplies {
     }
 }
 
-/// Adds the values of another group that can be aggregated. The remaining values describe the client's own node.
+/// Adds the values of another group that can be aggregated. The remaining values describe the
+/// client's own node.
 fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
     let (view, other_view) = (&mut stats.view, &other.view);
     view.urgent += other_view.urgent;

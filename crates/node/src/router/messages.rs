@@ -10,8 +10,8 @@ use crate::{CloseReason, SessionReply, SessionRequest};
 /// A group's response to a poll: its ready jobs and reservations, as they concern one client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobAvailability {
-    /// The priority and the age, in milliseconds, of the best ready job in the polled tubes. An age is used because the
-    /// cluster times of two groups are not comparable.
+    /// The priority and the age, in milliseconds, of the best ready job in the polled tubes. An age
+    /// is used because the cluster times of two groups are not comparable.
     pub(crate) ready: Option<(Priority, u64)>,
     /// The client has a reservation in the group.
     pub(crate) has_reservations: bool,
@@ -26,8 +26,9 @@ pub(crate) struct JobAvailability {
 pub(crate) enum GroupRequest {
     /// Requests to execute, in order.
     Requests(Vec<SessionRequest>),
-    /// Requests the group's [`JobAvailability`] for `tubes`. With `long_poll`, the response is delayed until a job may
-    /// be ready or a reservation is about to expire. The response repeats `number`.
+    /// Requests the group's [`JobAvailability`] for `tubes`. With `long_poll`, the response is
+    /// delayed until a job may be ready or a reservation is about to expire. The response repeats
+    /// `number`.
     Poll {
         number: u64,
         tubes: Vec<trellis_types::TubeName>,
@@ -77,7 +78,8 @@ pub(crate) enum RouterInput {
     Disconnected,
     /// The connection from a proxy has broken, and the home session is about to end.
     ProxyLost,
-    /// An event from a group session. The number distinguishes that session from earlier ones in the same group.
+    /// An event from a group session. The number distinguishes that session from earlier ones in
+    /// the same group.
     Group(GroupId, u64, GroupEvent),
 }
 

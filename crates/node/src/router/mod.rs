@@ -1,21 +1,22 @@
-//! The router of one client connection in a sharded cluster. It makes the client's sessions in several groups behave
-//! like one session on one server. [`groups`](crate::groups) defines the terms *group*, *home group* and *group
-//! session*.
+//! The router of one client connection in a sharded cluster. It makes the client's sessions in
+//! several groups behave like one session on one server. [`groups`](crate::groups) defines the
+//! terms *group*, *home group* and *group session*.
 //!
-//! The router keeps the connection's state (used tube, watch list and reserved jobs) and a pipeline with one [`Slot`]
-//! per request. [`Router::drive`] starts the queued requests in order. Each is answered locally, sent to the group that
-//! owns its tube or job, sent to all groups, or run as a reserve across several groups. A group session replies in
-//! request order, so a queue of [`ExpectedReply`] per group matches replies to slots.
+//! The router keeps the connection's state (used tube, watch list and reserved jobs) and a pipeline
+//! with one [`Slot`] per request. [`Router::drive`] starts the queued requests in order. Each is
+//! answered locally, sent to the group that owns its tube or job, sent to all groups, or run as a
+//! reserve across several groups. A group session replies in request order, so a queue of
+//! [`ExpectedReply`] per group matches replies to slots.
 //!
 //! Invariants:
 //! - Replies reach the client in request order.
-//! - Consecutive commands for the same group are pipelined. A command for a different group waits for their replies,
-//!   because two logs have no common order.
-//! - A request that involves several groups, or changes the used tube or the watch list, starts only at the front of
-//!   the pipeline.
+//! - Consecutive commands for the same group are pipelined. A command for a different group waits
+//!   for their replies, because two logs have no common order.
+//! - A request that involves several groups, or changes the used tube or the watch list, starts
+//!   only at the front of the pipeline.
 //!
-//! The router does no I/O and reads no clock. Its caller passes in the time and runs the returned [`RouterAction`]s.
-//! See design 17.3 to 17.5.
+//! The router does no I/O and reads no clock. Its caller passes in the time and runs the returned
+//! [`RouterAction`]s. See design 17.3 to 17.5.
 
 mod confirm;
 mod drain;
@@ -54,8 +55,8 @@ pub(crate) use messages::{
     RouterInput,
 };
 
-/// How long `use`, `watch` and `ignore` wait for the tube's group to update the tube reference. It is also the delay
-/// before a lost session with tube references is reopened.
+/// How long `use`, `watch` and `ignore` wait for the tube's group to update the tube reference. It
+/// is also the delay before a lost session with tube references is reopened.
 const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before a command is retried because the routing table is changing or out of date.
@@ -89,20 +90,23 @@ pub(crate) struct Router {
     slots: VecDeque<Slot>,
     /// The total size of the requests in `slots`.
     bytes: usize,
-    /// The number of the first slot. Slots are numbered consecutively, so a number stays valid while the indexes shift.
+    /// The number of the first slot. Slots are numbered consecutively, so a number stays valid
+    /// while the indexes shift.
     first_number: u64,
     /// The open group sessions, each with the replies that are expected from it, in order.
     sessions: BTreeMap<GroupId, VecDeque<ExpectedReply>>,
-    /// The number of single-group commands that have been sent and not answered. All of them went to `active_group`.
+    /// The number of single-group commands that have been sent and not answered. All of them went
+    /// to `active_group`.
     in_flight: usize,
     active_group: GroupId,
-    /// The jobs that the client has reserved, according to the replies so far. Some of the reservations may have
-    /// expired.
+    /// The jobs that the client has reserved, according to the replies so far. Some of the
+    /// reservations may have expired.
     reserved_jobs: BTreeSet<JobId>,
-    /// The groups that failed to answer a poll, each with the time when it was marked or last polled. A reserve does
-    /// not wait for them if another group has a job.
+    /// The groups that failed to answer a poll, each with the time when it was marked or last
+    /// polled. A reserve does not wait for them if another group has a job.
     unresponsive: BTreeMap<GroupId, Instant>,
-    /// When to reopen the session in each unreachable group that owns a tube that the client uses or watches.
+    /// When to reopen the session in each unreachable group that owns a tube that the client uses
+    /// or watches.
     reopen_at: BTreeMap<GroupId, Instant>,
     /// The node is in drain mode (SIGUSR1) and rejects puts.
     pub(crate) draining: bool,
@@ -110,16 +114,19 @@ pub(crate) struct Router {
     has_hung_up: bool,
     /// All input from the client has been read.
     input_ended: bool,
-    /// Set after `quit`: the time at which the connection closes even if some group sessions have not ended.
+    /// Set after `quit`: the time at which the connection closes even if some group sessions have
+    /// not ended.
     quit_deadline: Option<Instant>,
-    /// Set when the node closes the home session gracefully. No further request starts, and the connection closes once
-    /// no reply is pending.
+    /// Set when the node closes the home session gracefully. No further request starts, and the
+    /// connection closes once no reply is pending.
     closing: Option<CloseReason>,
-    /// Set while the node drains: the time of the latest request or reply. Reserves are then not executed.
+    /// Set while the node drains: the time of the latest request or reply. Reserves are then not
+    /// executed.
     quiet_since: Option<Instant>,
     /// While the node drains: the number and time of the latest poll for the client's reservations.
     reservations_poll: Option<(u64, Instant)>,
-    /// The latest version of the routing table that is known to precede any attempt to resume this session.
+    /// The latest version of the routing table that is known to precede any attempt to resume this
+    /// session.
     fence_checked_version: u64,
     closed: bool,
     last_poll_number: u64,
@@ -136,7 +143,8 @@ struct Slot {
     started_at: Option<Instant>,
     /// When the request was last sent to a group.
     sent_at: Option<Instant>,
-    /// A change of the routing table interrupted this reserve. Its `TIMED_OUT` means that it must be routed again.
+    /// A change of the routing table interrupted this reserve. Its `TIMED_OUT` means that it must
+    /// be routed again.
     rerouted: bool,
 }
 
@@ -166,7 +174,8 @@ enum ExpectedReply {
     Reserve,
     /// One group's part of a combined reply.
     Part(u64),
-    /// The home group's confirmation that the session was not resumed before this version of the routing table.
+    /// The home group's confirmation that the session was not resumed before this version of the
+    /// routing table.
     FenceCheck(u64),
     /// A reply that nothing waits for.
     Discard,
@@ -187,7 +196,8 @@ enum Plan {
 }
 
 impl Slot {
-    /// Returns the time until which a `use`, `watch` or `ignore` waits for the tube's group to acknowledge it.
+    /// Returns the time until which a `use`, `watch` or `ignore` waits for the tube's group to
+    /// acknowledge it.
     fn reference_deadline(&self) -> Option<Instant> {
         let changes_reference = matches!(
             &self.request,
@@ -297,8 +307,9 @@ impl Router {
         self.input_ended = true;
     }
 
-    /// Whether the first request is waiting for a reply that the client must receive before a graceful close. Reserves
-    /// are excluded, because the connection would close while the client works on the job.
+    /// Whether the first request is waiting for a reply that the client must receive before a
+    /// graceful close. Reserves are excluded, because the connection would close while the client
+    /// works on the job.
     fn has_pending_reply(&self) -> bool {
         self.slots.front().is_some_and(|slot| match &slot.state {
             RouteState::Sent(group) => {

@@ -20,7 +20,8 @@ pub(super) struct MultiGroupReserve {
     pub(super) deadline: Option<Instant>,
     /// The result of each polled group, or `None` while it is outstanding.
     pub(super) results: BTreeMap<GroupId, Option<JobAvailability>>,
-    /// The groups that are not responding, and since when. The reserve proceeds without waiting for them.
+    /// The groups that are not responding, and since when. The reserve proceeds without waiting for
+    /// them.
     pub(super) unresponsive_since: BTreeMap<GroupId, Instant>,
     /// When the current round of polls started.
     pub(super) polled_at: Instant,

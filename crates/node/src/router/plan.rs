@@ -229,7 +229,8 @@ impl Router {
         }
     }
 
-    /// Attaches the used tube and `watched` to a command, because a group session does not keep them.
+    /// Attaches the used tube and `watched` to a command, because a group session does not keep
+    /// them.
     pub(super) fn with_tubes(
         &self,
         request: &SessionRequest,
@@ -259,7 +260,8 @@ fn with_remaining_timeout(slot: &Slot, now: Instant) -> SessionRequest {
     }
 }
 
-/// Whether a request may outlast the group timeout, because it is a reserve whose own timeout has not passed.
+/// Whether a request may outlast the group timeout, because it is a reserve whose own timeout has
+/// not passed.
 fn may_keep_waiting(request: &SessionRequest, waited: Duration) -> bool {
     let properties = request.properties();
     let has_time_left = |Seconds(timeout)| waited < Duration::from_secs(timeout.into());
@@ -274,8 +276,8 @@ fn timeout_reply(request: &SessionRequest) -> SessionReply {
     }
 }
 
-/// Whether the reply may report a tube as empty or missing, which is reliable only if it comes from the tube's current
-/// owner.
+/// Whether the reply may report a tube as empty or missing, which is reliable only if it comes from
+/// the tube's current owner.
 pub(super) fn reports_empty_tube(request: &SessionRequest, reply: &SessionReply) -> bool {
     request.properties().inspects_tube && reply.properties().may_report_empty
 }

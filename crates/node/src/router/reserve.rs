@@ -1,15 +1,18 @@
 //! A reserve that spans several groups.
 //!
-//! Blocking in all of them could reserve several jobs at once, so the router proceeds in three phases:
+//! Blocking in all of them could reserve several jobs at once, so the router proceeds in three
+//! phases:
 //!
 //! 1. *Polling*: it asks each group for its best ready job, without reserving it.
-//! 2. *Reserving*: it sends `reserve-with-timeout 0` to the group whose job is most urgent, or oldest among equals. If
-//!    another client was faster, it polls again.
-//! 3. *Waiting*: if no group has a job, it leaves a long poll in each, which returns when a job may be ready.
+//! 2. *Reserving*: it sends `reserve-with-timeout 0` to the group whose job is most urgent, or
+//!    oldest among equals. If another client was faster, it polls again.
+//! 3. *Waiting*: if no group has a job, it leaves a long poll in each, which returns when a job may
+//!    be ready.
 //!
-//! Only one group executes the reserve at a time, so it yields at most one job. A group that does not answer a poll
-//! delays the others by at most [`POLL_TIMEOUT`]. It may have a job, though, so a reserve that times out without its
-//! response gets `INTERNAL_ERROR` instead of `TIMED_OUT`. See design 17.4 and 17.5.
+//! Only one group executes the reserve at a time, so it yields at most one job. A group that does
+//! not answer a poll delays the others by at most [`POLL_TIMEOUT`]. It may have a job, though, so a
+//! reserve that times out without its response gets `INTERNAL_ERROR` instead of `TIMED_OUT`. See
+//! design 17.4 and 17.5.
 
 use std::{
     cmp::Reverse,
@@ -56,7 +59,8 @@ impl Router {
         self.poll_all(now);
     }
 
-    /// Polls all groups concurrently. Unresponsive groups are polled at most once per [`POLL_TIMEOUT`].
+    /// Polls all groups concurrently. Unresponsive groups are polled at most once per
+    /// [`POLL_TIMEOUT`].
     fn poll_all(&mut self, now: Instant) {
         self.last_poll_number += 1;
         let number = self.last_poll_number;
@@ -252,8 +256,8 @@ impl Router {
             return;
         };
         if groups.len() < 2 {
-            // Only one group is still involved, for example because the reservations in the others have ended. The
-            // reserve can block in that group's wait queue.
+            // Only one group is still involved, for example because the reservations in the others
+            // have ended. The reserve can block in that group's wait queue.
             if let Some(slot) = self.slots.front_mut() {
                 slot.state = RouteState::Queued(None);
             }

@@ -1,8 +1,8 @@
 //! Routes the writes of a session that `trellis proxy` can resume (ADR 0022).
 //!
-//! Only the home group has a record of the session, so only its writes are numbered. A write that may have gone to
-//! another group must not be repeated. The router that receives it again can rule that out only if the routing table is
-//! the one that the proxy knew at the first attempt.
+//! Only the home group has a record of the session, so only its writes are numbered. A write that
+//! may have gone to another group must not be repeated. The router that receives it again can rule
+//! that out only if the routing table is the one that the proxy knew at the first attempt.
 
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
@@ -26,8 +26,9 @@ impl Router {
         }
     }
 
-    /// Returns whether another group may have executed an earlier attempt of the write at `index`, which now belongs to
-    /// `group`. A reserve can always be repeated, because its effect ends with the session.
+    /// Returns whether another group may have executed an earlier attempt of the write at `index`,
+    /// which now belongs to `group`. A reserve can always be repeated, because its effect ends with
+    /// the session.
     pub(super) fn may_have_run_elsewhere(&self, index: usize, group: GroupId) -> bool {
         let slot = &self.slots[index];
         slot.tag.as_ref().is_some_and(|tag| tag.is_repeated)
@@ -35,11 +36,12 @@ impl Router {
             && (group != self.home || self.tag_of_rerouted(index).is_some())
     }
 
-    /// Returns whether the write at `index` may be sent to `group` now. If not, this starts the check that it needs.
+    /// Returns whether the write at `index` may be sent to `group` now. If not, this starts the
+    /// check that it needs.
     ///
-    /// The proxy may have resumed the session elsewhere and repeated the write under an older table, by which it
-    /// belonged to the home group. A numbered command without effect reveals that: the home group fences it, which
-    /// closes the connection.
+    /// The proxy may have resumed the session elsewhere and repeated the write under an older
+    /// table, by which it belonged to the home group. A numbered command without effect reveals
+    /// that: the home group fences it, which closes the connection.
     pub(super) fn check_fence(&mut self, index: usize, group: GroupId) -> bool {
         let version = self.table.version;
         if group == self.home
@@ -57,7 +59,8 @@ impl Router {
         false
     }
 
-    /// Returns the tag of the write at `index` if its route depends on the table, and the proxy knows an older one.
+    /// Returns the tag of the write at `index` if its route depends on the table, and the proxy
+    /// knows an older one.
     fn tag_of_rerouted(&self, index: usize) -> Option<&WriteTag> {
         let slot = &self.slots[index];
         let names_tube = slot.request.properties().writes_tube;

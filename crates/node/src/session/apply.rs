@@ -30,7 +30,8 @@ pub(crate) struct AppliedEntry<'a> {
 }
 
 impl SessionTable {
-    /// Processes the events of one entry, then drives the affected sessions. Entries must be passed in log order.
+    /// Processes the events of one entry, then drives the affected sessions. Entries must be passed
+    /// in log order.
     pub(crate) fn on_entry_applied(&mut self, events: &[Event], entry: &AppliedEntry<'_>) {
         let now = entry.now;
         self.sync_feature_level(entry.machine);
@@ -276,7 +277,8 @@ impl SessionTable {
     }
 }
 
-/// Returns whether a reply gives the client a job or message, and is therefore subject to the delivery lease.
+/// Returns whether a reply gives the client a job or message, and is therefore subject to the
+/// delivery lease.
 #[deny(
     clippy::wildcard_enum_match_arm,
     clippy::match_wildcard_for_single_variants
@@ -310,8 +312,8 @@ fn delivers_jobs(command_reply: &CommandReply) -> bool {
     }
 }
 
-/// Returns the queue of the messages that a reply leases, if any. The holder of a leased message is the default session
-/// ID.
+/// Returns the queue of the messages that a reply leases, if any. The holder of a leased message is
+/// the default session ID.
 fn leased_queue(command_reply: &CommandReply, machine: &Machine) -> Option<TubeName> {
     let CommandReply::Managed(managed) = command_reply else {
         return None;

@@ -1,9 +1,9 @@
 //! Groups an incarnation's commands into batches, and keeps each batch until it is applied.
 //!
-//! An unsent batch can still grow or lose commands. Sending it fixes its bytes and assigns the sequence number by which
-//! the state machine recognizes duplicates. Each batch also has a local ID from its creation, so that sessions can
-//! refer to it before it is sent. A batch that is withdrawn entirely therefore leaves no gap in the sequence numbers.
-//! See design 5.1 and 5.2.
+//! An unsent batch can still grow or lose commands. Sending it fixes its bytes and assigns the
+//! sequence number by which the state machine recognizes duplicates. Each batch also has a local ID
+//! from its creation, so that sessions can refer to it before it is sent. A batch that is withdrawn
+//! entirely therefore leaves no gap in the sequence numbers. See design 5.1 and 5.2.
 
 #[cfg(feature = "model")]
 mod model;
@@ -17,14 +17,14 @@ use trellis_types::{ConnectionId, IncarnationId, TubeName, limits};
 
 use crate::concurrency::Concurrency;
 
-/// Describes one item of a batch, so that its result can be dispatched when the batch is applied. All variants except
-/// `Request` are *internal* items, which the node generates itself.
+/// Describes one item of a batch, so that its result can be dispatched when the batch is applied.
+/// All variants except `Request` are *internal* items, which the node generates itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum PendingItem {
     /// A client's request, identified by its session and slot number.
     Request { connection: ConnectionId, slot: u64 },
-    /// Sets or clears the incarnation's reference to a tube. `waiter` is the session and slot of a request that waits
-    /// for it.
+    /// Sets or clears the incarnation's reference to a tube. `waiter` is the session and slot of a
+    /// request that waits for it.
     TubeRef {
         tube: TubeName,
         set: bool,
@@ -82,8 +82,8 @@ pub(crate) struct BatchQueue {
     last_seq: u64,
     /// No batch up to this ID is still unsent.
     last_sent_id: u64,
-    /// The items that wait for a batch that is sent anyway. Each session adds at most one, after a batch of its own, so
-    /// their number stays near the connection limit.
+    /// The items that wait for a batch that is sent anyway. Each session adds at most one, after a
+    /// batch of its own, so their number stays near the connection limit.
     deferred: Vec<PendingItem>,
     deferred_seen_at: Option<Instant>,
     pub(crate) concurrency: Concurrency,
@@ -98,7 +98,8 @@ impl BatchQueue {
         }
     }
 
-    /// Adds an item to the newest unsent batch, or to a new one if it does not fit. Returns the batch's ID.
+    /// Adds an item to the newest unsent batch, or to a new one if it does not fit. Returns the
+    /// batch's ID.
     pub(crate) fn push(
         &mut self,
         item: &BatchItem,
@@ -126,7 +127,8 @@ impl BatchQueue {
         self.deferred.push(pending);
     }
 
-    /// Returns the `now` of the first call that found the current deferred items, or `None` if there are none.
+    /// Returns the `now` of the first call that found the current deferred items, or `None` if
+    /// there are none.
     pub(crate) fn deferred_since(&mut self, now: Instant) -> Option<Instant> {
         (!self.deferred.is_empty()).then(|| *self.deferred_seen_at.get_or_insert(now))
     }
@@ -143,8 +145,8 @@ impl BatchQueue {
 
     /// Returns whether sending must wait until a batch in flight is applied.
     ///
-    /// That is so at the limit of batches in flight. It is also so if the only unsent batch is small and has fewer
-    /// commands than are in flight, because letting it grow saves commits.
+    /// That is so at the limit of batches in flight. It is also so if the only unsent batch is
+    /// small and has fewer commands than are in flight, because letting it grow saves commits.
     pub(crate) fn must_wait_for_inflight(&self) -> bool {
         let full = self.inflight.len() >= limits::BATCHES_IN_FLIGHT_MAX;
         full || (self.unsent.len() < 2
@@ -186,11 +188,11 @@ impl BatchQueue {
         self.inflight.back()
     }
 
-    /// Encodes the unsent batches again, dropping the requests for which `command_for` returns `None`. Returns the
-    /// budget bytes that this frees.
+    /// Encodes the unsent batches again, dropping the requests for which `command_for` returns
+    /// `None`. Returns the budget bytes that this frees.
     ///
-    /// `command_for` receives the batch ID, session and slot number. The remaining items stay in their batches, because
-    /// the commands after a reserve must not be separated from it.
+    /// `command_for` receives the batch ID, session and slot number. The remaining items stay in
+    /// their batches, because the commands after a reserve must not be separated from it.
     pub(crate) fn rebuild_unsent(
         &mut self,
         mut command_for: impl FnMut(u64, ConnectionId, u64) -> Option<(Command, Option<Instant>, usize)>,
@@ -238,7 +240,8 @@ impl BatchQueue {
                 .sum::<usize>()
     }
 
-    /// Discards all batches and restarts the sequence numbers for a new incarnation. Local IDs keep increasing.
+    /// Discards all batches and restarts the sequence numbers for a new incarnation. Local IDs keep
+    /// increasing.
     pub(crate) fn reset(&mut self) {
         self.unsent.clear();
         self.inflight.clear();

@@ -1,8 +1,8 @@
 //! Defers the cleanup that no client is waiting for, so that it needs no log entry of its own.
 //!
-//! There are two kinds: clearing an [idle tube reference](super::tube_refs), and closing a session without jobs, of
-//! which the state machine remembers only the worker's address. Such a close joins the node's next batch. Whatever is
-//! left after [`IDLE_TIMEOUT`] is submitted.
+//! There are two kinds: clearing an [idle tube reference](super::tube_refs), and closing a session
+//! without jobs, of which the state machine remembers only the worker's address. Such a close joins
+//! the node's next batch. Whatever is left after [`IDLE_TIMEOUT`] is submitted.
 
 use std::time::Instant;
 
@@ -59,12 +59,14 @@ impl SessionTable {
         self.wake_forwarder_if_ready();
     }
 
-    /// Returns whether the close of `session` changes no job and ends no wait, so that it can be deferred.
+    /// Returns whether the close of `session` changes no job and ends no wait, so that it can be
+    /// deferred.
     pub(super) fn may_defer_close(&self, session: &SessionState) -> bool {
         self.defers_cleanup() && session.is_known_idle()
     }
 
-    /// Records that `tube` is paused. Its pause must end when its last user leaves, so its reference is not kept.
+    /// Records that `tube` is paused. Its pause must end when its last user leaves, so its
+    /// reference is not kept.
     pub(crate) fn on_tube_paused(&mut self, tube: &TubeName) {
         self.outbound.tubes.on_paused(tube);
         self.outbound.clear_idle_ref(tube);

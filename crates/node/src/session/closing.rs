@@ -1,9 +1,9 @@
 //! Tracks sessions that have ended locally, until their `CloseSession` command is applied.
 //!
-//! Until then, the state machine still treats their jobs as reserved. A zero-timeout reserve on this node therefore
-//! waits for those jobs to be released before it reports `TIMED_OUT`. A connection that sent `quit` is closed only
-//! after the release, so that the client then finds the jobs through any node. Both waits are limited by
-//! `commit_timeout`. See design 6.4.
+//! Until then, the state machine still treats their jobs as reserved. A zero-timeout reserve on
+//! this node therefore waits for those jobs to be released before it reports `TIMED_OUT`. A
+//! connection that sent `quit` is closed only after the release, so that the client then finds the
+//! jobs through any node. Both waits are limited by `commit_timeout`. See design 6.4.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,17 +1,18 @@
 //! The node's side of delivery leases, which limit the reservations that it may report to clients.
 //!
-//! When the leader suspends an unresponsive node, it revokes the reservations made after that node's lease expired, on
-//! the assumption that no client has seen them. The node makes this true: it withholds a reply that delivers a job
-//! until its lease covers the term and timestamp of the entry that reserved the job. The leader's pings extend the
-//! lease. No local clock is involved. Below feature level 2, nothing is revoked or withheld.
+//! When the leader suspends an unresponsive node, it revokes the reservations made after that
+//! node's lease expired, on the assumption that no client has seen them. The node makes this true:
+//! it withholds a reply that delivers a job until its lease covers the term and timestamp of the
+//! entry that reserved the job. The leader's pings extend the lease. No local clock is involved.
+//! Below feature level 2, nothing is revoked or withheld.
 //!
 //! The leader's side is in `leader/leases.rs`. See design 7.9 and ADR 0008.
 
 use trellis_queue::Machine;
 use trellis_types::{ConnectionId, Timestamp};
 
-/// Permission to report the reservations made by entries up to `term` and up to the cluster time `expiry`. The leader
-/// may revoke later reservations until it extends the lease.
+/// Permission to report the reservations made by entries up to `term` and up to the cluster time
+/// `expiry`. The leader may revoke later reservations until it extends the lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct DeliveryLease {
     /// The term of the leader that granted the lease.
@@ -51,7 +52,8 @@ impl DeliveryState {
         self.next_sequence = machine.next_sequence();
     }
 
-    /// Returns the lease that the latest entry's reservations require, or `None` if they may be reported now.
+    /// Returns the lease that the latest entry's reservations require, or `None` if they may be
+    /// reported now.
     pub(super) fn missing_lease(&self) -> Option<DeliveryLease> {
         (!self.covers(self.required)).then_some(self.required)
     }
@@ -60,8 +62,8 @@ impl DeliveryState {
         required.term <= self.lease.term && required.expiry <= self.lease.expiry
     }
 
-    /// Returns whether the lease is still running at the cluster time `now`. The leader cannot have suspended the node
-    /// before it ends.
+    /// Returns whether the lease is still running at the cluster time `now`. The leader cannot have
+    /// suspended the node before it ends.
     pub(super) fn is_running(&self, now: Timestamp) -> bool {
         now < self.lease.expiry
     }

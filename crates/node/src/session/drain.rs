@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl SessionTable {
-    /// Starts a drain, or continues the current one, and returns it. Blocked reserves are canceled and new ones are
-    /// refused, except in routed sessions, whose router does that.
+    /// Starts a drain, or continues the current one, and returns it. Blocked reserves are canceled
+    /// and new ones are refused, except in routed sessions, whose router does that.
     pub(crate) fn begin_drain(&mut self, now: Instant) -> ClientDrain {
         let drain = *self
             .drain
@@ -56,8 +56,8 @@ impl SessionTable {
             .any(|session| session.kind == SessionKind::Routed)
     }
 
-    /// Applies the drain rules to one session, and returns whether the drain must keep waiting for it. The caller must
-    /// have read `has_jobs` after `now`.
+    /// Applies the drain rules to one session, and returns whether the drain must keep waiting for
+    /// it. The caller must have read `has_jobs` after `now`.
     pub(crate) fn advance_drain(&mut self, id: ConnectionId, has_jobs: bool, now: Instant) -> bool {
         let (Some(drain), Some(session)) = (self.drain, self.sessions.get_mut(&id)) else {
             return false;
@@ -65,7 +65,8 @@ impl SessionTable {
         let kind = session.kind;
         match kind {
             SessionKind::Routed => return true,
-            // The remote router reconnects and repeats the unanswered requests, so its client notices nothing.
+            // The remote router reconnects and repeats the unanswered requests, so its client
+            // notices nothing.
             SessionKind::Remote if !has_jobs && !session.may_get_a_job(now) => {
                 self.close_gracefully(id, now);
                 return true;

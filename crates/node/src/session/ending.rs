@@ -1,4 +1,5 @@
-//! The ways in which a session ends, and what each means for its reservations (design 7.1 and 7.10).
+//! The ways in which a session ends, and what each means for its reservations (design 7.1 and
+//! 7.10).
 
 use std::time::Instant;
 
@@ -17,20 +18,22 @@ use crate::CloseReason;
 enum EndCause {
     /// The client sent `quit`, or disconnected during a shutdown. The reservations are released.
     Finished,
-    /// The connection ended without `quit`. The reservations are released, which counts as a failed delivery in a
-    /// managed queue.
+    /// The connection ended without `quit`. The reservations are released, which counts as a failed
+    /// delivery in a managed queue.
     Disconnected,
-    /// The client is not at fault and may still be working, so the reservations are orphaned where that is supported.
+    /// The client is not at fault and may still be working, so the reservations are orphaned where
+    /// that is supported.
     ByCluster,
-    /// The connection from a proxy broke. The reservations are orphaned briefly, so that the proxy can resume them.
+    /// The connection from a proxy broke. The reservations are orphaned briefly, so that the proxy
+    /// can resume them.
     Detached,
 }
 
 impl SessionTable {
     /// Ends the session of a client that has disconnected.
     ///
-    /// Its queued requests are dropped. Those that are already in a batch still run, unless [`Self::check_timeouts`]
-    /// rebuilds that batch before it is sent.
+    /// Its queued requests are dropped. Those that are already in a batch still run, unless
+    /// [`Self::check_timeouts`] rebuilds that batch before it is sent.
     pub(crate) fn disconnect(&mut self, id: ConnectionId) {
         let cause = if self.shutting_down {
             EndCause::Finished
@@ -57,7 +60,8 @@ impl SessionTable {
         self.end_session(id, Some(CloseReason::Fenced), EndCause::Detached);
     }
 
-    /// Ends a session. If there is a `reason`, the frontend receives it after the replies that are ready.
+    /// Ends a session. If there is a `reason`, the frontend receives it after the replies that are
+    /// ready.
     pub(crate) fn close(&mut self, id: ConnectionId, reason: Option<CloseReason>) {
         let cause = match reason {
             None | Some(CloseReason::Quit) => EndCause::Finished,
@@ -76,7 +80,8 @@ impl SessionTable {
         }
     }
 
-    /// Returns whether reservations are orphaned, rather than released, when the cluster ends a session.
+    /// Returns whether reservations are orphaned, rather than released, when the cluster ends a
+    /// session.
     pub(crate) fn orphans_reservations(&self) -> bool {
         self.outbound.has(Feature::OrphanedReservations) && self.orphan_ms > 0
     }
@@ -152,13 +157,14 @@ impl SessionTable {
         self.wake_forwarder_if_ready();
     }
 
-    /// Refuses new sessions, and closes each existing one once its requests are answered. Blocked reserves are aborted.
+    /// Refuses new sessions, and closes each existing one once its requests are answered. Blocked
+    /// reserves are aborted.
     pub(crate) fn begin_shutdown(&mut self, now: Instant) {
         self.shutting_down = true;
         self.stop_deferring_cleanup();
         let ids: Vec<ConnectionId> = self.sessions.keys().copied().collect();
-        // All waits must end before any reservation is released, or the closing sessions would receive each other's
-        // jobs.
+        // All waits must end before any reservation is released, or the closing sessions would
+        // receive each other's jobs.
         for id in &ids {
             self.mark_closing(*id);
         }
@@ -173,8 +179,8 @@ impl SessionTable {
         self.drive(id, now, None);
     }
 
-    /// Stops accepting the session's requests. If a reserve may be blocked, this closes the session or cancels the
-    /// reserve.
+    /// Stops accepting the session's requests. If a reserve may be blocked, this closes the session
+    /// or cancels the reserve.
     fn mark_closing(&mut self, id: ConnectionId) {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;

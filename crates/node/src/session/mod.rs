@@ -1,33 +1,38 @@
 //! Client sessions, and exactly-once submission of their commands.
 //!
-//! When a leader fails, a node cannot tell whether the commands that it sent were committed. Resending them could
-//! duplicate a `put`, and not resending them could lose one. Trellis resends them and removes the duplicates in the
-//! state machine:
+//! When a leader fails, a node cannot tell whether the commands that it sent were committed.
+//! Resending them could duplicate a `put`, and not resending them could lose one. Trellis resends
+//! them and removes the duplicates in the state machine:
 //!
-//! 1. [`SessionTable`] collects the commands of all local sessions into batches. A batch gets the next sequence number
-//!    of the node's *incarnation* when it is first sent. An incarnation lasts until the node restarts or fences itself.
-//!    Its ID contains an *epoch*, a counter on the node's disk, so no two incarnations share an ID.
-//! 2. The [forwarder](crate::tasks::forwarder) streams the batches to the leader. When a stream fails, the next one
-//!    starts by resending every unapplied batch.
-//! 3. The state machine stores each incarnation's last applied sequence number. It skips a batch that it has already
-//!    applied, and rejects one that would leave a gap or whose incarnation is not open.
-//! 4. The node builds its replies when it applies the batch itself. They never pass through the leader, so a change of
-//!    leader loses none.
+//! 1. [`SessionTable`] collects the commands of all local sessions into batches. A batch gets the
+//!    next sequence number of the node's *incarnation* when it is first sent. An incarnation lasts
+//!    until the node restarts or fences itself. Its ID contains an *epoch*, a counter on the node's
+//!    disk, so no two incarnations share an ID.
+//! 2. The [forwarder](crate::tasks::forwarder) streams the batches to the leader. When a stream
+//!    fails, the next one starts by resending every unapplied batch.
+//! 3. The state machine stores each incarnation's last applied sequence number. It skips a batch
+//!    that it has already applied, and rejects one that would leave a gap or whose incarnation is
+//!    not open.
+//! 4. The node builds its replies when it applies the batch itself. They never pass through the
+//!    leader, so a change of leader loses none.
 //!
-//! A command that is not applied within `commit_timeout` fails. If it is still unsent, it is withdrawn and has no
-//! effect. Otherwise its outcome is unknown, and its session is closed. If the node loses contact with the cluster, or
-//! installs a snapshot, which may cover the entries that carry its replies, it *fences* itself: it closes all sessions,
-//! discards its batches and opens a new incarnation. The guarantee ends with the session: a command that a client
-//! repeats after reconnecting is a new command.
+//! A command that is not applied within `commit_timeout` fails. If it is still unsent, it is
+//! withdrawn and has no effect. Otherwise its outcome is unknown, and its session is closed. If the
+//! node loses contact with the cluster, or installs a snapshot, which may cover the entries that
+//! carry its replies, it *fences* itself: it closes all sessions, discards its batches and opens a
+//! new incarnation. The guarantee ends with the session: a command that a client repeats after
+//! reconnecting is a new command.
 //!
 //! Invariants:
-//! - Once a batch is sent, its sequence number and bytes never change. Only unsent commands can be withdrawn.
+//! - Once a batch is sent, its sequence number and bytes never change. Only unsent commands can be
+//!   withdrawn.
 //! - A session receives its replies in request order.
-//! - While a reserve may block, its session submits no request in a later batch. The state machine skips the commands
-//!   after a blocked reserve, and a later batch could overtake them.
+//! - While a reserve may block, its session submits no request in a later batch. The state machine
+//!   skips the commands after a blocked reserve, and a later batch could overtake them.
 //!
-//! This module does no I/O and reads no clock. One mutex protects the table, and the caller executes the accumulated
-//! [`Effects`] after unlocking it. Lock order: state machine, then session table. See design 5 to 7 and 9.
+//! This module does no I/O and reads no clock. One mutex protects the table, and the caller
+//! executes the accumulated [`Effects`] after unlocking it. Lock order: state machine, then session
+//! table. See design 5 to 7 and 9.
 
 mod apply;
 mod batches;

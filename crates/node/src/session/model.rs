@@ -1,7 +1,8 @@
-//! Exposes the session table to the model checker, which clones it, hashes it and drives it step by step.
+//! Exposes the session table to the model checker, which clones it, hashes it and drives it step by
+//! step.
 //!
-//! Methods described as *mutations* break a rule of the design on purpose, to prove that the model checker detects the
-//! violation.
+//! Methods described as *mutations* break a rule of the design on purpose, to prove that the model
+//! checker detects the violation.
 
 mod output;
 
@@ -45,8 +46,8 @@ impl PendingPoll {
 
 /// The production session table, wrapped so that the model checker can clone and hash it.
 ///
-/// The only reads that it supports are polls and checks of a job's holder. Every `now` parameter is in milliseconds
-/// since a start time that all simulated nodes share.
+/// The only reads that it supports are polls and checks of a job's holder. Every `now` parameter is
+/// in milliseconds since a start time that all simulated nodes share.
 pub struct ModelSessionTable {
     table: SessionTable,
     start: Instant,
@@ -116,7 +117,8 @@ impl ModelSessionTable {
         self.claims.iter().map(|(_, job, holder)| (*job, *holder))
     }
 
-    /// Ends the wait of a claim: with `NOT_FOUND` if its holder exists, and otherwise by submitting it again.
+    /// Ends the wait of a claim: with `NOT_FOUND` if its holder exists, and otherwise by submitting
+    /// it again.
     pub fn resolve_claim(&mut self, index: usize, holder_exists: bool, now: u64) {
         let (read, ..) = self.claims.remove(index);
         let now = self.instant_at(now);
@@ -128,7 +130,8 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// Returns whether the node has an incarnation, and no poll or client output is waiting to be taken.
+    /// Returns whether the node has an incarnation, and no poll or client output is waiting to be
+    /// taken.
     pub fn is_quiescent(&self) -> bool {
         self.polls.is_empty()
             && self.current_incarnation().is_some()
@@ -205,7 +208,8 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// Processes the events of the entry that `machine` has just applied. `term` is the entry's term.
+    /// Processes the events of the entry that `machine` has just applied. `term` is the entry's
+    /// term.
     pub fn on_entry_applied(&mut self, events: &[Event], term: u64, machine: &Machine, now: u64) {
         let now = self.instant_at(now);
         let entry = apply::AppliedEntry {
@@ -289,8 +293,8 @@ impl ModelSessionTable {
         self.table.stream_resets()
     }
 
-    /// Submits each poll through the log if `machine` has a job ready for it or its session has reservations, as a real
-    /// node does. The other polls stay pending.
+    /// Submits each poll through the log if `machine` has a job ready for it or its session has
+    /// reservations, as a real node does. The other polls stay pending.
     pub fn submit_ready_polls(&mut self, machine: &Machine, now: u64) {
         let Some(incarnation) = self.open_incarnation() else {
             self.polls.clear();
@@ -326,8 +330,8 @@ impl ModelSessionTable {
         self.run_effects();
     }
 
-    /// Lists the open sessions, each with whether it is waiting only for a blocked reserve. The flag is `None` if the
-    /// session has no unanswered request.
+    /// Lists the open sessions, each with whether it is waiting only for a blocked reserve. The
+    /// flag is `None` if the session has no unanswered request.
     pub fn sessions(&self) -> impl Iterator<Item = (ConnectionId, Option<bool>)> + '_ {
         let sessions = self.table.sessions.iter();
         sessions.map(|(id, session)| (*id, session.is_only_blocked()))
@@ -349,7 +353,8 @@ impl ModelSessionTable {
         using + watching
     }
 
-    /// Hashes the state that determines the table's behavior in the model. Counters and metrics are excluded.
+    /// Hashes the state that determines the table's behavior in the model. Counters and metrics are
+    /// excluded.
     pub fn fingerprint(&self, hash: &mut impl Hasher) {
         let table = &self.table;
         (
@@ -378,7 +383,8 @@ impl ModelSessionTable {
         }
     }
 
-    /// Mutation: merges the batches in flight into one before they are resent, which changes their bytes.
+    /// Mutation: merges the batches in flight into one before they are resent, which changes their
+    /// bytes.
     pub fn rebatch_on_resend(&mut self) {
         let Some(incarnation) = self.open_incarnation() else {
             return;
@@ -451,7 +457,8 @@ impl Clone for ModelSessionTable {
         outbound.tubes = old.outbound.tubes.clone();
         outbound.level = old.outbound.level;
         outbound.budget.charge(old.outbound.batches.budget_bytes());
-        // A struct literal, so that a new field of the table does not compile until it is copied here.
+        // A struct literal, so that a new field of the table does not compile until it is copied
+        // here.
         copy.table = SessionTable {
             phase: old.phase,
             sessions,

@@ -53,8 +53,8 @@ impl Outbound {
         }
     }
 
-    /// Submits a command that sets or clears this incarnation's reference to `tube`, and returns its batch's ID.
-    /// `waiter` is the session and slot of a request that waits for it.
+    /// Submits a command that sets or clears this incarnation's reference to `tube`, and returns
+    /// its batch's ID. `waiter` is the session and slot of a request that waits for it.
     pub(crate) fn submit_tube_ref(
         &mut self,
         tube: TubeName,
@@ -68,8 +68,8 @@ impl Outbound {
         self.push(&internal_item(&pending), pending, waiting_since, bytes)
     }
 
-    /// Removes one session's reference to a tube. Removing the last one clears the replicated reference, unless that
-    /// is kept for later sessions.
+    /// Removes one session's reference to a tube. Removing the last one clears the replicated
+    /// reference, unless that is kept for later sessions.
     pub(crate) fn remove_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         if self.tubes.remove(tube, kind) {
             self.submit_tube_ref(tube.clone(), false, None, None);
@@ -83,8 +83,8 @@ impl Outbound {
         }
     }
 
-    /// Like [`Self::remove_tube_ref`], for a session that the cluster has ended. Its client is expected to reconnect,
-    /// so the tube's pause is kept if the feature level allows it.
+    /// Like [`Self::remove_tube_ref`], for a session that the cluster has ended. Its client is
+    /// expected to reconnect, so the tube's pause is kept if the feature level allows it.
     pub(crate) fn abandon_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         if !(self.tubes.remove(tube, kind) || self.tubes.stop_keeping(tube)) {
             return;
@@ -97,7 +97,8 @@ impl Outbound {
         self.submit_tube_ref(tube.clone(), false, None, None);
     }
 
-    /// Undoes [`Self::remove_tube_ref`], and sets the replicated reference again if it may have been cleared.
+    /// Undoes [`Self::remove_tube_ref`], and sets the replicated reference again if it may have
+    /// been cleared.
     pub(crate) fn restore_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind) {
         self.tubes.add(tube, kind);
         if !self.tubes.is_confirmed(tube) {

@@ -18,8 +18,8 @@ impl SessionTable {
         }
     }
 
-    /// Submits a command through the log, because its read cannot answer it. For a poll, a job is ready or the session
-    /// has reservations. For a `pause-tube`, the tube may be in use.
+    /// Submits a command through the log, because its read cannot answer it. For a poll, a job is
+    /// ready or the session has reservations. For a `pause-tube`, the tube may be in use.
     pub(crate) fn submit_after_read(&mut self, read: &PendingRead, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&read.connection)
             && let Some(index) = session.slot_index(read.slot)

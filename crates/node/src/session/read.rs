@@ -17,8 +17,8 @@ pub(crate) struct PendingRead {
 /// What a read looks up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadQuery {
-    /// Whether these tubes have no job for a zero-timeout reserve or pull. If so, the request needs no log entry
-    /// (design 6.2).
+    /// Whether these tubes have no job for a zero-timeout reserve or pull. If so, the request needs
+    /// no log entry (design 6.2).
     Poll(Vec<TubeName>),
     Peek(JobId),
     PeekReady(TubeName),
@@ -30,12 +30,14 @@ pub(crate) enum ReadQuery {
     ListTubes,
     /// Whether the tube of a `pause-tube` is unused. If it is not, the command is submitted.
     BeforePause(TubeName),
-    /// Whether the session that has reserved this job still exists. If it does not, the claim is submitted again.
+    /// Whether the session that has reserved this job still exists. If it does not, the claim is
+    /// submitted again.
     Holder(JobId, SessionId),
 }
 
 impl ReadQuery {
-    /// Returns whether this read decides the outcome of a command. It then needs a read index even if reads are local.
+    /// Returns whether this read decides the outcome of a command. It then needs a read index even
+    /// if reads are local.
     pub(crate) fn is_for_command(&self) -> bool {
         matches!(self, Self::Poll(_) | Self::BeforePause(_))
     }

@@ -1,4 +1,5 @@
-//! [`SessionTable`]: opens sessions, drives their pipelines, and hands their batches to the forwarder.
+//! [`SessionTable`]: opens sessions, drives their pipelines, and hands their batches to the
+//! forwarder.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -22,7 +23,8 @@ use crate::{
     reply_queue::ReplyQueue, request::RequestStats,
 };
 
-/// The reply queue of a client that sent `quit` and is waiting for the close, and the time at which it began to wait.
+/// The reply queue of a client that sent `quit` and is waiting for the close, and the time at which
+/// it began to wait.
 type PendingQuit = Option<(Arc<ReplyQueue>, Instant)>;
 
 /// The sessions whose `CloseSession` command is not applied yet.
@@ -47,39 +49,46 @@ pub(crate) struct SessionTable {
     pub(crate) outbound: Outbound,
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
-    /// The queues in which a pull leased messages that its client never received, because the session ended first. They
-    /// stay here until they are reported as incidents (ADR 0015).
+    /// The queues in which a pull leased messages that its client never received, because the
+    /// session ended first. They stay here until they are reported as incidents (ADR 0015).
     pub(crate) undelivered_message_queues: BTreeSet<TubeName>,
-    /// beanstalkd's drain mode (SIGUSR1), in which puts get `DRAINING`. It is independent of `drain`.
+    /// beanstalkd's drain mode (SIGUSR1), in which puts get `DRAINING`. It is independent of
+    /// `drain`.
     pub(crate) drain_mode: bool,
     /// A copy of the replicated flag that makes all nodes refuse puts while disk space is low.
     pub(crate) puts_refused: bool,
-    /// No new sessions are accepted, and each existing one closes once its submitted commands are answered.
+    /// No new sessions are accepted, and each existing one closes once its submitted commands are
+    /// answered.
     pub(super) shutting_down: bool,
     /// Set once the node starts to disconnect its clients gradually.
     pub(super) drain: Option<ClientDrain>,
-    /// The drain has reached the stage at which new beanstalkd connections and new pulls are refused.
+    /// The drain has reached the stage at which new beanstalkd connections and new pulls are
+    /// refused.
     pub(crate) refuses_clients: bool,
-    /// How long reservations stay orphaned when this node ends a session through no fault of its client (ADR 0021).
+    /// How long reservations stay orphaned when this node ends a session through no fault of its
+    /// client (ADR 0021).
     pub(crate) orphan_ms: u64,
     pub(super) commit_timeout: Duration,
     pub(super) connections_max: usize,
     /// The number of HTTP, SQS and webhook sessions. They do not count toward `connections_max`.
     pub(super) api_sessions: usize,
-    /// The number of sessions for clients of other Raft groups. They do not count toward `connections_max`.
+    /// The number of sessions for clients of other Raft groups. They do not count toward
+    /// `connections_max`.
     pub(super) remote_sessions: usize,
     /// The start time, session and slot number of each pending read, for the commit timeout.
     pub(super) active_reads: VecDeque<(Instant, ConnectionId, u64)>,
-    /// When a batch of another node, or a local command other than a kick chunk, was last applied. A large kick is
-    /// throttled only while this is recent.
+    /// When a batch of another node, or a local command other than a kick chunk, was last applied.
+    /// A large kick is throttled only while this is recent.
     pub(super) last_other_work: Option<Instant>,
-    /// The sessions whose kick is pausing between two chunks, each with the time at which it may continue.
+    /// The sessions whose kick is pausing between two chunks, each with the time at which it may
+    /// continue.
     pub(super) throttled_kicks: Vec<(Instant, ConnectionId)>,
     /// The sessions to drive once all events of the current entry are processed.
     pub(super) dirty_sessions: Vec<ConnectionId>,
     pub(super) delivery: DeliveryState,
     pub(super) pending_closes: PendingCloses,
-    /// Incremented on fencing and on a gap in the batch sequence numbers. The forwarder then closes its stream.
+    /// Incremented on fencing and on a gap in the batch sequence numbers. The forwarder then closes
+    /// its stream.
     pub(super) stream_resets: u64,
     /// The forwarder found nothing to send, and must be woken when a batch is ready.
     pub(super) forwarder_idle: bool,
@@ -134,7 +143,8 @@ impl SessionTable {
         std::mem::take(&mut self.effects)
     }
 
-    /// Starts a new incarnation, whose epoch the caller has synced to disk. The forwarder asks the leader to open it.
+    /// Starts a new incarnation, whose epoch the caller has synced to disk. The forwarder asks the
+    /// leader to open it.
     pub(crate) fn begin_opening(&mut self, incarnation: IncarnationId) {
         self.set_phase(Phase::Opening(incarnation));
         self.outbound.reset();
@@ -174,8 +184,8 @@ impl SessionTable {
         }
     }
 
-    /// Closes all sessions and gives up the incarnation. Batches in flight may still be applied, but nobody receives
-    /// their replies.
+    /// Closes all sessions and gives up the incarnation. Batches in flight may still be applied,
+    /// but nobody receives their replies.
     pub(crate) fn fence(&mut self, reason: CloseReason) {
         if self.phase == Phase::Fenced {
             return;
@@ -207,8 +217,8 @@ impl SessionTable {
 
     /// Returns whether a new session of this kind must be refused.
     ///
-    /// Remote sessions are refused as soon as a drain starts, because their routers switch to another node without
-    /// waiting for a load balancer.
+    /// Remote sessions are refused as soon as a drain starts, because their routers switch to
+    /// another node without waiting for a load balancer.
     pub(super) fn refuses_new(&self, kind: SessionKind) -> bool {
         let is_draining = match kind {
             SessionKind::Beanstalk | SessionKind::Routed => self.refuses_clients,
@@ -218,7 +228,8 @@ impl SessionTable {
         is_draining || self.shutting_down || !matches!(self.phase, Phase::Open(_))
     }
 
-    /// Returns whether the session's incarnation is this node's current one, and whether the session is open.
+    /// Returns whether the session's incarnation is this node's current one, and whether the
+    /// session is open.
     pub(crate) fn has_session(&self, session: SessionId) -> (bool, bool) {
         let has_incarnation = matches!(self.phase, Phase::Open(current) | Phase::Opening(current) if current == session.incarnation);
         (
@@ -227,8 +238,8 @@ impl SessionTable {
         )
     }
 
-    /// Opens a session, which counts toward the limit for its `kind`. A plain beanstalkd session starts out using and
-    /// watching `default`; the others have no tube references.
+    /// Opens a session, which counts toward the limit for its `kind`. A plain beanstalkd session
+    /// starts out using and watching `default`; the others have no tube references.
     pub(crate) fn open_session(
         &mut self,
         kind: SessionKind,
@@ -279,8 +290,8 @@ impl SessionTable {
         }
     }
 
-    /// Ends a blocked reserve at the request of the client's router, and keeps the session's other pending reserves
-    /// from blocking. The session stays open.
+    /// Ends a blocked reserve at the request of the client's router, and keeps the session's other
+    /// pending reserves from blocking. The session stays open.
     pub(crate) fn cancel_wait(&mut self, id: ConnectionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.cancel_wait(&mut self.outbound);
@@ -289,8 +300,8 @@ impl SessionTable {
         }
     }
 
-    /// Queues a session's requests in order, submits as many as possible, and leaves `requests` empty. Requests for a
-    /// session that has ended are dropped.
+    /// Queues a session's requests in order, submits as many as possible, and leaves `requests`
+    /// empty. Requests for a session that has ended are dropped.
     pub(crate) fn submit(
         &mut self,
         id: ConnectionId,
@@ -309,8 +320,8 @@ impl SessionTable {
         }
     }
 
-    /// Handles a half-close that was detected before all of the client's input was read. The session's reserves no
-    /// longer block.
+    /// Handles a half-close that was detected before all of the client's input was read. The
+    /// session's reserves no longer block.
     pub(crate) fn on_hang_up(&mut self, id: ConnectionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id)
             && !session.has_hung_up
@@ -320,7 +331,8 @@ impl SessionTable {
         }
     }
 
-    /// Handles the end of the client's input. The session closes once all its requests are answered.
+    /// Handles the end of the client's input. The session closes once all its requests are
+    /// answered.
     pub(crate) fn on_input_ended(&mut self, id: ConnectionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id)
             && !session.input_ended
@@ -335,8 +347,8 @@ impl SessionTable {
 
     /// Advances a session as far as possible, queues its replies, and closes it if it is finished.
     ///
-    /// If `timeout_cutoff` is set, requests that have been waiting since then or longer fail instead of being
-    /// submitted.
+    /// If `timeout_cutoff` is set, requests that have been waiting since then or longer fail
+    /// instead of being submitted.
     pub(super) fn drive(
         &mut self,
         id: ConnectionId,
@@ -413,8 +425,8 @@ impl SessionTable {
         }
     }
 
-    /// Returns whether a session may be waiting for a reply. A node with many sessions is assumed to have one, because
-    /// this is called often and must be cheap.
+    /// Returns whether a session may be waiting for a reply. A node with many sessions is assumed
+    /// to have one, because this is called often and must be cheap.
     pub(crate) fn may_have_waiting_client(&self) -> bool {
         const SESSIONS_SCANNED_MAX: usize = 64;
         !self.outbound.batches.inflight.is_empty()
@@ -435,7 +447,8 @@ impl SessionTable {
         }
     }
 
-    /// Returns the next batch to send and its sequence number, neither of which can change afterwards.
+    /// Returns the next batch to send and its sequence number, neither of which can change
+    /// afterwards.
     ///
     /// Returns `None` if no batch may be sent now. The forwarder is then woken when one is ready.
     pub(crate) fn send_next(&mut self, incarnation: IncarnationId) -> Option<(u64, Bytes)> {

@@ -1,12 +1,14 @@
-//! Fails requests that have waited longer than `commit_timeout`, usually because there is no majority (design 9).
+//! Fails requests that have waited longer than `commit_timeout`, usually because there is no
+//! majority (design 9).
 //!
 //! - A command in an unsent batch is withdrawn. It has no effect, and the session stays open.
-//! - A command that a leader may have received has an unknown outcome, so its session is closed. The batch is still
-//!   resent.
+//! - A command that a leader may have received has an unknown outcome, so its session is closed.
+//!   The batch is still resent.
 //! - A read fails, and the session stays open.
 //! - A blocked reserve, or a reply that is waiting for the delivery lease, is not affected.
 //!
-//! A resumable session is closed instead of getting an error, so that its proxy tries another node (ADR 0022).
+//! A resumable session is closed instead of getting an error, so that its proxy tries another node
+//! (ADR 0022).
 
 use std::time::Instant;
 
@@ -20,8 +22,8 @@ use super::{
 use crate::{CloseReason, SessionReply};
 
 impl SessionTable {
-    /// Fails the requests that have timed out at `now`, and closes connections that have waited too long after `quit`.
-    /// It also submits overdue cleanup.
+    /// Fails the requests that have timed out at `now`, and closes connections that have waited too
+    /// long after `quit`. It also submits overdue cleanup.
     pub(crate) fn check_timeouts(&mut self, now: Instant) {
         self.submit_overdue_cleanup(now);
         let Some(cutoff) = now.checked_sub(self.commit_timeout) else {
@@ -64,14 +66,15 @@ impl SessionTable {
             match session.first_timed_out(cutoff, &self.outbound.batches) {
                 TimedOutRequest::None => {}
                 TimedOutRequest::Read if session.slots[0].holder.is_some() => {
-                    // This is a claim, and the log has already shown that another session had the job.
+                    // This is a claim, and the log has already shown that another session had the
+                    // job.
                     session.slots[0].state = RequestState::Done(SessionReply::NotFound);
                     to_drive.push(id);
                 }
                 _ if session.is_resumable => self.close(id, Some(CloseReason::OutcomeUnknown)),
                 TimedOutRequest::Sent(index) => {
-                    // An API session gets only the close reason, because its frontend takes `InternalError` to mean
-                    // that the command had no effect.
+                    // An API session gets only the close reason, because its frontend takes
+                    // `InternalError` to mean that the command had no effect.
                     if session.kind != SessionKind::Api {
                         session.slots[index].state =
                             RequestState::Done(SessionReply::InternalError);
@@ -91,7 +94,8 @@ impl SessionTable {
             }
         }
         for batch in &mut self.outbound.batches.inflight {
-            // The sessions with timed-out requests in this batch are closed, so only the remaining requests count.
+            // The sessions with timed-out requests in this batch are closed, so only the remaining
+            // requests count.
             if is_expired(batch.oldest_waiting_since) {
                 batch.oldest_waiting_since = None;
                 batch.oldest_waiting_since = oldest_waiting_since(&batch.items, &self.sessions);
@@ -101,9 +105,10 @@ impl SessionTable {
             let sessions = &self.sessions;
             let freed_bytes = self.outbound.batches.rebuild_unsent(|batch, id, slot| {
                 let Some(session) = sessions.get(&id) else {
-                    // The session has ended. Its command cannot be encoded again without the session's slot, so it is
-                    // dropped. That is intended: the command was never acknowledged, and a closed connection's
-                    // unanswered commands need not run (protocol 1.10).
+                    // The session has ended. Its command cannot be encoded again without the
+                    // session's slot, so it is dropped. That is intended: the command was never
+                    // acknowledged, and a closed connection's unanswered commands need not run
+                    // (protocol 1.10).
                     return None;
                 };
                 session.unsent_command(session.slot_index(slot)?, batch)
@@ -121,7 +126,8 @@ enum TimedOutRequest {
     None,
     /// The request at this index is in a batch that a leader may have received.
     Sent(usize),
-    /// The request at this index is in an unsent batch, so it and all later requests can be withdrawn.
+    /// The request at this index is in an unsent batch, so it and all later requests can be
+    /// withdrawn.
     Unsent(usize),
     Read,
 }

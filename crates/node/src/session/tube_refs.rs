@@ -1,12 +1,15 @@
-//! Counts the local references to tubes, so that `use`, `watch` and `ignore` rarely need a log entry.
+//! Counts the local references to tubes, so that `use`, `watch` and `ignore` rarely need a log
+//! entry.
 //!
-//! A tube exists while it has jobs or references. The state machine stores one reference per incarnation and tube. The
-//! node sets it when its first session starts to use or watch the tube. When the last one stops, the reference becomes
-//! *idle*. Web requests and workers with several queues return to the same tubes all the time, so the node keeps an
-//! idle reference for [`IDLE_TIMEOUT`] before it clears it. Reads hide the tubes that only idle references keep
+//! A tube exists while it has jobs or references. The state machine stores one reference per
+//! incarnation and tube. The node sets it when its first session starts to use or watch the tube.
+//! When the last one stops, the reference becomes *idle*. Web requests and workers with several
+//! queues return to the same tubes all the time, so the node keeps an idle reference for
+//! [`IDLE_TIMEOUT`] before it clears it. Reads hide the tubes that only idle references keep
 //! ([`crate::tasks::unused_tubes`]).
 //!
-//! A tube that is used again in time keeps its counters. In these cases, an idle reference is cleared at once:
+//! A tube that is used again in time keeps its counters. In these cases, an idle reference is
+//! cleared at once:
 //! - Below feature level 4, because nodes of earlier releases would list the tube.
 //! - If the tube was paused, because its pause must end with it.
 //! - If the cluster is short of tubes, because a new tube might be refused.
@@ -25,10 +28,12 @@ use trellis_types::TubeName;
 
 use crate::TubeRefChange;
 
-/// How long an idle reference is kept. It is several times the polling interval of common frameworks.
+/// How long an idle reference is kept. It is several times the polling interval of common
+/// frameworks.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of idle references per node. It bounds the message that lists them; further ones are cleared at once.
+/// The number of idle references per node. It bounds the message that lists them; further ones are
+/// cleared at once.
 pub(crate) const IDLE_REFS_MAX: usize = 1_024;
 
 /// The tubes that this node's sessions use or watch, and the state of their replicated references.
@@ -82,8 +87,8 @@ impl TubeRefKind {
 }
 
 impl TubeRefs {
-    /// Returns whether a `use` or `watch` of the tube can be answered at once. That requires a replicated reference
-    /// that no unapplied command could change.
+    /// Returns whether a `use` or `watch` of the tube can be answered at once. That requires a
+    /// replicated reference that no unapplied command could change.
     pub(crate) fn is_confirmed(&self, tube: &TubeName) -> bool {
         tube.is_default()
             || self
@@ -138,7 +143,8 @@ impl TubeRefs {
         idle.is_some_and(|idle| std::mem::take(&mut idle.is_kept))
     }
 
-    /// Returns the tubes whose references have been idle since a call at least [`IDLE_TIMEOUT`] ago.
+    /// Returns the tubes whose references have been idle since a call at least [`IDLE_TIMEOUT`]
+    /// ago.
     pub(crate) fn expired(&mut self, now: Instant) -> Vec<TubeName> {
         let expired = self.idle.iter_mut().filter_map(|(tube, idle)| {
             let seen_at = *idle.seen_at.get_or_insert(now);
@@ -147,7 +153,8 @@ impl TubeRefs {
         expired.collect()
     }
 
-    /// Returns the tubes with idle references, each with a number that changes if the reference is used again.
+    /// Returns the tubes with idle references, each with a number that changes if the reference is
+    /// used again.
     pub(crate) fn idle(&self) -> impl Iterator<Item = (&TubeName, u64)> {
         self.idle.iter().map(|(tube, idle)| (tube, idle.period))
     }
@@ -163,7 +170,8 @@ impl TubeRefs {
         self.tubes.entry(tube.clone()).or_default().unapplied += 1;
     }
 
-    /// Records that a command for the reference was applied. `referenced` is whether the reference is now set.
+    /// Records that a command for the reference was applied. `referenced` is whether the reference
+    /// is now set.
     pub(crate) fn on_applied(&mut self, tube: &TubeName, referenced: bool) {
         let Some(refs) = self.tubes.get_mut(tube) else {
             return;

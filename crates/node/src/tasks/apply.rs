@@ -12,12 +12,12 @@ use crate::{
     session::{AppliedEntry, Effects, Phase},
 };
 
-/// The data plane's [`ApplyObserver`]. It produces the replies to this node's own clients from the entries that the
-/// node applies (design 5.4).
+/// The data plane's [`ApplyObserver`]. It produces the replies to this node's own clients from the
+/// entries that the node applies (design 5.4).
 pub struct DataPlaneObserver {
     context: Arc<NodeContext>,
-    /// The effects of the current round of entries. They run when it ends, so that a connection gets one write per
-    /// round.
+    /// The effects of the current round of entries. They run when it ends, so that a connection
+    /// gets one write per round.
     effects: Effects,
     puts_refused: bool,
     level: u32,
@@ -33,8 +33,9 @@ impl DataPlaneObserver {
         }
     }
 
-    /// Copies the replicated "puts refused" flag to the session table, which then rejects puts locally. A put that only
-    /// the state machine rejected would still be written to the log, on disks that are short of space.
+    /// Copies the replicated "puts refused" flag to the session table, which then rejects puts
+    /// locally. A put that only the state machine rejected would still be written to the log, on
+    /// disks that are short of space.
     fn sync_puts_refused(&mut self, machine: &Machine) {
         let refused = machine.server().puts_refused;
         if refused != self.puts_refused {
@@ -51,8 +52,8 @@ impl DataPlaneObserver {
         }
     }
 
-    /// Publishes a changed routing table. When the first table arrives, the existing clients are disconnected, because
-    /// they have no router.
+    /// Publishes a changed routing table. When the first table arrives, the existing clients are
+    /// disconnected, because they have no router.
     fn sync_routing_table(&self, machine: &Machine) {
         if machine.routing_version() != self.context.sharding.version()
             && self.context.sharding.update_table(machine)
@@ -74,8 +75,8 @@ impl ApplyObserver for DataPlaneObserver {
         self.sync_puts_refused(machine);
         self.sync_feature_level(machine);
         self.sync_routing_table(machine);
-        // A starting node replays old entries, which must not be counted or logged again. It is neither the leader nor
-        // open at that point.
+        // A starting node replays old entries, which must not be counted or logged again. It is
+        // neither the leader nor open at that point.
         if (outcome.totals != Totals::default()
             || !outcome.timings.is_empty()
             || outcome.excused_deliveries > 0)
@@ -139,8 +140,9 @@ mod tests {
     use super::*;
     use crate::{CloseReason, DataPlane, NodeSettings, ServingState};
 
-    /// An entry's effects run at the end of its round. If they published the phase that was current when the entry was
-    /// applied, a node that was fenced in between would report that it is serving.
+    /// An entry's effects run at the end of its round. If they published the phase that was current
+    /// when the entry was applied, a node that was fenced in between would report that it is
+    /// serving.
     #[test]
     fn fencing_during_an_apply_round_is_not_undone_at_its_end() {
         let node = NodeId(1);

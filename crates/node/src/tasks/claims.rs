@@ -1,9 +1,10 @@
-//! Resolves a *claim*, such as `delete` or `touch`, of a job that a session on another node has reserved (ADR 0021).
+//! Resolves a *claim*, such as `delete` or `touch`, of a job that a session on another node has
+//! reserved (ADR 0021).
 //!
-//! When a node fails, client libraries reconnect to another one and repeat their command within milliseconds, before
-//! the cluster has noticed the failure. An immediate `NOT_FOUND` would make the job run twice. The command therefore
-//! waits until the holder's node confirms that the session exists, or the log shows that the holder is suspended or has
-//! lost the job.
+//! When a node fails, client libraries reconnect to another one and repeat their command within
+//! milliseconds, before the cluster has noticed the failure. An immediate `NOT_FOUND` would make
+//! the job run twice. The command therefore waits until the holder's node confirms that the session
+//! exists, or the log shows that the holder is suspended or has lost the job.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -20,8 +21,9 @@ use crate::{
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Replies `NOT_FOUND` once the holder is confirmed, or resubmits the claim once it is no longer the active holder. If
-/// neither happens within `commit_timeout`, the session table replies instead.
+/// Replies `NOT_FOUND` once the holder is confirmed, or resubmits the claim once it is no longer
+/// the active holder. If neither happens within `commit_timeout`, the session table replies
+/// instead.
 pub(super) async fn await_holder(
     context: Arc<NodeContext>,
     running: RunningParts,

@@ -1,8 +1,8 @@
 //! The tasks that open this node's incarnations and enforce its timeouts.
 //!
-//! A node that loses contact with the leader *fences* itself: it closes all its sessions before the node lease ends and
-//! the leader releases their reservations. It then increments its epoch on disk and opens a new incarnation. See design
-//! 7.2, 7.6 and 9.
+//! A node that loses contact with the leader *fences* itself: it closes all its sessions before the
+//! node lease ends and the leader releases their reservations. It then increments its epoch on disk
+//! and opens a new incarnation. See design 7.2, 7.6 and 9.
 
 use std::{
     io,
@@ -18,14 +18,15 @@ use crate::{CloseReason, context::NodeContext, session::Phase};
 
 /// How often timeouts are checked while batches or reads are pending.
 pub(crate) const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest interval between those checks while nothing is pending. A new command normally has seconds until it
-/// times out.
+/// The longest interval between those checks while nothing is pending. A new command normally has
+/// seconds until it times out.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The check for fencing is scheduled this long after its deadline, so that the deadline has passed when it runs.
+/// The check for fencing is scheduled this long after its deadline, so that the deadline has passed
+/// when it runs.
 const FENCE_SLACK: Duration = Duration::from_millis(10);
 
-/// Increments the epoch and begins to open a new incarnation whenever the node has none: at startup and after fencing.
-/// It does not do so while clients are blocked or the node is shutting down.
+/// Increments the epoch and begins to open a new incarnation whenever the node has none: at startup
+/// and after fencing. It does not do so while clients are blocked or the node is shutting down.
 pub(crate) async fn open_incarnations(
     context: Arc<NodeContext>,
     next_epoch: Arc<dyn Fn() -> io::Result<Epoch> + Send + Sync>,
@@ -63,8 +64,8 @@ pub(crate) async fn open_incarnations(
     }
 }
 
-/// Fences the node when it has lost contact with the leader, and fails requests that have exceeded `commit_timeout`. It
-/// also resumes throttled kicks and flushes the log of discarded messages.
+/// Fences the node when it has lost contact with the leader, and fails requests that have exceeded
+/// `commit_timeout`. It also resumes throttled kicks and flushes the log of discarded messages.
 pub(crate) async fn check_timeouts(context: Arc<NodeContext>) {
     let fence_after = context.settings.fence_after();
     // Even when idle, check often enough to notice a new command well before it times out.
@@ -109,8 +110,9 @@ pub(crate) async fn check_timeouts(context: Arc<NodeContext>) {
     }
 }
 
-/// Returns when to check for the fencing `deadline`, or `None` if the check at `checked_at` has already enforced it. A
-/// deadline stays in the past for a whole outage, and must not keep waking the task.
+/// Returns when to check for the fencing `deadline`, or `None` if the check at `checked_at` has
+/// already enforced it. A deadline stays in the past for a whole outage, and must not keep waking
+/// the task.
 fn next_fence_check(deadline: Instant, checked_at: Instant) -> Option<Instant> {
     (checked_at <= deadline).then(|| deadline + FENCE_SLACK)
 }

@@ -1,9 +1,9 @@
 //! The task that streams this node's batches to the current leader.
 //!
-//! A stream is bound to one leader, term and incarnation. It ends when any of them changes, on any error, or when the
-//! pings stop. The next stream starts by resending every batch that this node has not applied, and there is no other
-//! retransmission. The task also answers the leader's pings, which carry the cluster time and the delivery lease. See
-//! design 5.6.
+//! A stream is bound to one leader, term and incarnation. It ends when any of them changes, on any
+//! error, or when the pings stop. The next stream starts by resending every batch that this node
+//! has not applied, and there is no other retransmission. The task also answers the leader's pings,
+//! which carry the cluster time and the delivery lease. See design 5.6.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,17 +23,20 @@ use crate::{
     session::{DeliveryLease, Phase},
 };
 
-/// The capacity of a stream's outgoing channel. It holds all batches in flight, with space left for pongs.
+/// The capacity of a stream's outgoing channel. It holds all batches in flight, with space left for
+/// pongs.
 const UPSTREAM_MESSAGES_MAX: usize = 64;
 /// A stream is closed if no ping arrives within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// A ping proves that the leader is valid only if a majority acknowledged that leader within this time (design 7.5).
+/// A ping proves that the leader is valid only if a majority acknowledged that leader within this
+/// time (design 7.5).
 const QUORUM_AGE_MAX_MS: u64 = 1_000;
 
-/// Keeps a stream open to the leader while this node has an incarnation. Returns when consensus stops.
+/// Keeps a stream open to the leader while this node has an incarnation. Returns when consensus
+/// stops.
 pub(crate) async fn run_forwarder(
     context: Arc<NodeContext>,
     consensus: Consensus,
@@ -79,7 +82,8 @@ pub(crate) async fn run_forwarder(
     }
 }
 
-/// Returns the leader and its term, if a leader is known. The node ID is `None` if this node is the leader.
+/// Returns the leader and its term, if a leader is known. The node ID is `None` if this node is the
+/// leader.
 fn leader_and_term(role: Role) -> Option<(Option<NodeId>, u64)> {
     match role {
         Role::Leader { term } => Some((None, term)),
@@ -132,7 +136,8 @@ impl ForwardStream<'_> {
         received_ping
     }
 
-    /// Sends batches and answers pings until the stream must end. Returns whether any ping was received.
+    /// Sends batches and answers pings until the stream must end. Returns whether any ping was
+    /// received.
     async fn exchange(
         &self,
         upstream: &Upstream,
@@ -152,7 +157,8 @@ impl ForwardStream<'_> {
         let mut received_ping = false;
         // Only a ping extends this deadline. Sending batches does not.
         let mut ping_deadline = tokio::time::Instant::now() + PING_TIMEOUT;
-        // The delivery lease from the latest ping, and the index that this node must apply before it uses that lease.
+        // The delivery lease from the latest ping, and the index that this node must apply before
+        // it uses that lease.
         let mut pending_lease: Option<(u64, DeliveryLease)> = None;
         let mut applied = self.consensus.applied();
         loop {
@@ -210,7 +216,8 @@ impl ForwardStream<'_> {
                     }
                 }
                 () = self.context.forwarder_wakeup.notified() => {
-                    // Yielding lets the other tasks that are ready to run add their commands to the same batch.
+                    // Yielding lets the other tasks that are ready to run add their commands to the
+                    // same batch.
                     let concurrency = self.context.sessions.lock().outbound.batches.concurrency;
                     if !concurrency.is_sequential() {
                         tokio::task::yield_now().await;

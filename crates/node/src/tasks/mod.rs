@@ -1,9 +1,11 @@
-//! The tasks of the data plane. They drive the state machines in `session` and `leader`, and perform their I/O.
+//! The tasks of the data plane. They drive the state machines in `session` and `leader`, and
+//! perform their I/O.
 //!
-//! `fencing` opens incarnations and checks timeouts, `forwarder` streams batches to the leader, `leader` runs while
-//! this node leads, and `apply` turns applied entries into replies. `reads` serves the requests that need no entry,
-//! with the help of `read_index`, `stats` and `unused_tubes`. `claims` resolves a command for a job that is reserved on
-//! another node. `notifier` and `unrouted` have work only in a sharded cluster.
+//! `fencing` opens incarnations and checks timeouts, `forwarder` streams batches to the leader,
+//! `leader` runs while this node leads, and `apply` turns applied entries into replies. `reads`
+//! serves the requests that need no entry, with the help of `read_index`, `stats` and
+//! `unused_tubes`. `claims` resolves a command for a job that is reserved on another node.
+//! `notifier` and `unrouted` have work only in a sharded cluster.
 
 pub(crate) mod apply;
 mod claims;

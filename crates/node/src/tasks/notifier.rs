@@ -9,10 +9,12 @@ use crate::{
     groups::notify::RENOTIFY_DELAY,
 };
 
-/// How often the subscribers' reservations are checked for `DEADLINE_SOON` while no entries are applied.
+/// How often the subscribers' reservations are checked for `DEADLINE_SOON` while no entries are
+/// applied.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Checks the subscribers whenever entries are applied, and periodically. Sleeps while there are no subscribers.
+/// Checks the subscribers whenever entries are applied, and periodically. Sleeps while there are no
+/// subscribers.
 pub(crate) async fn run_notifier(context: Arc<NodeContext>, running: RunningParts) {
     let mut applied = running.consensus.applied();
     let mut notified_jobs = HashMap::new();

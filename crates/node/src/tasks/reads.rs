@@ -1,13 +1,15 @@
 //! Serves reads, such as `peek` and `stats`, without writing to the log.
 //!
-//! A linearizable read requests a read index from the leader, waits until this node has applied it, and then reads the
-//! local state machine. All queued reads share one request. A read cannot join a request that has already been sent,
-//! because that index could miss a write that completed before the read began.
+//! A linearizable read requests a read index from the leader, waits until this node has applied it,
+//! and then reads the local state machine. All queued reads share one request. A read cannot join a
+//! request that has already been sent, because that index could miss a write that completed before
+//! the read began.
 //!
-//! A *poll*, which is a reserve or pull with a timeout of zero, is treated as a read while no job is ready for it and
-//! its session has no reservation, so that idle workers write no entries. This excludes a pull with an idempotency key,
-//! and a poll that is submitted while earlier requests of its session are unanswered. With `reads = "local"`, reads
-//! skip the read index, but polls do not. See design 6.2 and 8.
+//! A *poll*, which is a reserve or pull with a timeout of zero, is treated as a read while no job
+//! is ready for it and its session has no reservation, so that idle workers write no entries. This
+//! excludes a pull with an idempotency key, and a poll that is submitted while earlier requests of
+//! its session are unanswered. With `reads = "local"`, reads skip the read index, but polls do not.
+//! See design 6.2 and 8.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +26,8 @@ use crate::{
     session::{PendingRead, ReadQuery},
 };
 
-/// The maximum number of batches of reads that are served concurrently. Each has its own read index request.
+/// The maximum number of batches of reads that are served concurrently. Each has its own read index
+/// request.
 const READ_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// The timeout of one read index request.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,7 +48,8 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
             tokio::select! {
                 biased;
                 permit = permits.clone().acquire_owned() => break permit,
-                // Without a leader, polls can hold every permit, and local reads must not wait for them.
+                // Without a leader, polls can hold every permit, and local reads must not wait for
+                // them.
                 () = context.reads.wakeup.notified(), if context.settings.reads == ReadConsistency::Local => {
                     let polls = serve_local_reads(&context, &running, context.reads.take());
                     context.reads.pending.lock().extend(polls);
@@ -65,7 +69,8 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
     }
 }
 
-/// With `reads = "local"`, executes all reads at once, except those for commands. Returns the reads that need a read index.
+/// With `reads = "local"`, executes all reads at once, except those for commands. Returns the reads
+/// that need a read index.
 fn serve_local_reads(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -87,8 +92,8 @@ fn serve_local_reads(
     reads
 }
 
-/// Gets a read index, waits until it is applied, and executes the reads. Retries with backoff until all of them have
-/// timed out or their sessions have ended.
+/// Gets a read index, waits until it is applied, and executes the reads. Retries with backoff until
+/// all of them have timed out or their sessions have ended.
 async fn serve_read_batch(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -133,8 +138,8 @@ async fn serve_read_batch(
     }
 }
 
-/// Executes the reads on this node's state machine at the cluster time `timestamp`. The caller has ensured that the
-/// state is recent enough.
+/// Executes the reads on this node's state machine at the cluster time `timestamp`. The caller has
+/// ensured that the state is recent enough.
 fn execute_reads(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -247,8 +252,8 @@ fn read_machine(
 
 async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec<PendingRead>) {
     let unused = find_unused_tubes(&context, &running, None).await;
-    // Each reply lists every tube, and only the reply budget limits their total size, so they are built and delivered
-    // one at a time.
+    // Each reply lists every tube, and only the reply budget limits their total size, so they are
+    // built and delivered one at a time.
     for pending in reads {
         let tubes = running.consensus.with_machine(|machine| {
             let visible = machine.tubes().filter(|tube| !unused.hides(machine, tube));

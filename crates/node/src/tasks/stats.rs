@@ -25,17 +25,18 @@ pub(crate) struct ClusterCounters {
     pub(crate) using: u64,
     /// The number of connections that watch the requested tube.
     pub(crate) watching: u64,
-    /// The number of reserves that wait for the requested tube and span several groups. The state machine does not know
-    /// them.
+    /// The number of reserves that wait for the requested tube and span several groups. The state
+    /// machine does not know them.
     pub(crate) waiting: u64,
     /// The number of clients of these members that wait in several groups.
     multi_group_waiters: u64,
-    /// The names of the members that did not respond. They are reported so that an incomplete sum can be recognized.
+    /// The names of the members that did not respond. They are reported so that an incomplete sum
+    /// can be recognized.
     unresponsive: Vec<String>,
 }
 
-/// Queries the members concurrently and sums their counters. Without a tube, the cumulative counters also include the
-/// last known totals of unreachable and former members.
+/// Queries the members concurrently and sums their counters. Without a tube, the cumulative
+/// counters also include the last known totals of unreachable and former members.
 pub(crate) async fn collect_counters(
     context: &Arc<NodeContext>,
     running: &RunningParts,
@@ -75,7 +76,8 @@ pub(crate) async fn share_totals(context: &NodeContext, running: &RunningParts) 
     query_members(context, running, &request, SHARE_TIMEOUT).await;
 }
 
-/// Fetches the totals of this node's earlier processes from its peers, as soon as its first incarnation is open.
+/// Fetches the totals of this node's earlier processes from its peers, as soon as its first
+/// incarnation is open.
 pub(crate) async fn restore_totals(context: Arc<NodeContext>, running: RunningParts) {
     let mut phase = context.phase.subscribe();
     if phase
@@ -87,8 +89,8 @@ pub(crate) async fn restore_totals(context: Arc<NodeContext>, running: RunningPa
     }
 }
 
-/// Returns the reply of each other member, or its name if there is no reply. Members that the leader has suspended or
-/// expired are not queried.
+/// Returns the reply of each other member, or its name if there is no reply. Members that the
+/// leader has suspended or expired are not queried.
 async fn query_members(
     context: &NodeContext,
     running: &RunningParts,
@@ -129,7 +131,8 @@ async fn query_members(
 }
 
 impl NodeContext {
-    /// Merges `reported` and this node's current counters into the table of totals, and returns the whole table.
+    /// Merges `reported` and this node's current counters into the table of totals, and returns the
+    /// whole table.
     pub(crate) fn merge_totals(&self, reported: &[pb::NodeTotals]) -> Vec<pb::NodeTotals> {
         let counters = self.with_sessions(|sessions| sessions.counters);
         let mut totals = self.totals.lock();

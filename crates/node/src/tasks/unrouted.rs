@@ -10,14 +10,14 @@ use crate::{
     session::{Phase, SessionKind},
 };
 
-/// Clients that connected before the node had a routing table have no router, and must reconnect. This is how long
-/// those with a reservation may take to finish it.
+/// Clients that connected before the node had a routing table have no router, and must reconnect.
+/// This is how long those with a reservation may take to finish it.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 
 const RECONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Disconnects the clients that have no router, so that they reconnect and get one. A client with a reservation gets up
-/// to [`RECONNECT_GRACE`] to finish it.
+/// Disconnects the clients that have no router, so that they reconnect and get one. A client with a
+/// reservation gets up to [`RECONNECT_GRACE`] to finish it.
 pub(crate) async fn close_unrouted_clients(context: Arc<NodeContext>) {
     let start = time::now();
     loop {

@@ -1,12 +1,14 @@
-//! Finds the tubes that exist in the state machine only because nodes keep idle references to them (design 7.8).
+//! Finds the tubes that exist in the state machine only because nodes keep idle references to them
+//! (design 7.8).
 //!
-//! beanstalkd would have removed these tubes, so reads hide them. Only a reference's node knows whether it is idle, and
-//! is asked. If it does not respond, its references count as used.
+//! beanstalkd would have removed these tubes, so reads hide them. Only a reference's node knows
+//! whether it is idle, and is asked. If it does not respond, its references count as used.
 //!
-//! The nodes do not respond at the same instant, and a tube could pass from one node's client to another's in between.
-//! They are therefore asked twice, with a linearizable read of the references in between, and a reference counts only
-//! if it stayed idle. The second request also starts to clear the references to unused tubes with nonzero counters, so
-//! that such a tube starts from zero when it is used again.
+//! The nodes do not respond at the same instant, and a tube could pass from one node's client to
+//! another's in between. They are therefore asked twice, with a linearizable read of the references
+//! in between, and a reference counts only if it stayed idle. The second request also starts to
+//! clear the references to unused tubes with nonzero counters, so that such a tube starts from zero
+//! when it is used again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +30,8 @@ use crate::{
 pub struct UnusedTubes(BTreeSet<TubeName>);
 
 impl UnusedTubes {
-    /// Returns whether `tube` must be hidden. A tube that has received a job since the search is not.
+    /// Returns whether `tube` must be hidden. A tube that has received a job since the search is
+    /// not.
     pub fn hides(&self, machine: &Machine, tube: &TubeName) -> bool {
         self.0.contains(tube) && machine.references_keeping(tube).is_some()
     }
@@ -75,7 +78,8 @@ pub(crate) async fn find_unused_tubes(
     UnusedTubes(consensus.with_machine(|machine| kept_only_by(&second, machine)))
 }
 
-/// Waits until this node has applied everything that was committed before the call. Returns false if that times out.
+/// Waits until this node has applied everything that was committed before the call. Returns false
+/// if that times out.
 async fn catch_up(context: &NodeContext, running: &RunningParts) -> bool {
     let limit = context.settings.stats_timeout;
     match timeout(limit, read_index(context, running)).await {
@@ -84,8 +88,8 @@ async fn catch_up(context: &NodeContext, running: &RunningParts) -> bool {
     }
 }
 
-/// Returns the incarnations whose references keep `tube`, or any tube. Suspended ones are omitted, because they are
-/// unlikely to respond.
+/// Returns the incarnations whose references keep `tube`, or any tube. Suspended ones are omitted,
+/// because they are unlikely to respond.
 fn owners_to_ask(machine: &Machine, tube: Option<&TubeName>) -> Vec<IncarnationId> {
     let mut owners = match tube {
         _ if !machine.has(Feature::DeferredCleanup) => Vec::new(),
@@ -125,8 +129,8 @@ async fn collect(
             }
         }
     }
-    // A reference that its node has just cleared would otherwise look used. After a failure, such a tube is merely
-    // listed a moment longer.
+    // A reference that its node has just cleared would otherwise look used. After a failure, such a
+    // tube is merely listed a moment longer.
     if applied > running.consensus.with_machine_and_index(|_, index| index) {
         catch_up(context, running).await;
     }

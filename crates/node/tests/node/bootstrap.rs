@@ -75,8 +75,8 @@ fn three_nodes_bootstrap_only_when_all_are_running() {
     cluster.wait_equal(&["n1", "n2", "n3"]);
 }
 
-/// Otherwise the first clients would get the behavior of older levels. For example, a job assigned to a disconnected
-/// worker would count as an attempt.
+/// Otherwise the first clients would get the behavior of older levels. For example, a job assigned
+/// to a disconnected worker would count as an attempt.
 #[test]
 fn a_new_cluster_accepts_no_client_before_it_has_its_feature_level() {
     for all in [&["n1"][..], &["n1", "n2", "n3"]] {
@@ -112,7 +112,8 @@ fn a_node_bound_to_an_abandoned_cluster_bootstraps_after_unbind() {
         (cluster.status("n2").stage == "hello").then_some(())
     });
 
-    // n2 has already sent hellos as a node of that cluster, so unbinding stops it and it must restart.
+    // n2 has already sent hellos as a node of that cluster, so unbinding stops it and it must
+    // restart.
     let members = cluster.node("n2").cluster().clone();
     let unbound = cluster.block_on("n2", members.unbind());
     assert!(unbound.is_ok(), "{unbound:?}");

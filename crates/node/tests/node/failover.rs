@@ -1,4 +1,5 @@
-//! Tests of node failures, partitions and restarts. Clients of the other nodes must see only a pause.
+//! Tests of node failures, partitions and restarts. Clients of the other nodes must see only a
+//! pause.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use trellis_node::NodeSettings;
 use trellis_types::{JobId, NodeId};
 use trellis_wire::beanstalk::Request;
 
-/// Settings with a short node lease. They are for tests on tokio's paused clock, where a busy machine cannot make the
-/// lease expire.
+/// Settings with a short node lease. They are for tests on tokio's paused clock, where a busy
+/// machine cannot make the lease expire.
 fn short_lease() -> NodeSettings {
     NodeSettings {
         node_lease: Duration::from_secs(4),
@@ -43,7 +44,8 @@ fn inserted_ids(replies: &[String]) -> Vec<u64> {
         .collect()
 }
 
-/// Puts ten jobs per round, waits for their replies, and returns the job IDs. Panics if a put fails.
+/// Puts ten jobs per round, waits for their replies, and returns the job IDs. Panics if a put
+/// fails.
 async fn put_rounds(client: &Client, rounds: usize) -> Vec<u64> {
     let mut job_ids = Vec::new();
     for _ in 0..rounds {
@@ -124,8 +126,9 @@ async fn a_ttr_continues_through_an_election() {
     cluster.shutdown().await;
 }
 
-/// A lagging node may report a reservation after it has expired and the job has been deleted, because replies follow
-/// the order of the log. The client's commands for that job then have no effect.
+/// A lagging node may report a reservation after it has expired and the job has been deleted,
+/// because replies follow the order of the log. The client's commands for that job then have no
+/// effect.
 #[tokio::test(start_paused = true)]
 async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
     let mut cluster = Cluster::new(3).await;
@@ -208,7 +211,8 @@ async fn a_leadership_transfer_under_load_loses_and_duplicates_nothing() {
     cluster.shutdown().await;
 }
 
-/// Without a majority, no request gets a wrong reply (P6), and after a short outage all of them complete.
+/// Without a majority, no request gets a wrong reply (P6), and after a short outage all of them
+/// complete.
 #[tokio::test(start_paused = true)]
 async fn all_requests_complete_after_three_seconds_without_a_majority() {
     let mut cluster = Cluster::new(3).await;
@@ -261,8 +265,9 @@ async fn without_a_majority_commands_fail_and_the_node_fences_itself() {
     let client = cluster.client(follower);
     assert_eq!(client.call(put("before")).await, "inserted 1");
     cluster.isolate_all();
-    // The node closes its forward stream after two seconds without a ping, so the next put reaches no leader. Tokio's
-    // paused clock fires timers in order, so the stream is closed by the time this wait ends.
+    // The node closes its forward stream after two seconds without a ping, so the next put reaches
+    // no leader. Tokio's paused clock fires timers in order, so the stream is closed by the time
+    // this wait ends.
     eventually("silent leader", || {
         let age = cluster.node(follower).data_plane.leader_contact_age();
         match age {

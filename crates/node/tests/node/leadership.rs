@@ -38,8 +38,8 @@ fn leadership_is_transferred_on_request_and_by_drain() {
     cluster.put(rest[0], "another");
 }
 
-/// Without the fast election (design 14), a follower would campaign only after the leader lease of 900 ms and an
-/// election timeout of at least 500 ms.
+/// Without the fast election (design 14), a follower would campaign only after the leader lease of
+/// 900 ms and an election timeout of at least 500 ms.
 #[test]
 fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
     let all = ["n1", "n2", "n3"];
@@ -85,7 +85,8 @@ fn a_leader_with_a_stalled_log_transfers_leadership() {
     cluster.wait_equal(&all);
 }
 
-/// Batches that one node sent for another's incarnation could create or fill a gap in its batch numbers.
+/// Batches that one node sent for another's incarnation could create or fill a gap in its batch
+/// numbers.
 #[test]
 fn a_node_can_open_a_forward_stream_only_for_its_own_incarnation() {
     let all = ["n1", "n2", "n3"];

@@ -142,8 +142,8 @@ fn a_replacement_completes_after_the_leader_dies() {
         cluster.kill(victim);
         cluster.wipe(victim);
         cluster.start(victim);
-        // In the first round, kill the leader as soon as the learner exists. In later rounds, wait until the leader
-        // reports what the learner is waiting for, or has replaced the voter.
+        // In the first round, kill the leader as soon as the learner exists. In later rounds, wait
+        // until the leader reports what the learner is waiting for, or has replaced the voter.
         cluster.wait("the newcomer", |cluster| {
             let status = cluster.status(&leader);
             let learner = status.members.iter().any(|member| !member.voter);
@@ -189,8 +189,8 @@ fn a_bound_node_that_found_no_cluster_at_first_still_joins() {
     cluster.wait_ready(&all);
     cluster.put("n1", "letter");
 
-    // Bind the empty disk, as a join request that was refused would have. No peer is running, so to n3 this looks like
-    // an unfinished bootstrap.
+    // Bind the empty disk, as a join request that was refused would have. No peer is running, so to
+    // n3 this looks like an unfinished bootstrap.
     let cluster_id = cluster
         .dir("n1")
         .identity

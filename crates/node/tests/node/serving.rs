@@ -26,8 +26,8 @@ async fn a_waiting_worker_on_any_node_gets_the_next_job() {
         producer.call(put("letter")).await;
         let reply = worker.receive().await;
         assert!(reply.ends_with("letter"));
-        // Delete the job, or it would be released when the session ends. Its ID comes from the reply, because node 1
-        // may not have applied it yet.
+        // Delete the job, or it would be released when the session ends. Its ID comes from the
+        // reply, because node 1 may not have applied it yet.
         let job = reply.split(' ').nth(1).and_then(|id| id.parse().ok());
         assert_eq!(worker.call(delete(job.expect(&reply))).await, "Deleted");
     }
@@ -84,7 +84,8 @@ async fn delays_ttrs_and_reserve_timeouts_expire_in_an_idle_cluster() {
     let (first, second) = (cluster.client(1), cluster.client(2));
     first.call(put_with("late", 1, 1)).await;
     assert_eq!(second.call(RESERVE).await, "reserved 1 late");
-    // With a TTR of one second, the reservation is within the safety margin from the start. It then expires.
+    // With a TTR of one second, the reservation is within the safety margin from the start. It then
+    // expires.
     assert_eq!(second.call(RESERVE).await, "DeadlineSoon");
     assert_eq!(first.call(RESERVE).await, "reserved 1 late");
     assert_eq!(first.call(delete(1)).await, "Deleted");
@@ -137,12 +138,14 @@ async fn local_reads_do_not_wait_behind_polls_that_need_a_leader() {
     let mut cluster = Cluster::with_settings(3, settings).await;
     let reader = cluster.client(2);
     let workers: Vec<_> = (0..8).map(|_| cluster.client(2)).collect();
-    // The put is applied after the tube reference of the new sessions, so the polls do not wait for that.
+    // The put is applied after the tube reference of the new sessions, so the polls do not wait for
+    // that.
     assert_eq!(reader.call(put("x")).await, "inserted 1");
     assert_eq!(reader.call(delete(1)).await, "Deleted");
     cluster.isolate_all();
     for worker in &workers {
-        // The pause gives each poll its own batch, until the limit of concurrent batches is reached.
+        // The pause gives each poll its own batch, until the limit of concurrent batches is
+        // reached.
         worker.send([POLL]);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -132,8 +132,8 @@ fn a_duplicate_of_a_running_node_stops_without_an_election() {
         );
         cluster.kill(&copy);
         assert_eq!(cluster.status(&leader).term, term, "{original} was copied");
-        // The copy must also fail while the original is down. The original has incremented its epoch, which the peers
-        // learn from its next report.
+        // The copy must also fail while the original is down. The original has incremented its
+        // epoch, which the peers learn from its next report.
         let copy_seen_at = std::time::Instant::now();
         for other in all.into_iter().filter(|other| *other != original) {
             cluster.wait("a report since then", |cluster| {

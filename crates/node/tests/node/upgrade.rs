@@ -1,4 +1,5 @@
-//! Tests that a cluster created by an older version keeps its feature level until the upgrade is finished.
+//! Tests that a cluster created by an older version keeps its feature level until the upgrade is
+//! finished.
 
 use tokio::{runtime::Builder, time::timeout};
 use trellis_cluster::{Identity as _, IdentityChange};

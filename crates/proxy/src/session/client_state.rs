@@ -1,4 +1,5 @@
-//! What a client's replies reveal about its session: the used tube, the watched tubes and the reserved jobs.
+//! What a client's replies reveal about its session: the used tube, the watched tubes and the
+//! reserved jobs.
 
 use std::collections::BTreeSet;
 

@@ -1,16 +1,19 @@
-//! The decisions for one client: what to send to its node, when to move to another one, and when to give up.
+//! The decisions for one client: what to send to its node, when to move to another one, and when to
+//! give up.
 //!
-//! A [`Session`] decodes the client's commands, sends them to the node through a [`Pipeline`], and passes the replies
-//! back. When the node fails, it asks its caller for another one. There it restores the tubes, sends `trellis-resume`,
-//! passes on the replies that the cluster has recorded, and repeats the remaining commands (ADR 0022).
+//! A [`Session`] decodes the client's commands, sends them to the node through a [`Pipeline`], and
+//! passes the replies back. When the node fails, it asks its caller for another one. There it
+//! restores the tubes, sends `trellis-resume`, passes on the replies that the cluster has recorded,
+//! and repeats the remaining commands (ADR 0022).
 //!
 //! Invariants:
-//! - The client gets exactly one complete reply to each command, in order, or its connection is closed.
-//! - `quit` and `trellis-end`, which delete the cluster's record of the session, are sent only when every command has
-//!   its reply.
+//! - The client gets exactly one complete reply to each command, in order, or its connection is
+//!   closed.
+//! - `quit` and `trellis-end`, which delete the cluster's record of the session, are sent only when
+//!   every command has its reply.
 //!
-//! This module does no I/O and reads no clock. The caller reports events, calls [`Session::advance`], and writes the
-//! output buffers.
+//! This module does no I/O and reads no clock. The caller reports events, calls
+//! [`Session::advance`], and writes the output buffers.
 
 mod client_state;
 mod failure;
@@ -41,12 +44,12 @@ const SILENCE_MAX: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS * 5 / 
 /// No further command is sent while the client has this many bytes of replies to read.
 const UNREAD_REPLY_BYTES_MAX: usize = 64 * 1024;
 
-/// While the proxy shuts down, a client without a job is disconnected after it has been idle for this long. This exceeds
-/// the usual gap between `use` and `put`.
+/// While the proxy shuts down, a client without a job is disconnected after it has been idle for
+/// this long. This exceeds the usual gap between `use` and `put`.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-/// A session fails after this many moves without a reply or heartbeat in between. A command that makes every node close
-/// the connection would otherwise be repeated forever.
+/// A session fails after this many moves without a reply or heartbeat in between. A command that
+/// makes every node close the connection would otherwise be repeated forever.
 const FRUITLESS_MOVES_MAX: u32 = 20;
 
 /// What the caller must do.
@@ -85,7 +88,8 @@ enum Link {
     Lost,
 }
 
-/// How much of its input the client has sent. The variants are in the order in which they can occur.
+/// How much of its input the client has sent. The variants are in the order in which they can
+/// occur.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Input {
     Open,
@@ -127,7 +131,8 @@ pub(crate) struct Session {
     completed_move: Option<(MoveReason, Duration)>,
     resume_timeout: Duration,
     is_shutting_down: bool,
-    /// The current node has been told to end the session's reserves, although the client has not hung up.
+    /// The current node has been told to end the session's reserves, although the client has not
+    /// hung up.
     has_canceled_reserve: bool,
     result: Option<Result<(), Failure>>,
 }
@@ -201,7 +206,8 @@ impl Session {
         self.raise_input(Input::Ended);
     }
 
-    /// Handles a client whose connection has broken. The commands that were not sent yet are dropped.
+    /// Handles a client whose connection has broken. The commands that were not sent yet are
+    /// dropped.
     pub(crate) fn on_client_lost(&mut self) {
         self.to_client.clear();
         self.drop_client();
@@ -298,7 +304,8 @@ impl Session {
         }
     }
 
-    /// Moves the session to the node that has sent `welcome`. Nothing more is taken from the previous node.
+    /// Moves the session to the node that has sent `welcome`. Nothing more is taken from the
+    /// previous node.
     pub(crate) fn switch(&mut self, welcome: Welcome, now: Instant) {
         self.outage.get_or_insert((MoveReason::Draining, now));
         self.fruitless_moves += 1;
@@ -354,8 +361,8 @@ impl Session {
         };
     }
 
-    /// Sends the commands that may be sent, and decides whether to stay on the current node. `has_other_node` means that
-    /// the search has found one.
+    /// Sends the commands that may be sent, and decides whether to stay on the current node.
+    /// `has_other_node` means that the search has found one.
     pub(crate) fn advance(&mut self, has_other_node: bool, now: Instant) -> Step {
         let is_silent = now >= self.heard_at + SILENCE_MAX;
         if is_silent {
@@ -369,7 +376,8 @@ impl Session {
         if self.is_shutting_down && !self.client.has_jobs() {
             self.disconnect_if_idle(now);
         }
-        // A command for a silent node would carry an old time, and one for a draining node would delay the move.
+        // A command for a silent node would carry an old time, and one for a draining node would
+        // delay the move.
         if self.link == Link::Active && !is_silent && !(is_leaving && has_other_node) {
             self.send_commands(now);
         }
@@ -390,7 +398,8 @@ impl Session {
         match &self.result {
             Some(result) => Step::Close(result.clone()),
             None if !(is_leaving || (has_failed && can_move)) => Step::Stay,
-            // A working node finishes its writes first, because one that went to another group could not be repeated.
+            // A working node finishes its writes first, because one that went to another group
+            // could not be repeated.
             None if has_other_node
                 && (has_failed || self.pipeline.oldest_write_time().is_none()) =>
             {
@@ -462,7 +471,8 @@ impl Session {
         has_no_more && self.pipeline.is_empty()
     }
 
-    /// Disconnects a client that has been idle for a while, and cancels the reserve of one that is waiting for a job.
+    /// Disconnects a client that has been idle for a while, and cancels the reserve of one that is
+    /// waiting for a job.
     fn disconnect_if_idle(&mut self, now: Instant) {
         if self.pipeline.is_empty() && self.next.is_none() && now >= self.active_at + QUIET_PERIOD {
             self.drop_client();

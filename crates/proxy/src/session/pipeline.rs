@@ -1,8 +1,9 @@
 //! The commands that have been sent to a node and have no reply yet.
 //!
 //! Invariants:
-//! - Every command except the last is a [`CommandKind::PipelinedWrite`]. The cluster records the replies to those, so
-//!   the commands that must be repeated are a suffix, and none of them has a later command that was executed.
+//! - Every command except the last is a [`CommandKind::PipelinedWrite`]. The cluster records the
+//!   replies to those, so the commands that must be repeated are a suffix, and none of them has a
+//!   later command that was executed.
 //! - Writes are numbered from 1, without gaps.
 
 use std::collections::VecDeque;
@@ -16,7 +17,8 @@ use trellis_wire::beanstalk::{
     proxy::{Heartbeat, ProxyMessage},
 };
 
-/// No further command is sent while the unanswered puts have this many bytes. They are kept so that they can be repeated.
+/// No further command is sent while the unanswered puts have this many bytes. They are kept so that
+/// they can be repeated.
 const UNANSWERED_BYTES_MAX: usize = 256 * 1024;
 
 /// A client's command.
@@ -28,7 +30,8 @@ pub(super) enum Command {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommandKind {
-    /// A write whose reply the cluster always records, so that other commands may follow it at once.
+    /// A write whose reply the cluster always records, so that other commands may follow it at
+    /// once.
     PipelinedWrite,
     /// A reserve that is not for a particular job. It can block.
     Reserve,
@@ -85,8 +88,8 @@ struct Sent {
     command: Command,
     /// The number of a write.
     number: Option<u64>,
-    /// The latest heartbeat before the first attempt. If the cluster has been sharded since, the routing version is that
-    /// of the first attempt after that.
+    /// The latest heartbeat before the first attempt. If the cluster has been sharded since, the
+    /// routing version is that of the first attempt after that.
     heartbeat: Heartbeat,
     first_sent_at: Instant,
 }
@@ -161,7 +164,8 @@ impl Pipeline {
         self.unanswered.push_back(sent);
     }
 
-    /// Appends all unanswered commands to `out` again, for a node whose routing table has this version.
+    /// Appends all unanswered commands to `out` again, for a node whose routing table has this
+    /// version.
     pub(super) fn repeat(&mut self, routing_version: u64, now: Instant, out: &mut BytesMut) {
         let first_unanswered = self.first_unanswered();
         for sent in &mut self.unanswered {

@@ -1,6 +1,7 @@
 //! Rewrites the syntax of other cron implementations, and finds probable mistakes.
 //!
-//! Only the rewritten expression is stored, because nodes of earlier releases must be able to run it.
+//! Only the rewritten expression is stored, because nodes of earlier releases must be able to run
+//! it.
 
 struct Field {
     name: &'static str,
@@ -109,7 +110,8 @@ impl Field {
         })
     }
 
-    /// Warns about a step that does not give the interval that it suggests, such as `*/45` for minutes.
+    /// Warns about a step that does not give the interval that it suggests, such as `*/45` for
+    /// minutes.
     fn step_warning(&self, item: &str) -> Option<String> {
         let step: u32 = item.strip_prefix("*/")?.parse().ok()?;
         let (name, min, max) = (self.name, self.min, self.max);
@@ -138,7 +140,8 @@ pub(super) fn split_zone(cron: &str) -> (Option<&str>, &str) {
     }
 }
 
-/// Rewrites full names, `N/step` and ranges that wrap around. Returns `None` unless there are five fields.
+/// Rewrites full names, `N/step` and ranges that wrap around. Returns `None` unless there are five
+/// fields.
 pub(super) fn normalize(cron: &str) -> Option<String> {
     let fields = FIELDS.iter().zip(split(cron)?);
     let fields: Vec<String> = fields.map(|(field, text)| field.normalize(text)).collect();

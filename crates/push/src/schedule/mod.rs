@@ -1,8 +1,9 @@
 //! Schedules, which send a message to a queue once or on a cron expression.
 //!
-//! A schedule is a replicated document that contains its next run time. When that time comes, the leader submits one
-//! command that both replaces the document and sends the message. The command is a compare-and-swap on the document's
-//! version, so if two leaders find the same run due, one sends the message and the other gets a conflict.
+//! A schedule is a replicated document that contains its next run time. When that time comes, the
+//! leader submits one command that both replaces the document and sends the message. The command is
+//! a compare-and-swap on the document's version, so if two leaders find the same run due, one sends
+//! the message and the other gets a conflict.
 //!
 //! A schedule with a URL sends to a queue of its own, whose webhook delivers the message.
 
@@ -95,13 +96,14 @@ pub struct LastRun {
     /// The number of earlier missed runs that were skipped or merged into this one.
     #[serde(default, skip_serializing_if = "is_none")]
     pub missed: u32,
-    /// The totals of the queue just before the message was sent. Comparing them with later totals shows whether the
-    /// delivery succeeded.
+    /// The totals of the queue just before the message was sent. Comparing them with later totals
+    /// shows whether the delivery succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub totals: Option<DeliveryTotals>,
 }
 
-/// A queue's counts of finished messages and of failures. The failures include dead and expired messages.
+/// A queue's counts of finished messages and of failures. The failures include dead and expired
+/// messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryTotals {
     done: u64,
@@ -179,8 +181,8 @@ impl Schedule {
 
     /// Takes over the record of past runs from the schedule that this one replaces.
     ///
-    /// If the timing is unchanged, the next run time is also kept, so a run that is already due still takes place. This
-    /// does not apply if the previous schedule was paused.
+    /// If the timing is unchanged, the next run time is also kept, so a run that is already due
+    /// still takes place. This does not apply if the previous schedule was paused.
     pub fn inherit_from(&mut self, previous: Self) {
         if self.timing == previous.timing && !previous.paused && previous.next.is_some() {
             self.next = previous.next;
@@ -188,8 +190,8 @@ impl Schedule {
         (self.last, self.missed_at) = (previous.last, previous.missed_at);
     }
 
-    /// Whether a run is more than a minute overdue, or a missed run was detected within the last hour. This is false
-    /// while the schedule is paused.
+    /// Whether a run is more than a minute overdue, or a missed run was detected within the last
+    /// hour. This is false while the schedule is paused.
     pub fn has_missed_run(&self, now: i64) -> bool {
         let is_overdue = self.next.is_some_and(|due| due < now - LATE_MAX_S);
         !self.paused
@@ -207,14 +209,15 @@ impl Schedule {
         })
     }
 
-    /// Returns whether a delivery in the schedule's queue has failed since the last run. Returns `None` if a message
-    /// has finished successfully since then, or the totals are unknown.
+    /// Returns whether a delivery in the schedule's queue has failed since the last run. Returns
+    /// `None` if a message has finished successfully since then, or the totals are unknown.
     pub fn failed_since_last_run(&self, machine: &Machine) -> Option<bool> {
         let (before, now) = (self.last.as_ref()?.totals?, self.delivery_totals(machine)?);
         (now.done == before.done).then_some(now.failed > before.failed)
     }
 
-    /// Builds the command that sends the schedule's message. Returns `None` if the queue's name is invalid.
+    /// Builds the command that sends the schedule's message. Returns `None` if the queue's name is
+    /// invalid.
     pub(crate) fn send_command(&self) -> Option<SendCommand> {
         let message = Message {
             body: self.message.body(),

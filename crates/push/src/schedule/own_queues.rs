@@ -1,7 +1,8 @@
 //! Deletes the queues that were created for schedules with a URL and are no longer used.
 //!
-//! Creating or deleting such a schedule takes separate commands for the queue and the document, and the node may crash
-//! between them. A queue also outlives its schedule while it still has messages to deliver.
+//! Creating or deleting such a schedule takes separate commands for the queue and the document, and
+//! the node may crash between them. A queue also outlives its schedule while it still has messages
+//! to deliver.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +20,9 @@ pub const OWN_QUEUE_PREFIX: &str = trellis_types::SCHEDULE_QUEUE_PREFIX;
 pub(super) struct UnusedQueues(BTreeMap<TubeName, u64>);
 
 impl UnusedQueues {
-    /// Deletes the empty schedule queues that were also unused, at the same version, at the previous check. Waiting for
-    /// a second check protects a queue whose schedule is still being created.
+    /// Deletes the empty schedule queues that were also unused, at the same version, at the
+    /// previous check. Waiting for a second check protects a queue whose schedule is still being
+    /// created.
     pub(super) async fn delete_unused(&mut self, data_plane: &DataPlane, used: &BTreeSet<&str>) {
         let unused = data_plane.with_machine(|machine| {
             let unused = machine.queues_with_consumers().filter(|(name, queue)| {
@@ -43,7 +45,8 @@ impl UnusedQueues {
                     purge: None,
                 };
                 if let Err(CommandError::Submit(_)) = data_plane.execute(drop).await {
-                    // The command could not be submitted. A later check deletes the remaining queues.
+                    // The command could not be submitted. A later check deletes the remaining
+                    // queues.
                     return;
                 }
             }

@@ -1,7 +1,9 @@
-//! The scheduler, which runs due schedules. Its task exists on every node, but acts only on the leader.
+//! The scheduler, which runs due schedules. Its task exists on every node, but acts only on the
+//! leader.
 //!
-//! It caches the parsed schedules, computes an update for each one that is due, and writes the update with a
-//! compare-and-swap on the document's version. If a write fails, the run stays due and is retried.
+//! It caches the parsed schedules, computes an update for each one that is due, and writes the
+//! update with a compare-and-swap on the document's version. If a write fails, the run stays due
+//! and is retried.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,20 +26,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The delay before a failed update is retried, if the run already counts as missed.
 const MISSED_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// How often unused queues are deleted and the next run times are recomputed. A run time can become wrong when time
-/// zone rules change or clocks are set back.
+/// How often unused queues are deleted and the next run times are recomputed. A run time can become
+/// wrong when time zone rules change or clocks are set back.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a schedule without further runs is kept after its last run.
 const FINISHED_RETENTION_S: i64 = 7 * 24 * 3_600;
-/// A last run that is dated more than this far in the future was recorded by a wrong clock, and is ignored when the
-/// next run time is recomputed.
+/// A last run that is dated more than this far in the future was recorded by a wrong clock, and is
+/// ignored when the next run time is recomputed.
 const CLOCK_AHEAD_MAX_S: i64 = 24 * 3_600;
 /// The maximum number of missed runs that are counted in one update.
 const MISSED_RUNS_MAX: u32 = 10_000;
 /// The maximum number of updates that are written concurrently.
 const CONCURRENCY_MAX: u64 = 256;
-/// The scheduler allows one concurrent update per this many bytes of the node's memory. The largest message takes about
-/// 1/32 of this while it is sent.
+/// The scheduler allows one concurrent update per this many bytes of the node's memory. The largest
+/// message takes about 1/32 of this while it is sent.
 const MEMORY_PER_MESSAGE: u64 = 4 << 20;
 
 /// A parsed schedule and the version of its document.
@@ -56,7 +58,8 @@ struct ScheduleUpdate {
     sends_message: bool,
 }
 
-/// Runs due schedules whenever this node is the leader and outgoing messages are enabled. Returns when `stop` is set.
+/// Runs due schedules whenever this node is the leader and outgoing messages are enabled. Returns
+/// when `stop` is set.
 pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver<bool>) {
     let concurrency = (memory_bytes / MEMORY_PER_MESSAGE).clamp(1, CONCURRENCY_MAX) as usize;
     let data_plane = node.data_plane().clone();
@@ -106,7 +109,8 @@ fn is_outgoing_on(node: &Node) -> bool {
     state == Some(OutgoingMode::On)
 }
 
-/// Brings the cache up to date with the state machine. Only documents whose version has changed are parsed.
+/// Brings the cache up to date with the state machine. Only documents whose version has changed are
+/// parsed.
 fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSchedule>) {
     let found = data_plane.with_machine(|machine| {
         let documents = machine.documents(DocumentKind::Schedule);
@@ -138,8 +142,8 @@ fn refresh_cache(data_plane: &DataPlane, cached: &mut BTreeMap<String, CachedSch
     }
 }
 
-/// Returns the updates that are needed now, by schedule name. `None` deletes the schedule. With `check_next_times`,
-/// wrong next run times are also corrected.
+/// Returns the updates that are needed now, by schedule name. `None` deletes the schedule. With
+/// `check_next_times`, wrong next run times are also corrected.
 fn pending_updates(
     cached: &BTreeMap<String, CachedSchedule>,
     now: i64,
@@ -186,20 +190,20 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     let due = schedule
         .next
         .filter(|due| *due <= now && !schedule.paused)?;
-    // If the next time cannot be computed, for example because the time zone is unknown here, return no update. Storing
-    // no next time would end the schedule.
+    // If the next time cannot be computed, for example because the time zone is unknown here,
+    // return no update. Storing no next time would end the schedule.
     let after = |time| schedule.timing.next_after(time).ok();
     let mut next = after(due)?;
     let (mut last_due, mut missed) = (due, 0_u32);
     let is_missed = due < now - LATE_MAX_S;
-    // Missed runs are merged up to this time. `Skip` stops before the runs that are only slightly late, so that each of
-    // those still sends its message.
+    // Missed runs are merged up to this time. `Skip` stops before the runs that are only slightly
+    // late, so that each of those still sends its message.
     let until = match schedule.missed {
         MissedRunPolicy::Once => now,
         MissedRunPolicy::Skip => now - LATE_MAX_S - 1,
     };
-    // Counting a missed run parses the expression again, so only one is counted for an overlong expression. Older
-    // releases accepted any length.
+    // Counting a missed run parses the expression again, so only one is counted for an overlong
+    // expression. Older releases accepted any length.
     let missed_max = match &schedule.timing {
         Timing::Cron { cron, .. } if cron.len() > CRON_BYTES_MAX => 1,
         _ => MISSED_RUNS_MAX,
@@ -234,8 +238,8 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     })
 }
 
-/// Recomputes the next run time of a cron schedule, and returns the changed schedule if it differs. The time normally
-/// stays after the last run, so a clock that was set back does not repeat runs.
+/// Recomputes the next run time of a cron schedule, and returns the changed schedule if it differs.
+/// The time normally stays after the last run, so a clock that was set back does not repeat runs.
 fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
     let next = schedule.next?;
     if schedule.paused || matches!(schedule.timing, Timing::At { .. }) {
@@ -399,8 +403,8 @@ mod tests {
             .expect("a schedule")
     }
 
-    /// Checks the schedule every second from `from` to `to`. Returns the number of messages sent and the final
-    /// schedule.
+    /// Checks the schedule every second from `from` to `to`. Returns the number of messages sent
+    /// and the final schedule.
     fn simulate(mut schedule: Schedule, from: i64, to: i64) -> (u32, Schedule) {
         let mut sent = 0;
         for now in from..=to {

@@ -60,7 +60,8 @@ pub enum TimingError {
 pub(super) const CRON_BYTES_MAX: usize = 200;
 
 impl Timing {
-    /// Parses a cron expression. It is evaluated in `zone`, unless it starts with `CRON_TZ=` or `TZ=`.
+    /// Parses a cron expression. It is evaluated in `zone`, unless it starts with `CRON_TZ=` or
+    /// `TZ=`.
     pub fn cron(cron: &str, zone: &str) -> Result<Self, TimingError> {
         let (explicit_zone, cron) = cron_syntax::split_zone(cron);
         let zone = find_zone(explicit_zone.unwrap_or(zone))?;
@@ -69,7 +70,8 @@ impl Timing {
         if cron.len() > CRON_BYTES_MAX {
             return Err(TimingError::TooLong(cron.len()));
         }
-        // Only an expression that the parser rejects is rewritten, so rewriting cannot change the times of a valid one.
+        // Only an expression that the parser rejects is rewritten, so rewriting cannot change the
+        // times of a valid one.
         let cron = match parse(&cron) {
             Ok(_) => cron,
             Err(_) => normalize(cron)?,
@@ -88,8 +90,9 @@ impl Timing {
         Ok(Self::At { at: at.as_second() })
     }
 
-    /// Parses a date and time without an offset, in `zone`. A time that occurs twice means the first occurrence, and
-    /// one that a clock change skips is moved forward by the length of the gap.
+    /// Parses a date and time without an offset, in `zone`. A time that occurs twice means the
+    /// first occurrence, and one that a clock change skips is moved forward by the length of the
+    /// gap.
     pub fn at_local(text: &str, zone: &str) -> Result<Self, TimingError> {
         let zone = find_zone(zone)?;
         // Reject a zone in brackets, which the parser would silently ignore.
@@ -109,7 +112,8 @@ impl Timing {
         }
     }
 
-    /// Formats a Unix time with the offset of the schedule's zone. Returns `None` for UTC and one-time schedules.
+    /// Formats a Unix time with the offset of the schedule's zone. Returns `None` for UTC and
+    /// one-time schedules.
     pub fn local_time(&self, second: i64) -> Option<String> {
         let zone = match self {
             Self::Cron { zone, .. } if zone != "UTC" => find_zone(zone).ok()?,
@@ -121,8 +125,9 @@ impl Timing {
 
     /// Returns the first run time after `now`, or `None` if a one-time schedule has passed.
     ///
-    /// A fixed time that a clock change skips runs right after the gap, and one that occurs twice runs at its first
-    /// occurrence. Expressions with `*` or `/` in the minute or hour field follow elapsed time instead.
+    /// A fixed time that a clock change skips runs right after the gap, and one that occurs twice
+    /// runs at its first occurrence. Expressions with `*` or `/` in the minute or hour field follow
+    /// elapsed time instead.
     pub fn next_after(&self, now: i64) -> Result<Option<i64>, TimingError> {
         let (cron, zone) = match self {
             Self::At { at } => return Ok(Some(*at).filter(|at| *at > now)),
@@ -164,8 +169,8 @@ fn parse(cron: &str) -> Result<Cron, TimingError> {
 }
 
 fn find_zone(name: &str) -> Result<TimeZone, TimingError> {
-    // Prefer the system's time zone database, which is usually newer. It may lack old names, so fall back to the
-    // bundled one.
+    // Prefer the system's time zone database, which is usually newer. It may lack old names, so
+    // fall back to the bundled one.
     let zone = TimeZone::get(name.trim());
     let zone = zone.or_else(|_| TimeZoneDatabase::bundled().get(name.trim()));
     zone.map_err(|_| TimingError::Zone(name.to_owned()))
@@ -249,8 +254,8 @@ mod tests {
         }
     }
 
-    /// These zones have unusual rules: a change during Ramadan, a shift of half an hour, a change at midnight, and a
-    /// skipped day.
+    /// These zones have unusual rules: a change during Ramadan, a shift of half an hour, a change
+    /// at midnight, and a skipped day.
     #[test]
     fn every_minute_runs_once_across_unusual_clock_changes() {
         for (zone, day) in [

@@ -1,8 +1,8 @@
 //! Completes a change to the URL of a schedule.
 //!
-//! The URL belongs to the schedule's queue, and no command changes both a queue and a document. The change therefore
-//! commits with the document, as its `pending_url`. The request then moves the URL to the queue; if it is
-//! interrupted, the scheduler does so before the next run.
+//! The URL belongs to the schedule's queue, and no command changes both a queue and a document. The
+//! change therefore commits with the document, as its `pending_url`. The request then moves the URL
+//! to the queue; if it is interrupted, the scheduler does so before the next run.
 
 use trellis_node::{CommandError, DataPlane};
 use trellis_queue::managed::{DocumentKind, QueueError, ReplaceDocument, SetQueue};
@@ -28,8 +28,8 @@ pub(crate) async fn finish_url_change(
 }
 
 async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), CommandError> {
-    // The schedule and the queue are read from the same state, so the check of the queue's version keeps this from
-    // undoing a later change.
+    // The schedule and the queue are read from the same state, so the check of the queue's version
+    // keeps this from undoing a later change.
     let found = data_plane.with_machine(|machine| {
         let document = machine.document(DocumentKind::Schedule, name)?;
         let mut schedule = Schedule::read(&document.value)?;

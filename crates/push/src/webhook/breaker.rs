@@ -1,14 +1,16 @@
-//! The circuit breaker of one webhook consumer on one node. It decides when to send, and whether a failure uses up one
-//! of the message's retries (ADR 0017).
+//! The circuit breaker of one webhook consumer on one node. It decides when to send, and whether a
+//! failure uses up one of the message's retries (ADR 0017).
 //!
-//! A receiver's outage should cost its messages no retries, but a message that the receiver cannot process must run out
-//! of them. The breaker tells the two apart by whether other messages succeed:
+//! A receiver's outage should cost its messages no retries, but a message that the receiver cannot
+//! process must run out of them. The breaker tells the two apart by whether other messages succeed:
 //!
-//! - It opens when [`OPEN_AFTER_FAILURES`] different messages fail in a row, and closes on any success.
-//! - While it is open, it alternates between pauses and *rounds* of *trial* deliveries. A round normally has one
-//!   message. A periodic *sweep* is a round with many untried messages, so that bad messages cannot block good ones.
-//! - A failure that looks like an outage is not counted during the consumer's grace period, unless successes of other
-//!   messages have repeatedly *separated* the failures of that message.
+//! - It opens when [`OPEN_AFTER_FAILURES`] different messages fail in a row, and closes on any
+//!   success.
+//! - While it is open, it alternates between pauses and *rounds* of *trial* deliveries. A round
+//!   normally has one message. A periodic *sweep* is a round with many untried messages, so that
+//!   bad messages cannot block good ones.
+//! - A failure that looks like an outage is not counted during the consumer's grace period, unless
+//!   successes of other messages have repeatedly *separated* the failures of that message.
 //!
 //! The state is not replicated, so a node that cannot reach the receiver does not stop the others.
 
@@ -27,21 +29,23 @@ use trellis_types::JobId;
 const OPEN_AFTER_FAILURES: usize = 5;
 /// The first pause after the breaker opens. It doubles with each round of trials.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
-/// The longest pause, and the longest backoff of a message whose failure does not count. `Retry-After` can exceed it.
+/// The longest pause, and the longest backoff of a message whose failure does not count.
+/// `Retry-After` can exceed it.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The minimum time between sweeps. A sweep is a round of trials with many untried messages.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
-/// The size of a sweep if the receiver reports itself unavailable or overloaded. If that many different messages fail,
-/// it is assumed to be down for all.
+/// The size of a sweep if the receiver reports itself unavailable or overloaded. If that many
+/// different messages fail, it is assumed to be down for all.
 const UNAVAILABLE_TRIALS_MAX: usize = 200;
 /// The maximum number of previously failed messages in one round of trials.
 const REPEATED_TRIALS_MAX: usize = 10;
-/// A message is blamed for its failures once other messages have succeeded between them this many times. A single such
-/// separation could just mean two outages.
+/// A message is blamed for its failures once other messages have succeeded between them this many
+/// times. A single such separation could just mean two outages.
 const SEPARATIONS_FOR_BLAME: u32 = 2;
 /// The maximum number of messages whose failures are tracked.
 const TRACKED_MESSAGES_MAX: usize = 1_000;
-/// After this long without a failure, the next one normally starts a new outage, with a new grace period.
+/// After this long without a failure, the next one normally starts a new outage, with a new grace
+/// period.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
 /// What a failed delivery says about the receiver.
@@ -69,7 +73,8 @@ pub(crate) struct Failure {
     pub(crate) is_retry: bool,
     pub(crate) kind: FailureKind,
     pub(crate) retry_after: Option<Duration>,
-    /// The queue's count of finished messages. A change shows that deliveries from other nodes succeed.
+    /// The queue's count of finished messages. A change shows that deliveries from other nodes
+    /// succeed.
     pub(crate) done: u64,
 }
 
@@ -78,8 +83,8 @@ pub(crate) struct Failure {
 pub(crate) enum Permission {
     /// The breaker is closed and allows all deliveries.
     All,
-    /// This many trial deliveries are allowed. Untried messages go first, because those that opened the
-    /// breaker may be the only ones that fail.
+    /// This many trial deliveries are allowed. Untried messages go first, because those that opened
+    /// the breaker may be the only ones that fail.
     Trials(usize),
     /// No delivery is allowed before this time.
     Wait(Instant),
@@ -87,10 +92,11 @@ pub(crate) enum Permission {
 
 #[derive(Debug, Default)]
 pub(crate) struct CircuitBreaker {
-    /// When the newest successful request was sent. The send time is used because a request that was already in flight
-    /// when an outage began does not show that the receiver still works.
+    /// When the newest successful request was sent. The send time is used because a request that
+    /// was already in flight when an outage began does not show that the receiver still works.
     newest_success: Option<Instant>,
-    /// The time of the latest failure, and the number of successful requests that were sent after it.
+    /// The time of the latest failure, and the number of successful requests that were sent after
+    /// it.
     last_failure: Option<(Instant, u64)>,
     /// The messages that have failed since the last success. Cleared when the breaker opens.
     failing: BTreeSet<JobId>,
@@ -99,8 +105,8 @@ pub(crate) struct CircuitBreaker {
     last_kind: Option<FailureKind>,
     /// While the breaker is open, the length and the end of the current pause.
     open: Option<(Duration, Instant)>,
-    /// The time of the next sweep. It is kept when the breaker closes briefly; otherwise occasional successes
-    /// would postpone the sweep forever.
+    /// The time of the next sweep. It is kept when the breaker closes briefly; otherwise occasional
+    /// successes would postpone the sweep forever.
     sweep_at: Option<Instant>,
     /// The end of the latest `Retry-After` received while the breaker was open.
     retry_at: Option<Instant>,
@@ -126,7 +132,8 @@ struct Outage {
     since: Instant,
     /// The time of the latest failure plus its `Retry-After`.
     active_until: Instant,
-    /// The queue's count of finished messages. If it changes, another node has succeeded, and a new outage begins.
+    /// The queue's count of finished messages. If it changes, another node has succeeded, and a new
+    /// outage begins.
     done: u64,
 }
 
@@ -144,9 +151,9 @@ impl CircuitBreaker {
         }
     }
 
-    /// Returns how many messages may be sent as one batch. Batching starts after the first success. After a failure,
-    /// the size grows with the number of later successes, so that an overloaded receiver does not get a full batch
-    /// whenever one request succeeds.
+    /// Returns how many messages may be sent as one batch. Batching starts after the first success.
+    /// After a failure, the size grows with the number of later successes, so that an overloaded
+    /// receiver does not get a full batch whenever one request succeeds.
     pub(crate) fn batch_max(&self) -> u64 {
         if self.newest_success.is_none() || self.open.is_some() {
             return 1;
@@ -155,8 +162,8 @@ impl CircuitBreaker {
             .map_or(u64::MAX, |(_, successes)| successes.max(1))
     }
 
-    /// Records that a round of trials begins, and starts the next pause. The pause does not wait for the results,
-    /// because the receiver may hang.
+    /// Records that a round of trials begins, and starts the next pause. The pause does not wait
+    /// for the results, because the receiver may hang.
     pub(crate) fn start_round(&mut self, now: Instant) {
         if matches!(self.permission(now), Permission::Trials(2..)) {
             self.sweep_at = Some(now + SWEEP_INTERVAL);
@@ -177,8 +184,9 @@ impl CircuitBreaker {
         self.open.map(|(_, until)| until)
     }
 
-    /// Chooses up to `limit` messages for a round of trials, untried ones first. `candidates` lists the messages in
-    /// queue order, each with its number of attempts, some of which may have been in another queue.
+    /// Chooses up to `limit` messages for a round of trials, untried ones first. `candidates` lists
+    /// the messages in queue order, each with its number of attempts, some of which may have been
+    /// in another queue.
     pub(crate) fn choose_trials(
         &self,
         candidates: Vec<(JobId, u32)>,
@@ -200,8 +208,8 @@ impl CircuitBreaker {
             0 => untried.next_back(),
             _ => untried.next(),
         });
-        // Retry the least recently tried messages first, because a good message that failed during an outage may be
-        // queued after bad ones.
+        // Retry the least recently tried messages first, because a good message that failed during
+        // an outage may be queued after bad ones.
         tried.sort_by_key(|(job, attempts)| (last_tried(job), *attempts, *job));
         tried.dedup();
         tried.truncate(REPEATED_TRIALS_MAX);
@@ -221,8 +229,8 @@ impl CircuitBreaker {
         self.retry_at = None;
     }
 
-    /// Records a failure. Returns `None` if it counts against the message's retries, and otherwise the delay after
-    /// which the message is sent again.
+    /// Records a failure. Returns `None` if it counts against the message's retries, and otherwise
+    /// the delay after which the message is sent again.
     pub(crate) fn record_failure(
         &mut self,
         failure: Failure,
@@ -256,8 +264,8 @@ impl CircuitBreaker {
         if kind == FailureKind::ServerError && !was_open {
             return None;
         }
-        // An outage continues if the gap is short. After the grace period it also continues for any retry, because the
-        // queue's own backoff can then make the gaps arbitrarily long.
+        // An outage continues if the gap is short. After the grace period it also continues for any
+        // retry, because the queue's own backoff can then make the gaps arbitrarily long.
         let continues = |outage: &Outage| {
             now < outage.active_until + OUTAGE_GAP
                 || (is_retry && outage.since + grace <= outage.active_until)
@@ -291,9 +299,9 @@ impl CircuitBreaker {
         self.failed_messages.contains_key(&job)
     }
 
-    /// Records a failure of one message. Returns how often it has failed on this node, and whether it is to blame
-    /// because it keeps failing while others succeed. For 429 responses, that must have gone on for the whole grace
-    /// period.
+    /// Records a failure of one message. Returns how often it has failed on this node, and whether
+    /// it is to blame because it keeps failing while others succeed. For 429 responses, that must
+    /// have gone on for the whole grace period.
     fn track_failure(
         &mut self,
         job: JobId,
@@ -304,8 +312,8 @@ impl CircuitBreaker {
         if self.failed_messages.len() >= TRACKED_MESSAGES_MAX
             && !self.failed_messages.contains_key(&job)
         {
-            // Only old entries are evicted. Otherwise a long cycle of failing messages would evict each other, and none
-            // would ever be blamed.
+            // Only old entries are evicted. Otherwise a long cycle of failing messages would evict
+            // each other, and none would ever be blamed.
             self.failed_messages
                 .retain(|_, tracked| now < tracked.last_failure + OUTAGE_GAP);
             if self.failed_messages.len() >= TRACKED_MESSAGES_MAX {

@@ -5,23 +5,25 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use trellis_types::limits;
 
-/// The maximum number of concurrent deliveries on a node, in addition to the one reserved for each queue.
+/// The maximum number of concurrent deliveries on a node, in addition to the one reserved for each
+/// queue.
 const DELIVERIES_MAX: u64 = 2_000;
 const DELIVERIES_MIN: u64 = 16;
 /// A node with at least this much memory allows [`DELIVERIES_MAX`] deliveries.
 const FULL_MEMORY_BYTES: u64 = 4 << 30;
-/// Each body is charged at least this much memory, which also bounds the number of deliveries that use their queue's
-/// reserved permit.
+/// Each body is charged at least this much memory, which also bounds the number of deliveries that
+/// use their queue's reserved permit.
 const CHARGE_MIN_BYTES: u32 = 12 * 1024;
-/// Batches are started only while fewer than this many shared delivery permits are in use. That saturates the CPU with
-/// fast receivers, and more would only cost connections and memory. Slow receivers get further messages one by one.
+/// Batches are started only while fewer than this many shared delivery permits are in use. That
+/// saturates the CPU with fast receivers, and more would only cost connections and memory. Slow
+/// receivers get further messages one by one.
 const BATCHED_MAX: usize = 256;
 
 /// The capacity that all queues of a node share.
 pub(crate) struct Capacity {
     pub(crate) deliveries: Arc<Semaphore>,
-    /// The memory for deliveries that use their queue's reserved permit. It is a separate pool, so that one slow
-    /// receiver cannot take the memory of all queues.
+    /// The memory for deliveries that use their queue's reserved permit. It is a separate pool, so
+    /// that one slow receiver cannot take the memory of all queues.
     reserved_bytes: Arc<Semaphore>,
     shared_bytes: Arc<Semaphore>,
     pool_bytes: u32,
@@ -46,7 +48,8 @@ impl BatchReservation {
         u64::from(self.messages()) * u64::from(CHARGE_MIN_BYTES)
     }
 
-    /// Returns a delivery permit and a memory permit for each body, or `None` if they do not all fit.
+    /// Returns a delivery permit and a memory permit for each body, or `None` if they do not all
+    /// fit.
     pub(crate) fn split(
         &mut self,
         bodies: impl Iterator<Item = u32>,
@@ -68,7 +71,8 @@ impl BatchReservation {
 }
 
 impl Capacity {
-    /// Creates the limits for a node with this much memory. The two memory pools together get 1/32 of it.
+    /// Creates the limits for a node with this much memory. The two memory pools together get 1/32
+    /// of it.
     pub(crate) fn new(memory_bytes: u64) -> Self {
         let deliveries = DELIVERIES_MAX * memory_bytes.min(FULL_MEMORY_BYTES) / FULL_MEMORY_BYTES;
         let deliveries = deliveries.max(DELIVERIES_MIN) as usize;
@@ -84,8 +88,8 @@ impl Capacity {
         }
     }
 
-    /// Reserves capacity that is free now, for at least two and at most `wanted` messages. Queues that are waiting for
-    /// capacity have precedence.
+    /// Reserves capacity that is free now, for at least two and at most `wanted` messages. Queues
+    /// that are waiting for capacity have precedence.
     pub(crate) fn try_reserve_batch(&self, wanted: u64) -> Option<BatchReservation> {
         let bytes_each = 2 * CHARGE_MIN_BYTES;
         let free = (self

@@ -1,8 +1,8 @@
 //! The connection pools for webhooks.
 //!
-//! The HTTP client limits idle connections only per receiver. A limit that suits a busy receiver would be too high for
-//! thousands of receivers, so each has a small pool, and the requests that exceed it use a large pool that only a few
-//! receivers get at a time.
+//! The HTTP client limits idle connections only per receiver. A limit that suits a busy receiver
+//! would be too high for thousands of receivers, so each has a small pool, and the requests that
+//! exceed it use a large pool that only a few receivers get at a time.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -14,19 +14,21 @@ use trellis_tls::ClientConfig;
 
 use super::url_policy::{Lookup, PolicyResolver, UrlPolicy};
 
-/// The available connect timeouts, each of which needs its own HTTP client. A delivery uses the longest that is shorter
-/// than its own timeout, so that an unreachable receiver is not mistaken for a slow one.
+/// The available connect timeouts, each of which needs its own HTTP client. A delivery uses the
+/// longest that is shorter than its own timeout, so that an unreachable receiver is not mistaken
+/// for a slow one.
 const CONNECT_TIMEOUTS_MS: [u64; 4] = [10_000, 4_500, 1_900, 900];
 /// How long an idle connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of idle connections in a receiver's small pool. It covers the default concurrency.
+/// The maximum number of idle connections in a receiver's small pool. It covers the default
+/// concurrency.
 const SMALL_POOL_SIZE: usize = 10;
 /// The maximum number of idle connections in a receiver's large pool.
 const LARGE_POOL_SIZE: usize = 256;
 /// The maximum number of receivers that use a large pool.
 const LARGE_POOLS_MAX: usize = 4;
-/// After this time, an unused large pool is certain to be empty. The HTTP client checks for idle connections only once
-/// per [`IDLE_TIMEOUT`].
+/// After this time, an unused large pool is certain to be empty. The HTTP client checks for idle
+/// connections only once per [`IDLE_TIMEOUT`].
 const LARGE_POOL_EXPIRY: Duration = IDLE_TIMEOUT.saturating_mul(2);
 
 /// The HTTP clients of a node.
@@ -140,8 +142,8 @@ impl Connections {
     }
 }
 
-/// Identifies a receiver's pools: the host and port of its URL, and the connect timeout, because each timeout has its
-/// own pools.
+/// Identifies a receiver's pools: the host and port of its URL, and the connect timeout, because
+/// each timeout has its own pools.
 type PoolKey = (String, Duration);
 
 /// Counts the requests in flight to each receiver, to decide which pool a request uses.
@@ -200,7 +202,8 @@ impl Drop for InFlight<'_> {
 mod tests {
     use super::*;
 
-    /// Sends 12 more concurrent requests than fit the small pool, and returns how many used the large pool.
+    /// Sends 12 more concurrent requests than fit the small pool, and returns how many used the
+    /// large pool.
     fn burst(usage: &mut PoolUsage, host: usize, now: Instant) -> usize {
         let receiver = (format!("{host}.example"), Duration::ZERO);
         let requests: Vec<_> = (0..SMALL_POOL_SIZE + 12)

@@ -24,13 +24,14 @@ use super::{
 
 /// The maximum number of bytes read from a response body.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-/// The number of bytes kept from a response body. It exceeds the length of an error, so that a secret is still
-/// whole when it is redacted.
+/// The number of bytes kept from a response body. It exceeds the length of an error, so that a
+/// secret is still whole when it is redacted.
 const RESPONSE_BYTES_KEPT: usize = 9 * 1024;
-/// How long the body of a successful response is read, so that the connection can be reused. The limit is needed
-/// because the body might never end.
+/// How long the body of a successful response is read, so that the connection can be reused. The
+/// limit is needed because the body might never end.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
-/// How long the body of an unsuccessful response is read for the error message. After that, the status alone is used.
+/// How long the body of an unsuccessful response is read for the error message. After that, the
+/// status alone is used.
 const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The upper limit for `Retry-After`, in seconds.
 const RETRY_AFTER_SECONDS_MAX: u64 = 12 * 3_600;
@@ -119,13 +120,15 @@ impl WebhookClient {
         }
     }
 
-    /// Makes one delivery attempt. Returns its outcome and the HTTP status, if there was a response.
+    /// Makes one delivery attempt. Returns its outcome and the HTTP status, if there was a
+    /// response.
     pub(crate) async fn send(&self, webhook: WebhookRequest<'_>) -> (DeliveryOutcome, Option<u16>) {
         let mut status = None;
         (self.exchange(webhook, &mut status).await, status)
     }
 
-    /// Sends the request and classifies the result. It sets `received` to the status of the response, if there is one.
+    /// Sends the request and classifies the result. It sets `received` to the status of the
+    /// response, if there is one.
     async fn exchange(
         &self,
         webhook: WebhookRequest<'_>,
@@ -133,7 +136,8 @@ impl WebhookClient {
     ) -> DeliveryOutcome {
         let config = webhook.config;
         let (url, timeout) = (&config.endpoint.url, config.request_timeout());
-        // Check the URL here, because an IP literal bypasses the resolver that enforces the policy for host names.
+        // Check the URL here, because an IP literal bypasses the resolver that enforces the policy
+        // for host names.
         if let Err(refused) = self.policy.check(url.as_str()) {
             return DeliveryOutcome::Refused(refused.to_string());
         }
@@ -188,7 +192,8 @@ impl WebhookClient {
                 } else {
                     ERROR_BODY_TIMEOUT
                 };
-                // A body that times out is discarded, because a truncated secret in it would not be redacted.
+                // A body that times out is discarded, because a truncated secret in it would not be
+                // redacted.
                 let body = tokio::time::timeout(limit, read_body_prefix(response)).await;
                 let body = body
                     .ok()
@@ -257,7 +262,8 @@ fn parse_retry_after(text: &str, now: u64) -> Option<Duration> {
     Some(Duration::from_secs(seconds.min(RETRY_AFTER_SECONDS_MAX)))
 }
 
-/// Parses the three date formats of HTTP, and email dates, which may have a numeric offset. Returns Unix time.
+/// Parses the three date formats of HTTP, and email dates, which may have a numeric offset. Returns
+/// Unix time.
 fn parse_date(text: &str) -> Option<u64> {
     match httpdate::parse_http_date(text) {
         Ok(date) => Some(date.duration_since(UNIX_EPOCH).ok()?.as_secs()),
@@ -335,8 +341,8 @@ fn explain_certificate_error(cause: &str) -> Option<&'static str> {
     found.map(|(_, explanation)| explanation)
 }
 
-/// Returns the start of the body, for an error message. The rest is drained, up to a limit, so that the
-/// connection can be reused.
+/// Returns the start of the body, for an error message. The rest is drained, up to a limit, so that
+/// the connection can be reused.
 async fn read_body_prefix(mut response: Response) -> Vec<u8> {
     let mut text = Vec::new();
     let mut read = 0_usize;

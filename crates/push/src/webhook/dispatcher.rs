@@ -1,7 +1,7 @@
 //! Runs a worker for every queue that has a webhook consumer.
 //!
-//! Every node does this, without an election. Each node pulls messages like any other worker, so the nodes
-//! share the load and the limits of a queue apply to all of them together.
+//! Every node does this, without an election. Each node pulls messages like any other worker, so
+//! the nodes share the load and the limits of a queue apply to all of them together.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -31,10 +31,11 @@ pub(crate) struct Dispatcher {
 
 struct WorkerHandle {
     queue_worker: Arc<QueueWorker>,
-    /// The settings from which `config` was parsed. Their annotations share their memory with the state machine's.
+    /// The settings from which `config` was parsed. Their annotations share their memory with the
+    /// state machine's.
     settings: QueueConfig,
-    /// Sends the parsed configuration to the worker, or `None` to stop it. It is shared rather than cloned, because the
-    /// memory limit allows for only one parsed copy.
+    /// Sends the parsed configuration to the worker, or `None` to stop it. It is shared rather than
+    /// cloned, because the memory limit allows for only one parsed copy.
     config: watch::Sender<Option<Arc<WebhookConfig>>>,
 }
 
@@ -51,8 +52,8 @@ impl Dispatcher {
         }
     }
 
-    /// Follows the queue settings until `stop` is set, then stops the workers and waits for deliveries in
-    /// flight.
+    /// Follows the queue settings until `stop` is set, then stops the workers and waits for
+    /// deliveries in flight.
     pub(crate) async fn run(self, mut stop: watch::Receiver<bool>) {
         let mut last_versions = Vec::new();
         while !*stop.borrow_and_update() {
@@ -68,8 +69,8 @@ impl Dispatcher {
         self.shared.tasks.wait().await;
     }
 
-    /// Returns the settings of every queue that may have an active webhook, or `None` if their versions and the pause
-    /// switch are unchanged since the last call.
+    /// Returns the settings of every queue that may have an active webhook, or `None` if their
+    /// versions and the pause switch are unchanged since the last call.
     fn changed_queues(
         &self,
         last_versions: &mut Vec<u64>,
@@ -92,8 +93,8 @@ impl Dispatcher {
         Some(found??.into_iter().collect())
     }
 
-    /// Starts, reconfigures and stops workers to match `queues`. Only changed settings are parsed, one at a time,
-    /// because all of them together can take 60 MB.
+    /// Starts, reconfigures and stops workers to match `queues`. Only changed settings are parsed,
+    /// one at a time, because all of them together can take 60 MB.
     fn reconcile(&self, mut queues: BTreeMap<TubeName, QueueConfig>) {
         let mut workers = self.workers.lock();
         workers.retain(|name, handle| {

@@ -1,8 +1,8 @@
 //! Delivers the messages of a queue to a URL.
 //!
-//! The `dispatcher` runs one `queue_worker` for each queue that has a webhook consumer. The worker pulls messages
-//! as its circuit `breaker` allows, and `delivery` sends them to destinations that the `url_policy` permits,
-//! over pooled `connections`.
+//! The `dispatcher` runs one `queue_worker` for each queue that has a webhook consumer. The worker
+//! pulls messages as its circuit `breaker` allows, and `delivery` sends them to destinations that
+//! the `url_policy` permits, over pooled `connections`.
 
 mod breaker;
 mod capacity;

@@ -1,4 +1,5 @@
-//! Keeps credentials out of logs and errors. The path and query of a webhook URL often contain a key.
+//! Keeps credentials out of logs and errors. The path and query of a webhook URL often contain a
+//! key.
 
 use reqwest::Url;
 
@@ -27,8 +28,8 @@ pub fn url_without_credentials(url: &str) -> String {
     format!("{scheme}//{}", &rest[host..])
 }
 
-/// Converts a response body to text, and redacts the parts of the request that error pages commonly repeat: the path,
-/// the query and the values of custom headers.
+/// Converts a response body to text, and redacts the parts of the request that error pages commonly
+/// repeat: the path, the query and the values of custom headers.
 pub(super) fn response_text(body: &[u8], url: &Url, headers: &Headers) -> String {
     let values = headers.iter().map(|(_, value)| value);
     let values = values.chain(url.query().unwrap_or_default().split('&'));
@@ -40,14 +41,16 @@ pub(super) fn response_text(body: &[u8], url: &Url, headers: &Headers) -> String
         .filter(|part| part.len() > 1);
     let text = String::from_utf8_lossy(body).into_owned();
     target.chain(values).fold(text, |text, secret| {
-        // A secret may occur in the marker itself, which would multiply the text with each replacement.
+        // A secret may occur in the marker itself, which would multiply the text with each
+        // replacement.
         let mut text = text.replace(secret, "[redacted]");
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
         text
     })
 }
 
-/// Reduces a delivery error to its HTTP status, if it has one. The rest is text from the receiver, which is not logged.
+/// Reduces a delivery error to its HTTP status, if it has one. The rest is text from the receiver,
+/// which is not logged.
 pub(super) fn for_log(error: &str) -> &str {
     match error.split_once(':') {
         Some((status, _)) if status.starts_with("HTTP ") => status,

@@ -1,4 +1,5 @@
-//! Signs webhooks according to the Standard Webhooks specification, so that receivers can verify the sender.
+//! Signs webhooks according to the Standard Webhooks specification, so that receivers can verify
+//! the sender.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
@@ -13,10 +14,12 @@ const KEY_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     secret: String,
-    /// The Unix time in seconds at which a rotated secret expires. `None` until a newer secret replaces it.
+    /// The Unix time in seconds at which a rotated secret expires. `None` until a newer secret
+    /// replaces it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<u64>,
-    /// The idempotent request that generated the secret, so that a retry of it returns the same secret.
+    /// The idempotent request that generated the secret, so that a retry of it returns the same
+    /// secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     request: Option<GeneratedBy>,
 }
@@ -29,7 +32,8 @@ struct GeneratedBy {
 }
 
 impl Secret {
-    /// Records the idempotent request, if any, that generates this secret at `now` (seconds since 1970).
+    /// Records the idempotent request, if any, that generates this secret at `now` (seconds since
+    /// 1970).
     pub fn generated_by(self, request: Option<[u64; 2]>, now: i64) -> Self {
         Self {
             request: request.map(|hash| GeneratedBy { hash, at: now }),
@@ -37,7 +41,8 @@ impl Secret {
         }
     }
 
-    /// Finds the secret in `stored` that an earlier attempt of the same idempotent request generated.
+    /// Finds the secret in `stored` that an earlier attempt of the same idempotent request
+    /// generated.
     pub fn find_original<'a>(&self, stored: &'a [Self]) -> Option<&'a Self> {
         let retry = self.request?;
         stored.iter().find(|secret| {
@@ -110,7 +115,8 @@ fn decode_key(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text.strip_prefix(PREFIX)?).ok()
 }
 
-/// Builds the `webhook-signature` header, with one signature for each secret that is valid at `now`.
+/// Builds the `webhook-signature` header, with one signature for each secret that is valid at
+/// `now`.
 pub(crate) fn sign(secrets: &[Secret], id: &str, now: u64, body: &[u8]) -> String {
     let head = format!("{id}.{now}.");
     let valid = secrets.iter().filter(|secret| secret.is_valid(now));

@@ -1,4 +1,5 @@
-//! The state that the queue workers of a node share: its HTTP client, delivery capacity and pool of sessions.
+//! The state that the queue workers of a node share: its HTTP client, delivery capacity and pool of
+//! sessions.
 
 use parking_lot::Mutex;
 use tokio_util::task::TaskTracker;
@@ -23,8 +24,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: PushMetrics,
     /// All tasks that pull or deliver messages.
     pub(crate) tasks: TaskTracker,
-    /// Sessions that can be reused for a pull. All queues share one pool, because these sessions count toward the same
-    /// limit as those of HTTP requests.
+    /// Sessions that can be reused for a pull. All queues share one pool, because these sessions
+    /// count toward the same limit as those of HTTP requests.
     idle_sessions: Mutex<Vec<Worker>>,
 }
 

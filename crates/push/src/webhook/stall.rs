@@ -1,4 +1,5 @@
-//! Detects that this node was paused during a request, so that the receiver is not blamed for the timeout.
+//! Detects that this node was paused during a request, so that the receiver is not blamed for the
+//! timeout.
 
 use std::{pin::pin, time::Duration};
 

@@ -1,7 +1,9 @@
-//! Adapts the concurrency of one webhook consumer on one node to what its receiver can handle (docs/internals/adr/0017).
+//! Adapts the concurrency of one webhook consumer on one node to what its receiver can handle
+//! (docs/internals/adr/0017).
 //!
-//! There is no limit until the receiver refuses a request for overload. As in TCP's congestion control, the limit then
-//! halves at most once per round trip, and grows slowly while requests succeed.
+//! There is no limit until the receiver refuses a request for overload. As in TCP's congestion
+//! control, the limit then halves at most once per round trip, and grows slowly while requests
+//! succeed.
 
 use std::time::Duration;
 
@@ -42,11 +44,12 @@ impl Throttle {
         self.in_flight -= 1;
     }
 
-    /// Halves the limit because the receiver responded with 429 to a request that was sent at `sent`.
+    /// Halves the limit because the receiver responded with 429 to a request that was sent at
+    /// `sent`.
     pub(crate) fn record_refusal(&mut self, sent: Instant, now: Instant) {
         let limit = self.limit.as_ref();
-        // Ignore a request that was sent before the limit was last lowered, because the current limit did not apply to
-        // it.
+        // Ignore a request that was sent before the limit was last lowered, because the current
+        // limit did not apply to it.
         if limit.is_none_or(|current| sent > current.lowered_at) {
             let used = limit.map_or(self.in_flight, |current| {
                 current.requests.min(self.in_flight)
@@ -60,8 +63,9 @@ impl Throttle {
         }
     }
 
-    /// Records that the receiver reported itself unavailable. This is treated as overload only if other requests are in
-    /// flight and, once there is a limit, a request has succeeded since it was last lowered.
+    /// Records that the receiver reported itself unavailable. This is treated as overload only if
+    /// other requests are in flight and, once there is a limit, a request has succeeded since it
+    /// was last lowered.
     pub(crate) fn record_unavailable(&mut self, sent: Instant, now: Instant) {
         if self.in_flight > 1
             && self
@@ -90,7 +94,8 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    /// Sends as many requests as allowed, up to 1,000, to a receiver with this capacity. Returns how many were sent.
+    /// Sends as many requests as allowed, up to 1,000, to a receiver with this capacity. Returns
+    /// how many were sent.
     fn round(throttle: &mut Throttle, capacity: u64, now: &mut Instant) -> u64 {
         *now += Duration::from_millis(100);
         let (count, sent) = (throttle.available().min(1_000), *now);

@@ -1,8 +1,8 @@
-//! Restricts webhooks to public addresses and to the networks in `push_allow`, which prevents server-side
-//! request forgery.
+//! Restricts webhooks to public addresses and to the networks in `push_allow`, which prevents
+//! server-side request forgery.
 //!
-//! Host names are checked in the resolver that the connection itself uses, so DNS rebinding cannot substitute
-//! another address after the check.
+//! Host names are checked in the resolver that the connection itself uses, so DNS rebinding cannot
+//! substitute another address after the check.
 
 use std::{
     future::Future,
@@ -19,8 +19,8 @@ use reqwest::{
 use tokio::sync::Semaphore;
 use trellis_types::AllowList;
 
-/// The maximum number of concurrent DNS lookups. Each occupies a thread of the pool that also serves disk
-/// reads.
+/// The maximum number of concurrent DNS lookups. Each occupies a thread of the pool that also
+/// serves disk reads.
 const LOOKUPS_MAX: usize = 32;
 
 /// The reason why a webhook URL is refused.
@@ -39,8 +39,8 @@ pub enum UrlPolicyError {
         /// The address that it resolves to.
         address: IpAddr,
     },
-    /// The URL uses `http` outside the allowed networks, which would expose credentials and messages in
-    /// transit.
+    /// The URL uses `http` outside the allowed networks, which would expose credentials and
+    /// messages in transit.
     #[error("http is allowed only for networks in push_allow; use https")]
     PlainHttp,
 }
@@ -105,7 +105,8 @@ impl UrlPolicy {
     }
 }
 
-/// Parses a host that is an IP literal. The URL parser has already normalized alternative notations.
+/// Parses a host that is an IP literal. The URL parser has already normalized alternative
+/// notations.
 fn ip_literal(host: &str) -> Option<IpAddr> {
     let bare = host
         .strip_prefix('[')
@@ -113,7 +114,8 @@ fn ip_literal(host: &str) -> Option<IpAddr> {
     bare.unwrap_or(host).parse().ok()
 }
 
-/// Whether an address is globally routable, according to the IANA registries of special-purpose addresses.
+/// Whether an address is globally routable, according to the IANA registries of special-purpose
+/// addresses.
 fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => is_public_v4(address),
@@ -170,7 +172,8 @@ pub(crate) fn system_lookup() -> Lookup {
         let permits = Arc::clone(&permits);
         Box::pin(async move {
             let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
-            // The thread owns the permit, because a lookup continues after its request has timed out.
+            // The thread owns the permit, because a lookup continues after its request has timed
+            // out.
             let lookup = trellis_node::blocking(move || {
                 let _permit = permit;
                 let found = (name, 0).to_socket_addrs()?;
@@ -181,7 +184,8 @@ pub(crate) fn system_lookup() -> Lookup {
     })
 }
 
-/// The DNS resolver for webhook connections. It refuses a name if the policy forbids any of its addresses.
+/// The DNS resolver for webhook connections. It refuses a name if the policy forbids any of its
+/// addresses.
 pub(crate) struct PolicyResolver {
     pub(crate) policy: UrlPolicy,
     pub(crate) is_plain_http: bool,

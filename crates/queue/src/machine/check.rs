@@ -8,10 +8,11 @@ use super::{
 };
 
 impl Machine {
-    /// Verifies that the rows are valid, and that the indexes, counts, timers and digest match them. The error
-    /// describes the first violation.
+    /// Verifies that the rows are valid, and that the indexes, counts, timers and digest match
+    /// them. The error describes the first violation.
     ///
-    /// This rebuilds a second machine from the rows, so it is as expensive as loading one. It is meant for tests.
+    /// This rebuilds a second machine from the rows, so it is as expensive as loading one. It is
+    /// meant for tests.
     pub fn check(&self) -> Result<(), String> {
         let rebuilt = Self::load(self.rows()).map_err(|error| error.0)?;
         let checks = [
@@ -105,8 +106,8 @@ impl Machine {
         }
     }
 
-    /// Checks two conditions that hold between entries: every tube is in use, and only sessions of suspended nodes are
-    /// blocked on a tube that has a deliverable job.
+    /// Checks two conditions that hold between entries: every tube is in use, and only sessions of
+    /// suspended nodes are blocked on a tube that has a deliverable job.
     pub(super) fn check_quiescent(&self) -> Result<(), LoadError> {
         for tube in self.tubes.values() {
             ensure(tube.is_in_use(), || {
@@ -126,8 +127,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Checks two invariants that hold between log entries: a queue's totals account for all its messages, and only a
-    /// queue with a rate limit has an empty token bucket.
+    /// Checks two invariants that hold between log entries: a queue's totals account for all its
+    /// messages, and only a queue with a rate limit has an empty token bucket.
     fn check_queues(&self) -> Result<(), LoadError> {
         for (_, tube) in self.tubes.iter() {
             let Some(managed) = &tube.managed else {

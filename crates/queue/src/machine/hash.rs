@@ -1,4 +1,5 @@
-//! The hash function of the digest. It also orders tube names, and derives retry jitter and retention samples.
+//! The hash function of the digest. It also orders tube names, and derives retry jitter and
+//! retention samples.
 //!
 //! It is implemented here, because it must be the same on every platform and in every release.
 
@@ -31,8 +32,8 @@ impl RowHasher {
             .wrapping_add(PRIME_4);
     }
 
-    /// Hashes a field that a later feature level added. A value of 0 is omitted, so the hash stays as older releases
-    /// compute it.
+    /// Hashes a field that a later feature level added. A value of 0 is omitted, so the hash stays
+    /// as older releases compute it.
     pub(super) fn write_tagged(&mut self, tag: u64, value: u64) {
         if value != 0 {
             self.write_u64(tag);
@@ -72,7 +73,8 @@ impl RowHasher {
         self.write_u64(session.connection.0);
     }
 
-    /// Hashes the length first, so that the boundary between two consecutive strings is unambiguous.
+    /// Hashes the length first, so that the boundary between two consecutive strings is
+    /// unambiguous.
     pub(super) fn write_str(&mut self, text: &str) {
         self.write_bytes(text.as_bytes());
     }

@@ -33,7 +33,8 @@ impl Machine {
         self.managed(tube).map(|_| tube)
     }
 
-    /// Returns the managed queue that contains the job, or `None` if the job does not exist or is in a plain tube.
+    /// Returns the managed queue that contains the job, or `None` if the job does not exist or is
+    /// in a plain tube.
     pub(super) fn queue_of(&self, job: JobId) -> Option<TubeId> {
         let tube = self.jobs.get(job)?.tube;
         self.managed(tube).map(|_| tube)

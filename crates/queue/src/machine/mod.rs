@@ -1,15 +1,15 @@
 //! The replicated state machine.
 //!
-//! [`Machine`] combines the data structures in `state`. The other modules add its methods: `apply` executes log
-//! entries, `query` and `lookup` read the state, `rows` and `load` convert it to and from its stored form, `digest`
-//! hashes it, and `check` verifies it.
+//! [`Machine`] combines the data structures in `state`. The other modules add its methods: `apply`
+//! executes log entries, `query` and `lookup` read the state, `rows` and `load` convert it to and
+//! from its stored form, `digest` hashes it, and `check` verifies it.
 //!
-//! The state has two forms. In memory, it consists of jobs, tubes and sessions, with indexes and timers derived from
-//! them. For storage and snapshots, it is a set of [`Row`](crate::Row)s, from which [`Machine::load`] rebuilds an equal
-//! machine.
+//! The state has two forms. In memory, it consists of jobs, tubes and sessions, with indexes and
+//! timers derived from them. For storage and snapshots, it is a set of [`Row`](crate::Row)s, from
+//! which [`Machine::load`] rebuilds an equal machine.
 //!
-//! Code that changes a row calls `mark_dirty` first. At the end of each entry, `emit_changes` reports the dirty rows to
-//! the caller and updates the digest.
+//! Code that changes a row calls `mark_dirty` first. At the end of each entry, `emit_changes`
+//! reports the dirty rows to the caller and updates the digest.
 //!
 //! Invariants between entries:
 //! - The indexes, timers and counts match the rows. [`Machine::check`] verifies this.
@@ -44,24 +44,26 @@ use crate::{
 
 pub use load::error::LoadError;
 
-/// The replicated state machine: all jobs, tubes, sessions and managed queues, but no job bodies (design 3 to 7).
+/// The replicated state machine: all jobs, tubes, sessions and managed queues, but no job bodies
+/// (design 3 to 7).
 ///
-/// The same entries produce the same outcomes and state on every node. A beanstalkd command costs O(log n) in the
-/// number of jobs, tubes and sessions, for each tube that it lists or job that it moves. A ready job takes about 140
-/// bytes.
+/// The same entries produce the same outcomes and state on every node. A beanstalkd command costs
+/// O(log n) in the number of jobs, tubes and sessions, for each tube that it lists or job that it
+/// moves. A ready job takes about 140 bytes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Machine {
     meta: MetaRow,
     jobs: Jobs,
     /// The current reservation of each reserved job.
     reservations: BTreeMap<JobId, Reservation>,
-    /// The workers of pulled messages, and of messages with an orphaned reservation. For other reservations, the
-    /// session has the worker.
+    /// The workers of pulled messages, and of messages with an orphaned reservation. For other
+    /// reservations, the session has the worker.
     reservation_workers: BTreeMap<JobId, Arc<WorkerInfo>>,
-    /// For each job, the number of its reservations that no client received. Few jobs have an entry.
+    /// For each job, the number of its reservations that no client received. Few jobs have an
+    /// entry.
     undelivered: BTreeMap<JobId, u32>,
-    /// The lengths of the trailers (design 16.8). They are not part of `attributes`, because a move to a plain tube
-    /// drops those.
+    /// The lengths of the trailers (design 16.8). They are not part of `attributes`, because a move
+    /// to a plain tube drops those.
     trailers: BTreeMap<JobId, u32>,
     tubes: Tubes,
     tube_ids: NameMap<TubeId>,
@@ -82,23 +84,26 @@ pub struct Machine {
     /// The queue of each history segment, by segment number and thus oldest first.
     history_segments: BTreeMap<u64, TubeId>,
     report: EntryReport,
-    /// The queues that may have a consumer, such as a webhook. Most queues have none, so this avoids scanning all
-    /// tubes.
+    /// The queues that may have a consumer, such as a webhook. Most queues have none, so this
+    /// avoids scanning all tubes.
     queues_with_consumers: BTreeSet<TubeId>,
     /// `None` in an unsharded cluster.
     routing: Option<Box<RoutingTable>>,
-    /// The message groups whose head, the next message to deliver, may have changed. Empty between entries.
+    /// The message groups whose head, the next message to deliver, may have changed. Empty between
+    /// entries.
     changed_message_groups: BTreeSet<MessageGroupId>,
-    /// The fair queues in which the head of the messages without a key may have changed. Those messages share one turn.
-    /// Empty between entries.
+    /// The fair queues in which the head of the messages without a key may have changed. Those
+    /// messages share one turn. Empty between entries.
     changed_shared_turns: BTreeSet<TubeId>,
-    /// The queues whose waiters may have become servable, for example because a concurrency slot, a key or a rate token
-    /// was freed. They are dispatched after the current command or timer, so this is empty between entries.
+    /// The queues whose waiters may have become servable, for example because a concurrency slot, a
+    /// key or a rate token was freed. They are dispatched after the current command or timer, so
+    /// this is empty between entries.
     queues_to_dispatch: BTreeSet<TubeId>,
-    /// Messages whose retention period ended during a delivery that has just finished. They are discarded after the
-    /// current command or timer.
+    /// Messages whose retention period ended during a delivery that has just finished. They are
+    /// discarded after the current command or timer.
     returned_expired: Vec<JobId>,
-    /// The number of messages that pulls have received in the current entry, not counting the first of each pull.
+    /// The number of messages that pulls have received in the current entry, not counting the first
+    /// of each pull.
     extra_pulled: usize,
     /// The wrapping sum of the fingerprints of all rows except those in `dirty`.
     digest: u64,
@@ -107,7 +112,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Returns the state of a new cluster: only the tube `default`, no incarnations, time 0 and default settings.
+    /// Returns the state of a new cluster: only the tube `default`, no incarnations, time 0 and
+    /// default settings.
     pub fn new() -> Self {
         let mut machine = Self::empty(MetaRow {
             next_job: 1,
@@ -162,8 +168,9 @@ impl Machine {
 
     /// Announces a change of the row `key`. Call it before making the change.
     ///
-    /// The first call in an entry subtracts the row's old fingerprint from the digest, and [`Self::emit_changes`] adds
-    /// the new one. The dead-letter index follows attribute rows in the same way.
+    /// The first call in an entry subtracts the row's old fingerprint from the digest, and
+    /// [`Self::emit_changes`] adds the new one. The dead-letter index follows attribute rows in the
+    /// same way.
     fn mark_dirty(&mut self, key: Key) {
         if self.dirty.insert(key) {
             self.digest = self.digest.wrapping_sub(self.fingerprint(key));
@@ -184,7 +191,8 @@ impl Machine {
         }
     }
 
-    /// Returns the next number of the counter that orders reservations, blocked reserves and buried jobs.
+    /// Returns the next number of the counter that orders reservations, blocked reserves and buried
+    /// jobs.
     fn allocate_sequence(&mut self) -> u64 {
         let sequence = self.meta.next_sequence;
         self.meta.next_sequence = sequence.saturating_add(1);

@@ -99,7 +99,8 @@ impl Machine {
         })
     }
 
-    /// Returns the current row for `key`, or `None` if it does not exist or is not a row of managed-queue state.
+    /// Returns the current row for `key`, or `None` if it does not exist or is not a row of
+    /// managed-queue state.
     fn managed_row(&self, key: Key) -> Option<Row> {
         Some(match key {
             Key::Queue(tube) => Row::Queue(Box::new(QueueRow {

@@ -1,4 +1,5 @@
-//! The commands of managed queues. "Level" refers to the feature level that a field or variant requires.
+//! The commands of managed queues. "Level" refers to the feature level that a field or variant
+//! requires.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ pub struct SetQueue {
     pub version: Option<u64>,
     /// The complete new policy.
     pub policy: Policy,
-    /// A random value for [`QueueConfig::salt`](super::QueueConfig::salt). An existing queue keeps its own.
+    /// A random value for [`QueueConfig::salt`](super::QueueConfig::salt). An existing queue keeps
+    /// its own.
     pub salt: u64,
     /// See [`QueueConfig::annotations`](super::QueueConfig::annotations).
     pub annotations: Bytes,
@@ -36,13 +38,14 @@ pub struct DropQueue {
 /// The condition under which a queue is deleted with its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Purge {
-    /// The value that [`Totals::arrivals`](super::Totals::arrivals) must still have, so that no message is deleted that
-    /// arrived after the operator confirmed. `None` deletes unconditionally.
+    /// The value that [`Totals::arrivals`](super::Totals::arrivals) must still have, so that no
+    /// message is deleted that arrived after the operator confirmed. `None` deletes
+    /// unconditionally.
     pub arrivals: Option<u64>,
 }
 
-/// Adds messages to a queue. Each is accepted or refused individually, except that from level 4 a refusal also applies
-/// to the later messages of the same ordered key.
+/// Adds messages to a queue. Each is accepted or refused individually, except that from level 4 a
+/// refusal also applies to the later messages of the same ordered key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SendCommand {
     pub tube: TubeName,
@@ -61,19 +64,21 @@ pub struct Message {
     pub delay_ms: u64,
     /// The position among messages of equal priority.
     pub position: QueuePosition,
-    /// Messages with the same key form a message group, to which the queue's per-key policy applies.
+    /// Messages with the same key form a message group, to which the queue's per-key policy
+    /// applies.
     pub key: Option<String>,
-    /// Name-value pairs for finding the message. They are sorted by name, and each name occurs once.
+    /// Name-value pairs for finding the message. They are sorted by name, and each name occurs
+    /// once.
     pub labels: Vec<(String, String)>,
     /// If set, the queue ignores this message when it repeats a remembered deduplication ID.
     pub dedup: Option<Dedup>,
     /// The state to restore, if the message is imported from a backup (level 3).
     pub imported: Option<Box<ImportedState>>,
-    /// The length of the *trailer*: metadata at the end of `body` that is stored with it, but is not delivered as part
-    /// of it (level 3).
+    /// The length of the *trailer*: metadata at the end of `body` that is stored with it, but is
+    /// not delivered as part of it (level 3).
     pub trailer_bytes: u32,
-    /// Delays the message until the key's previous delayed message is due, so that it cannot overtake that one (level
-    /// 3).
+    /// Delays the message until the key's previous delayed message is due, so that it cannot
+    /// overtake that one (level 3).
     pub keeps_key_order: bool,
     /// The message's own time to run (level 4). `None` uses the queue's processing timeout.
     pub ttr: Option<Seconds>,
@@ -103,7 +108,8 @@ pub struct ImportedState {
     pub failures: u32,
     /// The error of the last failure, or an empty string.
     pub error: String,
-    /// The number of deliveries so far. A delayed message that has been delivered before blocks its ordered key.
+    /// The number of deliveries so far. A delayed message that has been delivered before blocks its
+    /// ordered key.
     pub attempts: u32,
     pub buried: bool,
     /// The message's own time to run. `None` uses the queue's processing timeout.
@@ -132,30 +138,34 @@ pub enum QueuePosition {
     Default,
     /// Behind the other messages, except those placed with `Front`.
     Back,
-    /// Ahead of earlier `Front` messages, but behind all others. It therefore acts as the front only in a priority that
-    /// is used for nothing else.
+    /// Ahead of earlier `Front` messages, but behind all others. It therefore acts as the front
+    /// only in a priority that is used for nothing else.
     Front,
 }
 
-/// A message's deduplication settings. While its ID is remembered, the queue ignores later messages with the same ID.
+/// A message's deduplication settings. While its ID is remembered, the queue ignores later messages
+/// with the same ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dedup {
     /// The hash of the deduplication ID that the sender chose.
     pub hash: [u64; 2],
     pub mode: DedupMode,
-    /// How long the ID is remembered in the modes [`DedupMode::Window`] and [`DedupMode::FullWindow`].
+    /// How long the ID is remembered in the modes [`DedupMode::Window`] and
+    /// [`DedupMode::FullWindow`].
     pub window_ms: u64,
 }
 
-/// Identifies a request, so that a retry returns the original result instead of taking effect again.
+/// Identifies a request, so that a retry returns the original result instead of taking effect
+/// again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdempotencyKey {
     /// The hash of the key that the client chose. It is the same for all callers.
     pub hash: [u64; 2],
-    /// The hash of the key together with the caller's identity. From level 3 it replaces `hash`, unless a record
-    /// already exists under `hash`.
+    /// The hash of the key together with the caller's identity. From level 3 it replaces `hash`,
+    /// unless a record already exists under `hash`.
     pub scoped_hash: Option<[u64; 2]>,
-    /// A hash of the request's content. Reusing a key with a different fingerprint fails with `KeyReused`.
+    /// A hash of the request's content. Reusing a key with a different fingerprint fails with
+    /// `KeyReused`.
     pub fingerprint: u64,
 }
 
@@ -167,32 +177,37 @@ pub struct PullCommand {
     pub messages_max: u32,
     /// The maximum total size of the bodies. The first message is delivered whatever its size.
     pub bytes_max: u64,
-    /// The visibility timeout. `None` uses each message's time to run or the queue's processing timeout.
+    /// The visibility timeout. `None` uses each message's time to run or the queue's processing
+    /// timeout.
     pub timeout: Option<Seconds>,
     /// How long to wait for the first message. `None` waits indefinitely.
     pub wait: Option<Seconds>,
-    /// Whether the messages are leased instead of reserved by the session. A lease survives the loss of the connection
-    /// or the node, and lasts until it is settled or times out.
+    /// Whether the messages are leased instead of reserved by the session. A lease survives the
+    /// loss of the connection or the node, and lasts until it is settled or times out.
     pub lease: bool,
     /// Lets the state machine recognize a retry of this request.
     pub idempotency_key: Option<IdempotencyKey>,
-    /// Delivers only this message, ahead of its turn, if the queue's limits and the message's key allow it. Such a pull
-    /// never waits (level 3).
+    /// Delivers only this message, ahead of its turn, if the queue's limits and the message's key
+    /// allow it. Such a pull never waits (level 3).
     pub only_message: Option<JobId>,
-    /// Delivers consecutive messages of an ordered key together, instead of one at a time (level 3).
+    /// Delivers consecutive messages of an ordered key together, instead of one at a time (level
+    /// 3).
     pub consecutive: bool,
     /// The worker that pulls. Ignored below level 3.
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
-/// Reports the outcome of deliveries. Any session can settle a message, but normally only with its latest attempt number.
+/// Reports the outcome of deliveries. Any session can settle a message, but normally only with its
+/// latest attempt number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettleCommand {
-    /// The queue that delivered the messages. Its dead letters in other queues can be acknowledged too.
+    /// The queue that delivered the messages. Its dead letters in other queues can be acknowledged
+    /// too.
     pub tube: TubeName,
     /// The settlements are applied in order.
     pub items: Vec<Settlement>,
-    /// Whether the attempt numbers come from SQS receipt handles, which from feature level 4 outlast their delivery.
+    /// Whether the attempt numbers come from SQS receipt handles, which from feature level 4
+    /// outlast their delivery.
     pub receipt_handles: bool,
 }
 
@@ -212,7 +227,8 @@ pub struct Settlement {
 pub struct WebhookResponse {
     /// The HTTP status, if the receiver responded.
     pub status: Option<u16>,
-    /// The error to record in history if the message is released, so that the request does not count as a failure.
+    /// The error to record in history if the message is released, so that the request does not
+    /// count as a failure.
     pub error: String,
 }
 
@@ -237,10 +253,11 @@ pub enum Disposition {
         /// The new priority. `None` keeps the current one.
         priority: Option<Priority>,
     },
-    /// Sets the delivery's deadline to this many seconds from now, at most 12 hours. 0 uses the lease's original
-    /// length.
+    /// Sets the delivery's deadline to this many seconds from now, at most 12 hours. 0 uses the
+    /// lease's original length.
     Extend(Seconds),
-    /// Skips the remaining retries, so that the message is dead-lettered, buried or dropped at once.
+    /// Skips the remaining retries, so that the message is dead-lettered, buried or dropped at
+    /// once.
     Reject {
         /// The worker's reason for the rejection.
         error: String,
@@ -249,8 +266,8 @@ pub enum Disposition {
 
 /// Applies one operation to many messages, or to jobs of a plain tube.
 ///
-/// The state machine skips a message that no longer matches `phase` or `cutoff`. It also skips messages in flight,
-/// unless a deletion includes them.
+/// The state machine skips a message that no longer matches `phase` or `cutoff`. It also skips
+/// messages in flight, unless a deletion includes them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BulkCommand {
     /// The queue or tube. The command also applies to its dead letters in other queues.
@@ -270,8 +287,8 @@ pub enum BulkOperation {
         /// Whether messages that workers are processing are deleted too.
         include_in_flight: bool,
     },
-    /// Makes the message ready and resets its failure count. A dead letter in another queue returns to the command's
-    /// queue.
+    /// Makes the message ready and resets its failure count. A dead letter in another queue returns
+    /// to the command's queue.
     Retry,
     /// Returns a dead letter to its source queue, unless that is closed or no longer exists.
     Redrive,
@@ -279,13 +296,14 @@ pub enum BulkOperation {
     Move(TubeName),
 }
 
-/// The point in the log at which messages were selected. A bulk command skips messages that were sent, buried or moved
-/// later.
+/// The point in the log at which messages were selected. A bulk command skips messages that were
+/// sent, buried or moved later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cutoff {
     /// The next job ID at that point. Messages with this ID or a higher one did not exist yet.
     pub next_job: u64,
-    /// The next sequence number at that point. Burials and arrivals with this number or a higher one happened later.
+    /// The next sequence number at that point. Burials and arrivals with this number or a higher
+    /// one happened later.
     pub next_sequence: u64,
 }
 
@@ -311,6 +329,7 @@ pub struct ReplaceDocument {
     pub version: u64,
     /// The new content. `None` removes the document.
     pub value: Option<Bytes>,
-    /// A message to send atomically with the write. If the message is refused, the document is not changed.
+    /// A message to send atomically with the write. If the message is refused, the document is not
+    /// changed.
     pub send: Option<SendCommand>,
 }

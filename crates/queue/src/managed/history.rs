@@ -1,5 +1,5 @@
-//! The records and segments of message history (ADR 0019). History shows what happened to finished messages and to
-//! their attempts.
+//! The records and segments of message history (ADR 0019). History shows what happened to finished
+//! messages and to their attempts.
 
 use std::sync::Arc;
 
@@ -67,7 +67,8 @@ pub struct MessageExit {
     /// When the message was sent.
     pub created: Timestamp,
     pub priority: Priority,
-    /// The message's own time to run. 0 if it used the queue's processing timeout, or left below feature level 4.
+    /// The message's own time to run. 0 if it used the queue's processing timeout, or left below
+    /// feature level 4.
     pub ttr: Seconds,
     /// The number of deliveries so far, including those in earlier queues.
     pub attempts: u32,
@@ -130,7 +131,8 @@ pub struct HistorySegment {
 }
 
 impl HistorySegment {
-    /// Returns whether the segment's ID range includes the message, so that it may contain records of it.
+    /// Returns whether the segment's ID range includes the message, so that it may contain records
+    /// of it.
     pub fn covers(&self, job: JobId) -> bool {
         (self.lowest_job..=self.highest_job).contains(&job.0)
     }

@@ -1,6 +1,7 @@
 //! The public types of managed queues: commands, replies, stored rows and views.
 //!
-//! A managed queue is a tube with a [`Policy`]. The [`Machine`](crate::Machine) implements its behavior. See design 16.
+//! A managed queue is a tube with a [`Policy`]. The [`Machine`](crate::Machine) implements its
+//! behavior. See design 16.
 
 mod command;
 mod history;

@@ -4,8 +4,8 @@ use trellis_types::{Seconds, TubeName};
 
 use crate::Feature;
 
-/// The settings that make a tube a managed queue. The sender of a command fills in the defaults, so that `apply` does
-/// not depend on those of a release.
+/// The settings that make a tube a managed queue. The sender of a command fills in the defaults, so
+/// that `apply` does not depend on those of a release.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The maximum number of retries after the first attempt. `None` is unlimited.
@@ -18,18 +18,20 @@ pub struct Policy {
     pub dead_letter_queue: Option<TubeName>,
     /// What happens to such messages if there is no dead-letter queue.
     ///
-    /// In a command, `None` keeps the queue's current value or, for a new queue, chooses one as described at
-    /// [`ExhaustedAction`]. A stored policy always has a value.
+    /// In a command, `None` keeps the queue's current value or, for a new queue, chooses one as
+    /// described at [`ExhaustedAction`]. A stored policy always has a value.
     pub exhausted: Option<ExhaustedAction>,
     /// The visibility timeout of messages that have no time to run of their own.
     pub processing_timeout: Seconds,
-    /// A message that is not in flight is discarded this long after it first became due in the queue.
+    /// A message that is not in flight is discarded this long after it first became due in the
+    /// queue.
     pub retention: Option<Seconds>,
     /// The maximum number of messages in the queue, in any state.
     pub messages_max: Option<u64>,
     /// The maximum total size of the bodies in the queue.
     pub bytes_max: Option<u64>,
-    /// The quota of metered operations per day of cluster time. Exceeding it blocks only sends and puts.
+    /// The quota of metered operations per day of cluster time. Exceeding it blocks only sends and
+    /// puts.
     pub operations_per_day: Option<u64>,
     /// The maximum number of messages in flight.
     pub concurrency: Option<u32>,
@@ -38,23 +40,26 @@ pub struct Policy {
     pub per_key: PerKeyPolicy,
     /// Whether the queue refuses new messages. It still accepts dead letters.
     pub closed: bool,
-    /// How long message history keeps finished messages and attempts (level 3). `None` disables history.
+    /// How long message history keeps finished messages and attempts (level 3). `None` disables
+    /// history.
     pub history: Option<Seconds>,
     /// The size limit of the queue's history (level 3). `None` uses the default.
     pub history_bytes: Option<u64>,
 }
 
-/// What happens to a message that exhausts its retries or is rejected, if its queue has no dead-letter queue.
+/// What happens to a message that exhausts its retries or is rejected, if its queue has no
+/// dead-letter queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExhaustedAction {
-    /// The message is buried. This is the default for a converted tube that has had jobs, so that the conversion loses
-    /// none.
+    /// The message is buried. This is the default for a converted tube that has had jobs, so that
+    /// the conversion loses none.
     Bury,
     /// The message is discarded and counted. This is the default for other new queues.
     Drop,
 }
 
-/// A token-bucket rate limit, which on average allows `deliveries` deliveries in each period of length `per`.
+/// A token-bucket rate limit, which on average allows `deliveries` deliveries in each period of
+/// length `per`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
     pub deliveries: u32,
@@ -68,8 +73,8 @@ pub struct Rate {
 pub struct PerKeyPolicy {
     /// The maximum number of messages in flight per key. Ignored if `ordered` is set.
     pub concurrency: Option<u32>,
-    /// Delivers a key's messages one at a time, unless a pull asks for consecutive ones. A message that has failed
-    /// blocks its key until it is acknowledged or dead.
+    /// Delivers a key's messages one at a time, unless a pull asks for consecutive ones. A message
+    /// that has failed blocks its key until it is acknowledged or dead.
     pub ordered: bool,
     /// Serves the keys round-robin, regardless of how many messages each has.
     pub fair: bool,

@@ -36,13 +36,15 @@ pub enum ManagedReply {
 pub enum QueueError {
     /// The queue does not exist.
     NoQueue,
-    /// The expected version did not match. Contains the current version, or 0 if the queue or document does not exist.
+    /// The expected version did not match. Contains the current version, or 0 if the queue or
+    /// document does not exist.
     Conflict(u64),
     /// The dead-letter queue does not exist or is being deleted.
     NoDeadLetterQueue,
     /// The chain of dead-letter queues would lead back to this queue.
     DeadLetterLoop,
-    /// The queue has messages, and the command either does not purge them or was prepared before some of them arrived.
+    /// The queue has messages, and the command either does not purge them or was prepared before
+    /// some of them arrived.
     NotEmpty,
     /// Another queue uses this one as its dead-letter queue.
     InUse,
@@ -56,8 +58,8 @@ pub enum QueueError {
     Closed,
     /// The queue's daily quota of operations would be exceeded.
     OperationsLimit,
-    /// The memory limit for replicated state would be exceeded. A message without a key, labels or deduplication ID
-    /// usually gets `StorageLow` instead.
+    /// The memory limit for replicated state would be exceeded. A message without a key, labels or
+    /// deduplication ID usually gets `StorageLow` instead.
     MemoryFull,
     /// The cluster has reached its limit on jobs, body bytes or memory, or is low on disk space.
     StorageLow,
@@ -70,7 +72,8 @@ pub enum QueueError {
 /// The outcome of sending one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendOutcome {
-    /// The message was accepted with this ID, by this request or by an earlier one with the same idempotency key.
+    /// The message was accepted with this ID, by this request or by an earlier one with the same
+    /// idempotency key.
     New(JobId),
     /// The message was ignored, because the message with this ID had the same deduplication ID.
     Duplicate(JobId),
@@ -94,10 +97,12 @@ pub struct PulledMessage {
 pub enum SettleOutcome {
     /// The settlement took effect.
     Applied,
-    /// The acknowledgement arrived after the delivery had ended. The message was removed anyway, so that it is not
-    /// processed again. From feature level 4, this is also the outcome of a late visibility change over SQS.
+    /// The acknowledgement arrived after the delivery had ended. The message was removed anyway, so
+    /// that it is not processed again. From feature level 4, this is also the outcome of a late
+    /// visibility change over SQS.
     Late,
-    /// The delivery had already ended, and nothing changed. Contains the message's latest attempt number.
+    /// The delivery had already ended, and nothing changed. Contains the message's latest attempt
+    /// number.
     Stale(u32),
     /// The queue has no such message, or never granted that attempt.
     Unknown,

@@ -1,5 +1,5 @@
-//! The stored state of managed queues. The state machine keeps most of these types in memory as they are, and a row
-//! pairs one of them with its key.
+//! The stored state of managed queues. The state machine keeps most of these types in memory as
+//! they are, and a row pairs one of them with its key.
 
 use std::sync::Arc;
 
@@ -19,23 +19,26 @@ pub struct QueueRow {
 /// The configuration that makes a tube a managed queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueConfig {
-    /// Increases whenever a command changes the policy or the annotations. Commands can use it for compare-and-swap.
+    /// Increases whenever a command changes the policy or the annotations. Commands can use it for
+    /// compare-and-swap.
     pub version: u64,
-    /// A random value that seeds the backoff jitter and is mixed into the keys of deduplication records.
+    /// A random value that seeds the backoff jitter and is mixed into the keys of deduplication
+    /// records.
     pub salt: u64,
     pub policy: Policy,
-    /// Settings that higher layers store with the queue, such as its consumer and SQS attributes. They are JSON, which
-    /// `apply` does not parse.
+    /// Settings that higher layers store with the queue, such as its consumer and SQS attributes.
+    /// They are JSON, which `apply` does not parse.
     pub annotations: Bytes,
     /// Whether the queue's messages are being deleted. The queue is removed after the last one.
     pub deleting: bool,
 }
 
 impl QueueConfig {
-    /// Returns false if the annotations are empty or start with the SQS settings, which are serialized after any
-    /// consumer.
+    /// Returns false if the annotations are empty or start with the SQS settings, which are
+    /// serialized after any consumer.
     ///
-    /// This is a cheap filter for the tasks that look for consumers. The outcome of `apply` does not depend on it.
+    /// This is a cheap filter for the tasks that look for consumers. The outcome of `apply` does
+    /// not depend on it.
     pub fn may_have_consumer(&self) -> bool {
         !self.annotations.is_empty() && !self.annotations.starts_with(br#"{"sqs":"#)
     }
@@ -53,28 +56,32 @@ pub struct CountersRow {
 pub struct Counters {
     /// The totals since the queue was created.
     pub totals: Totals,
-    /// The last order number that the queue allocated. Order numbers sort the messages of equal priority.
+    /// The last order number that the queue allocated. Order numbers sort the messages of equal
+    /// priority.
     pub last_order: u64,
     /// The state of the rate limiter.
     pub token_bucket: TokenBucket,
-    /// When the queue next checks for expired messages (below feature level 4) or continues its deletion. 0 if nothing
-    /// is scheduled.
+    /// When the queue next checks for expired messages (below feature level 4) or continues its
+    /// deletion. 0 if nothing is scheduled.
     pub retention_check_at: Timestamp,
     /// In a fair queue, the order number of the round-robin turn that messages without a key share.
     pub unkeyed_order: u64,
-    /// The queue's message history is complete after this time. 0 if the queue has never kept history.
+    /// The queue's message history is complete after this time. 0 if the queue has never kept
+    /// history.
     pub history_complete_since: Timestamp,
-    /// Like [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults that affect only this queue. 0
-    /// below feature level 4.
+    /// Like [`MetaRow::fault_sequence`](crate::MetaRow::fault_sequence), for faults that affect
+    /// only this queue. 0 below feature level 4.
     pub fault_sequence: u64,
     /// `None` if no delivery has failed, and below feature level 4.
     pub last_failure: Option<Arc<FailureRecord>>,
-    /// The jobs with a lower ID were in the tube when it became a queue. Each reserves memory for a failure only once
-    /// it has attributes. 0 if the tube had no jobs, or was converted below feature level 4.
+    /// The jobs with a lower ID were in the tube when it became a queue. Each reserves memory for a
+    /// failure only once it has attributes. 0 if the tube had no jobs, or was converted below
+    /// feature level 4.
     pub converted_before: u64,
 }
 
-/// A queue's latest delivery that failed or was rejected. It outlasts the message, so that a status can quote it.
+/// A queue's latest delivery that failed or was rejected. It outlasts the message, so that a status
+/// can quote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailureRecord {
     pub job: JobId,
@@ -85,7 +92,8 @@ pub struct FailureRecord {
     pub is_rejection: bool,
     /// [`Totals::done`] at that time.
     pub done: u64,
-    /// The number of failures since the last acknowledgement before this one. A change of the consumer resets it to 0.
+    /// The number of failures since the last acknowledgement before this one. A change of the
+    /// consumer resets it to 0.
     pub streak: u64,
 }
 
@@ -94,15 +102,15 @@ pub struct FailureRecord {
 pub struct TokenBucket {
     /// When the bucket will be full again, in microseconds of cluster time.
     pub full_at_us: u64,
-    /// When the timer fires that lets deliveries resume, or 0 if the bucket is not empty. This is stored instead of
-    /// computed from the time, so that all replicas resume at the same log entry.
+    /// When the timer fires that lets deliveries resume, or 0 if the bucket is not empty. This is
+    /// stored instead of computed from the time, so that all replicas resume at the same log entry.
     pub empty_until: Timestamp,
 }
 
 /// Cumulative counts of what has happened to a queue's messages.
 ///
-/// Between log entries, `sent + moved_in` equals `done + dropped + expired + deleted + moved_out` plus the number of
-/// messages in the queue.
+/// Between log entries, `sent + moved_in` equals `done + dropped + expired + deleted +
+/// moved_out` plus the number of messages in the queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// New messages that were accepted.
@@ -127,8 +135,8 @@ pub struct Totals {
     pub moved_out: u64,
     /// Messages that were ignored because of their deduplication ID.
     pub duplicates: u64,
-    /// Metered operations. A send, delivery or settlement counts one per 64 KiB of body, rounded up. Extending a lease
-    /// is free.
+    /// Metered operations. A send, delivery or settlement counts one per 64 KiB of body, rounded
+    /// up. Extending a lease is free.
     pub operations: u64,
 }
 
@@ -257,8 +265,8 @@ impl Resolution {
 
 /// A queue's statistics over time, in buckets of one [`Resolution`].
 ///
-/// The current bucket's counts are the queue's totals minus `totals_at_start`. The series therefore changes only at the
-/// first activity in a new bucket.
+/// The current bucket's counts are the queue's totals minus `totals_at_start`. The series therefore
+/// changes only at the first activity in a new bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimeSeries {
     /// The number of the latest bucket with activity, counted from the start of cluster time.
@@ -285,11 +293,13 @@ pub struct AttributesRow {
     pub attributes: Attributes,
 }
 
-/// The state that a message has in addition to its job. It is created only when a field is needed, so a message that
-/// has never failed or moved and has no key, labels or deduplication ID usually has none.
+/// The state that a message has in addition to its job. It is created only when a field is needed,
+/// so a message that has never failed or moved and has no key, labels or deduplication ID usually
+/// has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// The number of failures since the message entered its queue, or since a retry command or a kick reset the count.
+    /// The number of failures since the message entered its queue, or since a retry command or a
+    /// kick reset the count.
     pub failures: u32,
     /// The error of the last failure or rejection, or an empty string.
     pub error: String,
@@ -297,21 +307,23 @@ pub struct Attributes {
     pub message_group: Option<MessageGroupId>,
     /// Name-value pairs for finding the message. They do not affect delivery.
     pub labels: Vec<(String, String)>,
-    /// The key of the message's deduplication record, and the mode that determines when the record is removed.
+    /// The key of the message's deduplication record, and the mode that determines when the record
+    /// is removed.
     pub dedup: Option<([u64; 2], DedupMode)>,
-    /// Set if the start of the retention period is stored, for example after a move. Otherwise it is computed from the
-    /// job.
+    /// Set if the start of the retention period is stored, for example after a move. Otherwise it
+    /// is computed from the job.
     pub arrival: Option<Arrival>,
     /// Set if the message is a dead letter.
     pub dead_letter: Option<DeadLetterInfo>,
-    /// When the delivery that caused the first failure began. 0 if none has failed, and below feature level 3.
+    /// When the delivery that caused the first failure began. 0 if none has failed, and below
+    /// feature level 3.
     pub first_delivered: Timestamp,
     /// Set once an SQS client has received the message again, from feature level 4.
     pub sqs_redeliveries: Option<SqsRedeliveries>,
 }
 
-/// The latest consecutive attempts that one queue delivered over SQS. A message's first attempt is never recorded, so
-/// that it needs no attributes.
+/// The latest consecutive attempts that one queue delivered over SQS. A message's first attempt is
+/// never recorded, so that it needs no attributes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SqsRedeliveries {
     pub tube: TubeId,
@@ -324,8 +336,8 @@ pub struct SqsRedeliveries {
 pub struct Arrival {
     /// When the message first became due in the queue, which is the start of its retention period.
     pub at: Timestamp,
-    /// The sequence number of the move or import, for comparison with a [`Cutoff`](super::Cutoff). 0 if only the time
-    /// was stored, for a message that has not moved.
+    /// The sequence number of the move or import, for comparison with a [`Cutoff`](super::Cutoff).
+    /// 0 if only the time was stored, for a message that has not moved.
     pub sequence: u64,
 }
 
@@ -334,14 +346,15 @@ pub struct Arrival {
 pub struct DeadLetterInfo {
     /// The name of the source queue.
     pub queue: TubeName,
-    /// The ID of the source queue's tube, which distinguishes it from a later tube of the same name. 0 for an imported
-    /// message, whose source is known only by name.
+    /// The ID of the source queue's tube, which distinguishes it from a later tube of the same
+    /// name. 0 for an imported message, whose source is known only by name.
     pub tube: TubeId,
     pub reason: DeadLetterReason,
     pub at: Timestamp,
     /// The message's failure count at that time.
     pub failures: u32,
-    /// The attempt number of the last delivery in the source queue, or 0 if that was below feature level 3.
+    /// The attempt number of the last delivery in the source queue, or 0 if that was below feature
+    /// level 3.
     pub attempt: u32,
 }
 
@@ -353,7 +366,8 @@ pub enum DeadLetterReason {
     Rejected,
 }
 
-/// Identifies a message group for as long as it has messages. A key that is used again later gets a new ID.
+/// Identifies a message group for as long as it has messages. A key that is used again later gets a
+/// new ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct MessageGroupId(pub u64);
 
@@ -363,8 +377,8 @@ pub struct MessageGroupRow {
     pub id: MessageGroupId,
     pub tube: TubeId,
     pub key: String,
-    /// In a fair queue, the order number of the key's current round-robin turn. 0 if it has no turn or the queue is not
-    /// fair.
+    /// In a fair queue, the order number of the key's current round-robin turn. 0 if it has no turn
+    /// or the queue is not fair.
     pub order: u64,
 }
 
@@ -376,13 +390,15 @@ pub struct DedupRow {
     pub record: DedupRecord,
 }
 
-/// Remembers the result of a send or pull with an idempotency key, or a message with a deduplication ID.
+/// Remembers the result of a send or pull with an idempotency key, or a message with a
+/// deduplication ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DedupRecord {
-    /// The hash of the request's content, which detects the reuse of a key for a different request. 0 for a
-    /// deduplication ID.
+    /// The hash of the request's content, which detects the reuse of a key for a different request.
+    /// 0 for a deduplication ID.
     pub fingerprint: u64,
-    /// `u64::MAX` if an event removes the record instead, such as an acknowledgement or the end of a blocked pull.
+    /// `u64::MAX` if an event removes the record instead, such as an acknowledgement or the end of
+    /// a blocked pull.
     pub expires_at: Timestamp,
     /// The messages that were accepted or delivered.
     pub messages: Vec<DedupItem>,
@@ -402,8 +418,8 @@ pub struct DedupItem {
     pub duplicate: bool,
 }
 
-/// How long a deduplication ID is remembered. Except with `FullWindow`, it is also forgotten when the message is
-/// buried, dead-lettered, dropped, deleted or moved, or when it expires.
+/// How long a deduplication ID is remembered. Except with `FullWindow`, it is also forgotten when
+/// the message is buried, dead-lettered, dropped, deleted or moved, or when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum DedupMode {
     /// For `window_ms` after the send, even if the message is acknowledged sooner.
@@ -412,8 +428,8 @@ pub enum DedupMode {
     UntilStarted,
     /// Until the message is acknowledged.
     UntilDone,
-    /// For `window_ms` after the send, even if the message is dead-lettered or moved. Only a deletion ends the window
-    /// early (level 3).
+    /// For `window_ms` after the send, even if the message is dead-lettered or moved. Only a
+    /// deletion ends the window early (level 3).
     FullWindow,
 }
 
@@ -428,7 +444,8 @@ pub struct DocumentRow {
     pub document: Document,
 }
 
-/// A small, versioned value that higher layers store in the replicated state. The state machine does not interpret it.
+/// A small, versioned value that higher layers store in the replicated state. The state machine
+/// does not interpret it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
     pub kind: DocumentKind,
@@ -448,7 +465,8 @@ pub enum DocumentKind {
     Schedule,
     /// A cluster setting, such as whether outgoing requests are paused.
     Setting,
-    /// The delivery that an Adf client received from a pull over HTTP, which has no connection that could track it.
+    /// The delivery that an Adf client received from a pull over HTTP, which has no connection that
+    /// could track it.
     Pull,
     /// The SQS message move tasks of a queue (feature level 3).
     Task,

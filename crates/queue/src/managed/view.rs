@@ -37,17 +37,19 @@ pub struct QueueActivity {
     pub queue: QueueView,
     /// The limit that blocks all of the queue's ready messages, if any.
     pub blocker: Option<DeliveryBlocker>,
-    /// The error with which even a one-byte message would be refused, if any. For a plain tube, only its own limit
-    /// counts.
+    /// The error with which even a one-byte message would be refused, if any. For a plain tube,
+    /// only its own limit counts.
     pub send_error: Option<QueueError>,
     /// When a delivery last started, or 0 if that is unknown.
     pub last_reserved: Timestamp,
     /// When a delivery last started, ended or was extended, or 0 if that is unknown.
     pub last_progress: Timestamp,
-    /// The timeout of the next ready message, which is how long its worker is expected to take at most.
+    /// The timeout of the next ready message, which is how long its worker is expected to take at
+    /// most.
     pub timeout: Seconds,
-    /// The events of the last five to six minutes. If they include no acknowledgement, the period extends back to the
-    /// minute of the last one, up to an hour. A quiet queue thus keeps its failures until it has shown that it works.
+    /// The events of the last five to six minutes. If they include no acknowledgement, the period
+    /// extends back to the minute of the last one, up to an hour. A quiet queue thus keeps its
+    /// failures until it has shown that it works.
     pub recent: Totals,
     /// See [`DeadLetterCounts::ready`].
     pub ready_dead_letters: u64,
@@ -64,8 +66,8 @@ pub enum DeliveryBlocker {
     Key {
         /// One of the blocked keys.
         key: String,
-        /// The message that blocks the key. `None` if a bounded search did not find it, because too many delayed or
-        /// buried messages precede it.
+        /// The message that blocks the key. `None` if a bounded search did not find it, because too
+        /// many delayed or buried messages precede it.
         blocked_by: Option<Box<MessageView>>,
     },
 }
@@ -75,8 +77,8 @@ pub enum DeliveryBlocker {
 pub struct DeadLetterCounts {
     /// The dead letters of this queue that are now in other queues.
     pub elsewhere: u64,
-    /// The dead letters of other queues that are ready in this one. A lower bound if the queue also has other messages
-    /// that are not ready.
+    /// The dead letters of other queues that are ready in this one. A lower bound if the queue also
+    /// has other messages that are not ready.
     pub ready: u64,
 }
 
@@ -110,8 +112,8 @@ pub struct MessageView {
     pub created: Timestamp,
     /// When a delayed message becomes ready, or the deadline of a message in flight.
     pub until: Option<Timestamp>,
-    /// The session that has reserved the message. For a lease, this is the default session ID, and for an orphaned
-    /// reservation, [`SessionId::ORPHAN`].
+    /// The session that has reserved the message. For a lease, this is the default session ID, and
+    /// for an orphaned reservation, [`SessionId::ORPHAN`].
     pub holder: Option<SessionId>,
     /// The worker that has the message, if it is known.
     pub worker: Option<Arc<WorkerInfo>>,
@@ -156,6 +158,7 @@ pub struct KeyView {
     /// The number of ready messages. Counting stops at 1,000.
     pub waiting: u64,
     pub in_flight: u64,
-    /// Whether the key has ready messages, but none may be delivered until another of its messages finishes.
+    /// Whether the key has ready messages, but none may be delivered until another of its messages
+    /// finishes.
     pub blocked: bool,
 }

@@ -91,7 +91,8 @@ fn the_sequence_counts_batches_not_commands() {
     assert_eq!(fixture.last_seq(alice.incarnation), 1);
 }
 
-/// The timers fire first. Each batch's event then precedes the deferred replies that the batch causes.
+/// The timers fire first. Each batch's event then precedes the deferred replies that the batch
+/// causes.
 #[test]
 fn events_are_in_causal_order() {
     let mut fixture = Fixture::new();
@@ -270,7 +271,8 @@ fn commands_after_close_session_are_skipped() {
     assert_eq!(fixture.state(JobId(1)), "ready");
 }
 
-/// The command gets an error reply instead of causing a crash, and the other commands in the batch take effect.
+/// The command gets an error reply instead of causing a crash, and the other commands in the batch
+/// take effect.
 #[test]
 fn an_undecodable_command_is_rejected_alone() {
     let mut fixture = Fixture::new();

@@ -1,5 +1,5 @@
-//! Tests of `DEADLINE_SOON`, which a reserve gets in the *safety margin*: the last second of one of its session's
-//! reservations.
+//! Tests of `DEADLINE_SOON`, which a reserve gets in the *safety margin*: the last second of one of
+//! its session's reservations.
 
 use trellis_queue::{CommandReply, CommandStatus};
 
@@ -155,8 +155,8 @@ fn deadline_soon_cancels_the_timeout() {
     assert_eq!(fixture.take_replies(alice), []);
 }
 
-/// Unlike in beanstalkd (edge 140), the blocked holder gets `DEADLINE_SOON` first, so the expired job becomes ready
-/// instead of being reserved for it again.
+/// Unlike in beanstalkd (edge 140), the blocked holder gets `DEADLINE_SOON` first, so the expired
+/// job becomes ready instead of being reserved for it again.
 #[test]
 fn after_a_stall_deadline_soon_precedes_the_ttr_expiry() {
     let mut fixture = Fixture::new();

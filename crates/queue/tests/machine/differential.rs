@@ -1,5 +1,5 @@
-//! The differential test: on any random log, the state machine and the reference model must emit the same events and
-//! answer queries alike.
+//! The differential test: on any random log, the state machine and the reference model must emit
+//! the same events and answer queries alike.
 
 use proptest::prelude::*;
 use trellis_queue::Machine;

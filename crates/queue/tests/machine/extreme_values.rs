@@ -1,5 +1,5 @@
-//! A property test with extreme numbers, such as 0 and `u64::MAX`. The state machine must not panic or break its
-//! invariants.
+//! A property test with extreme numbers, such as 0 and `u64::MAX`. The state machine must not panic
+//! or break its invariants.
 
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};

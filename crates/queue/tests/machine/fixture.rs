@@ -1,4 +1,5 @@
-//! The test fixture. Most of its methods apply one entry, such as a single command, at a time that the test sets.
+//! The test fixture. Most of its methods apply one entry, such as a single command, at a time that
+//! the test sets.
 
 use bytes::Bytes;
 use trellis_queue::{
@@ -57,7 +58,8 @@ pub(crate) fn tube_ref(tube: &str, set: bool) -> Command {
     }
 }
 
-/// A state machine with two open incarnations, on nodes 1 and 2. It checks the machine's invariants after every entry.
+/// A state machine with two open incarnations, on nodes 1 and 2. It checks the machine's invariants
+/// after every entry.
 pub(crate) struct Fixture {
     pub(crate) machine: Machine,
     now: Timestamp,
@@ -128,8 +130,8 @@ impl Fixture {
         self.apply(EntryContent::Leader(vec![command]));
     }
 
-    /// Applies an entry without client commands. If a delivery's timeout is due but not confirmed yet, the entry
-    /// confirms the cluster's health, so that the timeout can fire.
+    /// Applies an entry without client commands. If a delivery's timeout is due but not confirmed
+    /// yet, the entry confirms the cluster's health, so that the timeout can fire.
     pub(crate) fn tick(&mut self) -> &mut Self {
         let needs_confirmation = self
             .machine
@@ -147,7 +149,8 @@ impl Fixture {
         self.apply_leader_command(LeaderCommand::Set(setting));
     }
 
-    /// Applies the commands as the next batch of the first session's incarnation, and returns their statuses.
+    /// Applies the commands as the next batch of the first session's incarnation, and returns their
+    /// statuses.
     pub(crate) fn apply_batch(
         &mut self,
         commands: Vec<(SessionId, Command)>,
@@ -226,7 +229,8 @@ impl Fixture {
         own.into_iter().map(|(_, reply)| reply).collect()
     }
 
-    /// Removes the session's deferred replies, and returns the job that it received, if any. Panics on any other reply.
+    /// Removes the session's deferred replies, and returns the job that it received, if any. Panics
+    /// on any other reply.
     pub(crate) fn take_received_job(&mut self, session: SessionId) -> Option<JobId> {
         match self.take_replies(session).as_slice() {
             [] => None,

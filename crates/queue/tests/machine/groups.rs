@@ -1,4 +1,5 @@
-//! Tests of sharding: job IDs that contain the group number, and commands for tubes of other groups.
+//! Tests of sharding: job IDs that contain the group number, and commands for tubes of other
+//! groups.
 
 use trellis_queue::{
     CommandReply, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable,
@@ -115,8 +116,8 @@ fn only_the_owning_group_creates_a_queue() {
     assert!(misplaced.is_queue && misplaced.jobs == 0);
 }
 
-/// Group 0 was restored from a backup that lacks some rules. Their tubes are still in this group, and must not count as
-/// misplaced while the rules are created again one at a time.
+/// Group 0 was restored from a backup that lacks some rules. Their tubes are still in this group,
+/// and must not count as misplaced while the rules are created again one at a time.
 #[test]
 fn lost_rules_can_be_recreated_one_at_a_time() {
     let mut fixture = Fixture::new();

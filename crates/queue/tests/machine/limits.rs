@@ -1,4 +1,5 @@
-//! Tests of the limits that `apply` enforces: the replicated settings, and the number of timers per entry.
+//! Tests of the limits that `apply` enforces: the replicated settings, and the number of timers per
+//! entry.
 
 use trellis_queue::{
     CommandReply, CommandStatus, Entry, EntryContent, LeaderCommand, Machine, MetaRow, Row, Setting,
@@ -153,8 +154,8 @@ fn the_feature_level_is_never_lowered() {
     assert_eq!(fixture.server().feature_level, 4);
 }
 
-/// A mass expiry must not stall one entry. Later entries fire the remaining timers in smaller numbers, so that their
-/// clients are not delayed much.
+/// A mass expiry must not stall one entry. Later entries fire the remaining timers in smaller
+/// numbers, so that their clients are not delayed much.
 #[test]
 fn an_entry_fires_a_bounded_number_of_timers() {
     let mut fixture = Fixture::new();
@@ -195,8 +196,8 @@ fn an_entry_fires_a_bounded_number_of_timers() {
     assert_eq!(fixture.machine.next_due(), None, "no timers remain");
 }
 
-/// The first command after an election must see the jobs that became due in the meantime. With a small budget, a
-/// reserve could get `TIMED_OUT` while hundreds of jobs are overdue.
+/// The first command after an election must see the jobs that became due in the meantime. With a
+/// small budget, a reserve could get `TIMED_OUT` while hundreds of jobs are overdue.
 #[test]
 fn the_first_entry_after_an_outage_fires_the_full_timer_budget() {
     let mut fixture = Fixture::new();
@@ -211,8 +212,8 @@ fn the_first_entry_after_an_outage_fires_the_full_timer_budget() {
     assert_eq!(fixture.try_reserve(alice, &["letters"]), Some(last));
 }
 
-/// Each entry adds 100 delayed jobs. If it fired fewer timers than that, one short stall would make all later timers
-/// increasingly late.
+/// Each entry adds 100 delayed jobs. If it fired fewer timers than that, one short stall would make
+/// all later timers increasingly late.
 #[test]
 fn a_timer_backlog_is_cleared_under_load() {
     let mut fixture = Fixture::new();

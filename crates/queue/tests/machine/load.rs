@@ -5,8 +5,8 @@ use trellis_types::{JobId, NodeId, Seconds, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, name, names};
 
-/// Returns a state with two incarnations, one of them suspended, jobs in all four states, blocked reserves and a paused
-/// tube.
+/// Returns a state with two incarnations, one of them suspended, jobs in all four states, blocked
+/// reserves and a paused tube.
 fn populated_fixture() -> Fixture {
     populated_at_level(trellis_queue::FEATURE_LEVEL)
 }
@@ -46,7 +46,8 @@ fn rows(fixture: &Fixture) -> Vec<Row> {
     fixture.machine.rows().collect()
 }
 
-/// Loads the populated state after passing the row `key` through `alter`. If that returns `None`, the row is omitted.
+/// Loads the populated state after passing the row `key` through `alter`. If that returns `None`,
+/// the row is omitted.
 fn load_with_row(key: Key, alter: impl Fn(Row) -> Option<Row>) -> Result<Machine, String> {
     let rows = rows(&populated_fixture()).into_iter().filter_map(|row| {
         if row.key() == key {
@@ -97,8 +98,8 @@ fn rows_load_to_the_same_machine_in_any_order() {
     }
 }
 
-/// Unlike in beanstalkd (edges 135-137), a restart changes nothing: buried jobs keep their order and counts,
-/// reservations keep their holder, and pauses keep their end.
+/// Unlike in beanstalkd (edges 135-137), a restart changes nothing: buried jobs keep their order
+/// and counts, reservations keep their holder, and pauses keep their end.
 #[test]
 fn a_restart_preserves_the_state() {
     let mut fixture = populated_fixture();
@@ -175,8 +176,8 @@ fn a_row_is_found_by_its_key_until_it_is_deleted() {
     );
 }
 
-/// If this fails, replicas of different releases would report a divergence. Never update the expected values; make new
-/// fields and rows leave the old digests unchanged instead.
+/// If this fails, replicas of different releases would report a divergence. Never update the
+/// expected values; make new fields and rows leave the old digests unchanged instead.
 #[test]
 fn the_digest_is_stable_across_versions() {
     assert_eq!(
@@ -341,8 +342,8 @@ fn contradictory_rows_are_rejected() {
         "invalid position",
     );
 
-    // Tube 2 is `fax`, which both incarnations refer to. The references must be sorted and unique, because they are
-    // found by binary search.
+    // Tube 2 is `fax`, which both incarnations refer to. The references must be sorted and unique,
+    // because they are found by binary search.
     for unsorted in [
         vec![incarnation(2, 1), incarnation(1, 1)],
         vec![incarnation(1, 1); 2],

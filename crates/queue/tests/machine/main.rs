@@ -1,5 +1,6 @@
-//! Tests of the state machine through its public interface: examples for each rule, a differential test against a
-//! reference model, and replay tests. "Edge" numbers refer to the edge cases in protocol 9.
+//! Tests of the state machine through its public interface: examples for each rule, a differential
+//! test against a reference model, and replay tests. "Edge" numbers refer to the edge cases in
+//! protocol 9.
 
 mod batches;
 mod deadline_soon;

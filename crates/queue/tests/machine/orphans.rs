@@ -5,7 +5,8 @@ use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 
 use crate::fixture::{Fixture, incarnation, put};
 
-/// Returns a job with a TTR of 60 s, the worker on node 2 that has reserved it, and a client on node 1.
+/// Returns a job with a TTR of 60 s, the worker on node 2 that has reserved it, and a client on
+/// node 1.
 fn reserved_elsewhere(level: u32) -> (Fixture, JobId, SessionId, SessionId) {
     let mut fixture = Fixture::at_level(level);
     let (worker, client) = (

@@ -1,5 +1,5 @@
-//! Generates random logs for property tests. They use three nodes and only a few connections, tubes and jobs, so that
-//! commands often interact.
+//! Generates random logs for property tests. They use three nodes and only a few connections, tubes
+//! and jobs, so that commands often interact.
 
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*, sample::select};
@@ -14,7 +14,8 @@ use trellis_types::{
 
 use crate::fixture::{incarnation, name};
 
-/// A random entry whose time, epochs and sequence numbers are relative to the state that it will be applied to.
+/// A random entry whose time, epochs and sequence numbers are relative to the state that it will be
+/// applied to.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryTemplate {
     step_ms: i64,
@@ -37,7 +38,8 @@ struct BatchTemplate {
     items: Vec<BatchItem>,
 }
 
-/// A leader command. The field after the node selects an epoch: 0 is the node's latest, 1 the next, and 2 the previous.
+/// A leader command. The field after the node selects an epoch: 0 is the node's latest, 1 the next,
+/// and 2 the previous.
 #[derive(Clone, Debug)]
 enum LeaderCommandTemplate {
     Open(NodeId, u64),
@@ -109,7 +111,8 @@ impl EntryBuilder {
                     node: *node,
                     epoch: Epoch(epoch),
                 };
-                // An offset of 0 selects the latest epoch, 1 the next one, and a higher offset an older one.
+                // An offset of 0 selects the latest epoch, 1 the next one, and a higher offset an
+                // older one.
                 let pick = |node: &NodeId, offset: u64| match offset {
                     0 | 1 => stamp(node, epoch_of(*node) + offset),
                     older => stamp(node, epoch_of(*node).saturating_sub(older - 1)),
@@ -155,7 +158,8 @@ impl EntryBuilder {
     }
 }
 
-/// Returns the first entry of every random log, which opens an incarnation for each of the three nodes.
+/// Returns the first entry of every random log, which opens an incarnation for each of the three
+/// nodes.
 pub(crate) fn open_incarnations() -> Entry {
     let commands = (1..=3)
         .map(|node| LeaderCommand::OpenIncarnation(incarnation(node, 1)))
@@ -207,7 +211,8 @@ fn entry_template() -> impl Strategy<Value = EntryTemplate> {
     (step_ms(), content).prop_map(|(step_ms, content)| EntryTemplate { step_ms, content })
 }
 
-/// Generates the time between two entries. It favors values near whole seconds, where timers become due.
+/// Generates the time between two entries. It favors values near whole seconds, where timers become
+/// due.
 fn step_ms() -> impl Strategy<Value = i64> {
     prop_oneof![
         30 => Just(0_i64),

@@ -1,7 +1,8 @@
-//! A reference model of the state machine for plain tubes, which the differential test compares with the real one.
+//! A reference model of the state machine for plain tubes, which the differential test compares
+//! with the real one.
 //!
-//! It is written to be obviously correct instead of fast. It uses lists and linear scans, and runs beanstalkd's
-//! dispatch loop after every event.
+//! It is written to be obviously correct instead of fast. It uses lists and linear scans, and runs
+//! beanstalkd's dispatch loop after every event.
 
 mod commands;
 mod leader;
@@ -147,8 +148,8 @@ impl ReferenceModel {
         std::mem::take(&mut self.events)
     }
 
-    /// Returns all timers as (time, kind, ID). The kinds are 0 for a delay, 1 for a pause, 2 for a TTR, 3 for
-    /// `DEADLINE_SOON` and 4 for a reserve timeout.
+    /// Returns all timers as (time, kind, ID). The kinds are 0 for a delay, 1 for a pause, 2 for a
+    /// TTR, 3 for `DEADLINE_SOON` and 4 for a reserve timeout.
     fn timers(&self) -> Vec<(Timestamp, u8, [u64; 3])> {
         let mut timers = vec![];
         for job in &self.jobs {

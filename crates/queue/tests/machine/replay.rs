@@ -1,5 +1,5 @@
-//! Replay tests: machines that apply the same random log must be equal, even if they restart from stored rows or see a
-//! batch twice.
+//! Replay tests: machines that apply the same random log must be equal, even if they restart from
+//! stored rows or see a batch twice.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +88,8 @@ proptest! {
         }
         prop_assert_eq!(restarting.machine.check(), Ok(()));
 
-        // The stored state has a body for every job, and every row except possibly that of `default`.
+        // The stored state has a body for every job, and every row except possibly that of
+        // `default`.
         for row in baseline.rows() {
             if let Row::Job(job) = &row {
                 prop_assert_eq!(
@@ -118,8 +119,8 @@ proptest! {
         prop_assert_eq!(&baseline, &from_log);
     }
 
-    /// P4: after a stream fails, a node may resend batches that were already applied. Each batch must still take effect
-    /// only once.
+    /// P4: after a stream fails, a node may resend batches that were already applied. Each batch
+    /// must still take effect only once.
     #[test]
     fn a_resent_batch_changes_nothing(level in random::level(), log in random::log(1..40)) {
         let mut machine = Machine::new();
@@ -130,7 +131,8 @@ proptest! {
             let entry = builder.build(template, &machine);
             machine.apply(&entry);
             let EntryContent::Batches(batches) = &entry.content else { continue };
-            // Fire any remaining timers first, so that only the resent batches could change the state.
+            // Fire any remaining timers first, so that only the resent batches could change the
+            // state.
             while machine.next_due().is_some_and(|at| at <= machine.now()) {
                 machine.apply(&Entry { timestamp: machine.now(), content: EntryContent::Batches(vec![]) });
             }

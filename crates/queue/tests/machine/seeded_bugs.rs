@@ -1,5 +1,5 @@
-//! Tests for well-known bugs of other systems. `cargo xtask seeded-bugs` applies each bug and checks that its test
-//! fails.
+//! Tests for well-known bugs of other systems. `cargo xtask seeded-bugs` applies each bug and
+//! checks that its test fails.
 
 use trellis_queue::{BatchStatus, Machine};
 use trellis_types::JobId;

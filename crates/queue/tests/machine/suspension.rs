@@ -122,7 +122,8 @@ fn on_a_suspended_node_only_a_zero_timeout_reserve_gets_a_job() {
     assert_eq!(fixture.take_received_job(bob), Some(second));
 }
 
-/// A job is ready, but a suspended node cannot take it, so the reserve gets `DEADLINE_SOON` instead of blocking.
+/// A job is ready, but a suspended node cannot take it, so the reserve gets `DEADLINE_SOON` instead
+/// of blocking.
 #[test]
 fn a_suspended_holder_in_the_safety_margin_gets_deadline_soon_at_once() {
     let mut fixture = Fixture::new();

@@ -153,7 +153,8 @@ fn pause_kick_and_reserve_do_not_create_a_tube() {
     assert_eq!(tube_names(&fixture), ["default"]);
 }
 
-/// The tube is removed while a session waits for it. The next put creates it again, and the waiter gets the job.
+/// The tube is removed while a session waits for it. The next put creates it again, and the waiter
+/// gets the job.
 #[test]
 fn a_blocked_reserve_outlives_its_tube() {
     let mut fixture = Fixture::new();
@@ -179,7 +180,8 @@ fn a_new_tube_counts_existing_waiters() {
     assert_eq!(fixture.tube("mail").waiting, 1);
 }
 
-/// A tube reference belongs to the incarnation, so it is not skipped even if a blocked session's connection submits it.
+/// A tube reference belongs to the incarnation, so it is not skipped even if a blocked session's
+/// connection submits it.
 #[test]
 fn a_tube_ref_is_applied_while_its_session_is_blocked() {
     let mut fixture = Fixture::new();

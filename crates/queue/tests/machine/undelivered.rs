@@ -1,4 +1,5 @@
-//! Tests of reservations that no client received, because the client had disconnected or its node was unreachable.
+//! Tests of reservations that no client received, because the client had disconnected or its node
+//! was unreachable.
 
 use trellis_queue::{Command, CommandReply, Event, LeaderCommand, UndeliveredJobs};
 use trellis_types::{SessionId, Timestamp};
@@ -23,7 +24,8 @@ impl Fixture {
     }
 }
 
-/// The client disconnects before the put is applied, but its session is closed in the log only afterwards.
+/// The client disconnects before the put is applied, but its session is closed in the log only
+/// afterwards.
 #[test]
 fn a_reservation_after_a_disconnect_is_not_counted() {
     let mut fixture = Fixture::new();
@@ -85,7 +87,8 @@ fn a_reservation_before_a_disconnect_is_counted() {
     assert_eq!(fixture.job(job).reserves, 1);
 }
 
-/// The node fails while its sessions are blocked, and they receive jobs until the leader suspends it.
+/// The node fails while its sessions are blocked, and they receive jobs until the leader suspends
+/// it.
 #[test]
 fn only_reservations_after_the_lease_expiry_are_revoked() {
     let mut fixture = Fixture::new();

@@ -93,7 +93,8 @@ fn a_served_waiter_leaves_all_its_wait_queues() {
     );
 }
 
-/// Unlike in beanstalkd (edges 62-64), waiters are served first come, first served, across all nodes (docs/reference/beanstalkd-compatibility.md).
+/// Unlike in beanstalkd (edges 62-64), waiters are served first come, first served, across all
+/// nodes (docs/reference/beanstalkd-compatibility.md).
 #[test]
 fn waiters_are_served_in_arrival_order() {
     let mut fixture = Fixture::new();
@@ -134,7 +135,8 @@ fn cancel_reserve_times_out_a_blocked_reserve_and_is_otherwise_ignored() {
     assert_eq!(fixture.state(job), "ready");
 }
 
-/// After a stall, the waiter's TTR starts when it receives the job, not when the previous TTR expired.
+/// After a stall, the waiter's TTR starts when it receives the job, not when the previous TTR
+/// expired.
 #[test]
 fn a_stall_does_not_shorten_the_next_ttr() {
     let mut fixture = Fixture::new();
@@ -213,7 +215,8 @@ fn on_a_tie_a_ttr_expires_before_a_reserve_times_out() {
     assert_eq!(fixture.take_received_job(bob), Some(job));
 }
 
-/// Edge 69, for a blocked reserve: a job that becomes ready as the safety margin begins is delivered.
+/// Edge 69, for a blocked reserve: a job that becomes ready as the safety margin begins is
+/// delivered.
 #[test]
 fn on_a_tie_a_delay_ends_before_deadline_soon() {
     let mut fixture = Fixture::new();

@@ -1,15 +1,17 @@
 //! Encodes, validates and decodes batches of client commands.
 //!
-//! A batch is the protobuf message `Batch`, written by hand so that its header has a fixed layout. A node can then
-//! append commands to one buffer and fill in the header last, and the leader can validate the batch without decoding
-//! the commands. The same bytes go to the leader and into the log (design 5).
+//! A batch is the protobuf message `Batch`, written by hand so that its header has a fixed layout.
+//! A node can then append commands to one buffer and fill in the header last, and the leader can
+//! validate the batch without decoding the commands. The same bytes go to the leader and into the
+//! log (design 5).
 //!
 //! ```text
 //! offset  0    5      10    19     28   37
 //!         crc  level  node  epoch  seq  items...
 //! ```
 //!
-//! Each header field is a one-byte tag and a little-endian integer. The CRC-32C covers everything from offset 5.
+//! Each header field is a one-byte tag and a little-endian integer. The CRC-32C covers everything
+//! from offset 5.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -69,7 +71,8 @@ pub struct BatchHeader {
     pub commands: usize,
 }
 
-/// Builds a batch incrementally. Each command is encoded once, directly into the buffer that is sent to the leader.
+/// Builds a batch incrementally. Each command is encoded once, directly into the buffer that is
+/// sent to the leader.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     buffer: BytesMut,
@@ -93,8 +96,8 @@ impl BatchBuilder {
         }
     }
 
-    /// Appends a command. The caller must enforce [`limits::BATCH_COMMANDS_MAX`] and [`limits::BATCH_BYTES_MAX`],
-    /// except that a single command may exceed the byte limit.
+    /// Appends a command. The caller must enforce [`limits::BATCH_COMMANDS_MAX`] and
+    /// [`limits::BATCH_BYTES_MAX`], except that a single command may exceed the byte limit.
     pub fn push(&mut self, item: &BatchItem) {
         if self.buffer.is_empty() {
             self.buffer.resize(HEADER_BYTES, 0);
@@ -122,8 +125,8 @@ impl BatchBuilder {
         self.commands == 0
     }
 
-    /// Writes the header and returns the encoded batch. Its bytes must not change afterwards, even if it is resent
-    /// (design 5).
+    /// Writes the header and returns the encoded batch. Its bytes must not change afterwards, even
+    /// if it is resent (design 5).
     pub fn finish(mut self, incarnation: IncarnationId, seq: u64) -> Bytes {
         if self.buffer.is_empty() {
             self.buffer.resize(HEADER_BYTES, 0);
@@ -152,7 +155,8 @@ pub fn encode_batch(batch: &Batch) -> Bytes {
     builder.finish(batch.incarnation, batch.seq)
 }
 
-/// Validates the layout, checksum, feature level and item count of a batch, without decoding its items.
+/// Validates the layout, checksum, feature level and item count of a batch, without decoding its
+/// items.
 ///
 /// The leader calls this before it proposes a batch. A batch that fails must not enter the log.
 pub fn check_batch(frame: &Bytes) -> Result<BatchHeader, FrameError> {
@@ -186,8 +190,9 @@ pub fn check_batch(frame: &Bytes) -> Result<BatchHeader, FrameError> {
 
 /// Decodes a batch. Job bodies are slices of `frame`, not copies.
 ///
-/// An invalid item becomes [`Command::Undecodable`](trellis_queue::Command::Undecodable), which every node rejects in
-/// the same way. The checksum is not verified again, because the log entry that contains the batch has its own.
+/// An invalid item becomes [`Command::Undecodable`](trellis_queue::Command::Undecodable), which
+/// every node rejects in the same way. The checksum is not verified again, because the log entry
+/// that contains the batch has its own.
 ///
 /// # Errors
 ///
@@ -393,7 +398,8 @@ mod tests {
         for length in 0..valid.len() {
             let frame = valid.slice(..length);
             assert!(check_batch(&frame).is_err(), "{length} bytes passed");
-            // Only validated frames are committed, so the result does not matter here, as long as there is no panic.
+            // Only validated frames are committed, so the result does not matter here, as long as
+            // there is no panic.
             let _ = decode_batch(frame);
         }
     }

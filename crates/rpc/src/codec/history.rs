@@ -6,11 +6,11 @@
 //! segment  1  term hash    !job  !position   empty
 //! ```
 //!
-//! The second form is an index entry. When a message leaves its queue, the record gets one for the message's key and
-//! one for each label.
+//! The second form is an index entry. When a message leaves its queue, the record gets one for the
+//! message's key and one for each label.
 //!
-//! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment returns the highest
-//! message IDs first.
+//! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment
+//! returns the highest message IDs first.
 
 use std::ops::Range;
 
@@ -53,7 +53,8 @@ impl RecordId {
         }
     }
 
-    /// Extracts the ID from the key of a record or index entry. Returns `None` if the key is too short.
+    /// Extracts the ID from the key of a record or index entry. Returns `None` if the key is too
+    /// short.
     pub fn from_key(key: &[u8]) -> Option<Self> {
         let (rest, position) = key.split_last_chunk()?;
         Some(Self {
@@ -63,8 +64,8 @@ impl RecordId {
     }
 }
 
-/// The hash of a message key or label, under which the index lists a record. Hashes can collide, so a reader must check
-/// the record itself.
+/// The hash of a message key or label, under which the index lists a record. Hashes can collide, so
+/// a reader must check the record itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexTerm(u32);
 
@@ -97,8 +98,8 @@ pub fn segment_key_range(segment: u64) -> Range<Vec<u8>> {
     segment.to_be_bytes().to_vec()..(segment + 1).to_be_bytes().to_vec()
 }
 
-/// Calls `put` with the key and value of a record and of each of its index entries. `body` must be empty unless the
-/// record keeps the body.
+/// Calls `put` with the key and value of a record and of each of its index entries. `body` must be
+/// empty unless the record keeps the body.
 pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, Vec<u8>)) {
     let record = &stored.record;
     let id = RecordId {

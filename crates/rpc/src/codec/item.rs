@@ -1,7 +1,9 @@
-//! Encodes and decodes the items of a batch. An item is one command and the ID of the connection that sent it.
+//! Encodes and decodes the items of a batch. An item is one command and the ID of the connection
+//! that sent it.
 //!
-//! This is the hot path, so the encoder is written by hand: the generated one would need a copy of every tube name
-//! first. Decoding uses the generated code, so the round-trip test checks the encoder against `queue.proto`.
+//! This is the hot path, so the encoder is written by hand: the generated one would need a copy of
+//! every tube name first. Decoding uses the generated code, so the round-trip test checks the
+//! encoder against `queue.proto`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::{
@@ -63,8 +65,8 @@ fn command_len(command: &Command) -> usize {
     length.0
 }
 
-/// Returns the number of the protobuf field that carries `command`, or `None` for [`Command::Undecodable`], which has
-/// none.
+/// Returns the number of the protobuf field that carries `command`, or `None` for
+/// [`Command::Undecodable`], which has none.
 fn field_number(command: &Command) -> Option<u32> {
     Some(match command {
         Command::Put { .. } => 2,
@@ -97,7 +99,8 @@ fn field_number(command: &Command) -> Option<u32> {
     })
 }
 
-/// Writes the protobuf fields of a command to `out`. It serves both to measure their length and to write their bytes.
+/// Writes the protobuf fields of a command to `out`. It serves both to measure their length and to
+/// write their bytes.
 fn write_fields(command: &Command, out: &mut impl FieldWriter) {
     match command {
         Command::Put {
@@ -180,8 +183,8 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
         Command::Claim(command) => write_fields(command, out),
         Command::Numbered(numbered) => write_fields(&numbered.command, out),
         Command::KeepPause(tube) => out.bytes(1, tube.as_str().as_bytes()),
-        // The remaining commands use the generated encoders. Their bodies are reference-counted, so the conversion does
-        // not copy them.
+        // The remaining commands use the generated encoders. Their bodies are reference-counted, so
+        // the conversion does not copy them.
         Command::SetQueue(set) => out.message(&pb::SetQueue::from(&**set)),
         Command::DropQueue(drop) => out.message(&pb::DropQueue::from(&**drop)),
         Command::Send(send) => out.message(&pb::SendCommand::from(&**send)),
@@ -195,7 +198,8 @@ fn write_fields(command: &Command, out: &mut impl FieldWriter) {
     }
 }
 
-/// A destination for protobuf fields. As in any proto3 encoder, `uint` and `bytes` omit default values.
+/// A destination for protobuf fields. As in any proto3 encoder, `uint` and `bytes` omit default
+/// values.
 trait FieldWriter {
     /// Writes an integer even if it is 0, as optional and repeated fields require.
     fn uint_present(&mut self, field_number: u32, value: u64);
@@ -249,7 +253,8 @@ impl FieldWriter for BytesMut {
     }
 }
 
-/// Decodes an item. This cannot fail: an invalid or unknown command becomes [`Command::Undecodable`].
+/// Decodes an item. This cannot fail: an invalid or unknown command becomes
+/// [`Command::Undecodable`].
 pub(super) fn decode(raw: Bytes) -> BatchItem {
     let connection = leading_connection(&raw);
     match pb::BatchItem::decode(raw) {
@@ -278,8 +283,8 @@ pub(super) fn decode(raw: Bytes) -> BatchItem {
     }
 }
 
-/// Reads the connection ID, which is the first field, so that a client gets a reply even if the rest of its item is
-/// invalid.
+/// Reads the connection ID, which is the first field, so that a client gets a reply even if the
+/// rest of its item is invalid.
 fn leading_connection(raw: &[u8]) -> ConnectionId {
     match raw {
         [0x08, rest @ ..] => ConnectionId(decode_varint(&mut &*rest).unwrap_or(0)),

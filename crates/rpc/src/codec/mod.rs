@@ -1,5 +1,5 @@
-//! Converts the types of [`trellis_queue`] to and from protobuf: batches, leader commands, state rows and message
-//! history.
+//! Converts the types of [`trellis_queue`] to and from protobuf: batches, leader commands, state
+//! rows and message history.
 
 mod batch;
 mod error;

@@ -1,5 +1,5 @@
-//! Converts the commands and records of resumable sessions to and from protobuf. The decoders return `None` if a
-//! required field is missing or unknown.
+//! Converts the commands and records of resumable sessions to and from protobuf. The decoders
+//! return `None` if a required field is missing or unknown.
 
 use trellis_queue::{
     Command, DetachedSession, KeptReservation, LatestReserve, NumberedCommand, ResumableRow,

@@ -1,4 +1,5 @@
-//! Converts the rows of the state machine to and from protobuf, the form in which they are stored and backed up.
+//! Converts the rows of the state machine to and from protobuf, the form in which they are stored
+//! and backed up.
 
 use bytes::Bytes;
 use prost::Message;

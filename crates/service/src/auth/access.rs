@@ -22,8 +22,8 @@ use super::{
 
 /// The identity of a caller without a token.
 const ANONYMOUS: &str = "-";
-/// After this time, a request in progress must verify its token again. Together with the token cache's normal TTL, this
-/// makes a revocation take effect within two seconds.
+/// After this time, a request in progress must verify its token again. Together with the token
+/// cache's normal TTL, this makes a revocation take effect within two seconds.
 const VERIFICATION_TTL: Duration = Duration::from_millis(500);
 
 /// Which clients of a port need a token.
@@ -104,8 +104,8 @@ pub struct Caller {
     is_forwarded: bool,
     /// False on a connection that is accepted only for one short request.
     may_wait: bool,
-    /// The ID of the caller's token, or [`ANONYMOUS`]. It is empty if the ID is unknown, as in a request that an older
-    /// release forwarded.
+    /// The ID of the caller's token, or [`ANONYMOUS`]. It is empty if the ID is unknown, as in a
+    /// request that an older release forwarded.
     identity: String,
     /// The worker name that the client sent in a header; empty if it sent none.
     worker_name: String,
@@ -150,8 +150,8 @@ impl AccessControl {
         admits
     }
 
-    /// Identifies a caller. Only the tokens of the access file are recognized; the `Authenticator` adds the replicated
-    /// ones.
+    /// Identifies a caller. Only the tokens of the access file are recognized; the `Authenticator`
+    /// adds the replicated ones.
     pub fn caller(&self, endpoints: Endpoints, headers: &HeaderMap) -> Caller {
         let token = match &self.0.file {
             Some(file) => file.bearer(headers),
@@ -193,7 +193,8 @@ impl AccessControl {
         let identity = key_id.and_then(token_file::token_id_of_key);
         let caller = self.caller(endpoints, headers);
         if caller.is_trusted {
-            // The signature of a trusted client is not verified, so its access key ID does not identify it.
+            // The signature of a trusted client is not verified, so its access key ID does not
+            // identify it.
             Caller {
                 token: Err(TokenError::Missing),
                 identity: ANONYMOUS.to_owned(),
@@ -210,8 +211,9 @@ impl AccessControl {
 
     /// Checks the permission to download a backup.
     ///
-    /// A port that requires no tokens grants it without one only to programs on this machine, and only if `is_direct`.
-    /// Otherwise a web page could use DNS rebinding to make a local browser send the request.
+    /// A port that requires no tokens grants it without one only to programs on this machine, and
+    /// only if `is_direct`. Otherwise a web page could use DNS rebinding to make a local browser
+    /// send the request.
     pub fn check_backup(
         &self,
         endpoints: Endpoints,
@@ -291,7 +293,8 @@ impl Caller {
         self.is_trusted || self.token.is_ok()
     }
 
-    /// Verifies the request's bearer token against `entry`, a replicated token in the syntax of the access file.
+    /// Verifies the request's bearer token against `entry`, a replicated token in the syntax of the
+    /// access file.
     pub(crate) fn with_entry(mut self, entry: &str, headers: &HeaderMap) -> Self {
         self.token = token_file::bearer_in(entry, headers);
         self
@@ -344,7 +347,8 @@ impl Caller {
         self.may_wait
     }
 
-    /// Whether the token must be verified again, because it may have been revoked since the last check.
+    /// Whether the token must be verified again, because it may have been revoked since the last
+    /// check.
     pub fn is_stale(&self) -> bool {
         !self.is_trusted && self.authenticated_at.elapsed() > VERIFICATION_TTL
     }
@@ -354,7 +358,8 @@ impl Caller {
         Some(self.identity.as_str()).filter(|identity| !identity.is_empty())
     }
 
-    /// The name under which budgets are charged: the ID of the caller's token or, without one, its IP address.
+    /// The name under which budgets are charged: the ID of the caller's token or, without one, its
+    /// IP address.
     pub fn budget_owner(&self) -> String {
         match self
             .identity()
@@ -445,7 +450,8 @@ impl Caller {
     }
 }
 
-/// Removes control characters and truncates the text, so that a pull need not be refused for its worker's name.
+/// Removes control characters and truncates the text, so that a pull need not be refused for its
+/// worker's name.
 fn sanitize_worker_text(text: &str) -> String {
     let mut text = text.replace(char::is_control, "");
     text.truncate(text.floor_char_boundary(limits::WORKER_TEXT_BYTES_MAX));

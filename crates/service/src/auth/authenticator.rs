@@ -36,8 +36,8 @@ impl Authenticator {
         }
     }
 
-    /// Identifies a caller. This fails only if the token cannot be looked up. An invalid token yields a caller that has
-    /// no permissions, unless the port trusts it.
+    /// Identifies a caller. This fails only if the token cannot be looked up. An invalid token
+    /// yields a caller that has no permissions, unless the port trusts it.
     pub async fn authenticate(
         &self,
         endpoints: Endpoints,
@@ -54,8 +54,9 @@ impl Authenticator {
         })
     }
 
-    /// Reports an incident if a request whose token could not be looked up was a settlement. From feature level 3, the
-    /// timeout of the unsettled messages then does not count as a failure (ADR 0015).
+    /// Reports an incident if a request whose token could not be looked up was a settlement. From
+    /// feature level 3, the timeout of the unsettled messages then does not count as a failure
+    /// (ADR 0015).
     pub fn report_unverified(&self, method: &Method, path: &str) {
         let raw = RawRequest {
             method: method.clone(),
@@ -68,16 +69,16 @@ impl Authenticator {
         }
     }
 
-    /// As [`Self::report_unverified`], but for all queues, because the settlement names its queue in a body that has
-    /// not been read.
+    /// As [`Self::report_unverified`], but for all queues, because the settlement names its queue
+    /// in a body that has not been read.
     pub fn report_unverified_settlement(&self) {
         if let Ok(node) = self.local.node() {
             node.data_plane().report_incident();
         }
     }
 
-    /// Identifies a caller by its access key ID alone. If the caller has a token, the frontend must still verify the
-    /// request's signature with [`Caller::secret_of`].
+    /// Identifies a caller by its access key ID alone. If the caller has a token, the frontend must
+    /// still verify the request's signature with [`Caller::secret_of`].
     pub async fn authenticate_key(
         &self,
         endpoints: Endpoints,

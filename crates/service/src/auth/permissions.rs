@@ -110,7 +110,8 @@ impl QueuePattern {
     fn matches(&self, queue: &str) -> bool {
         match self {
             Self::Exact(name) => name.as_str() == queue,
-            // A request for all queues passes `*`. No queue name starts with that, so only the empty prefix matches it.
+            // A request for all queues passes `*`. No queue name starts with that, so only the
+            // empty prefix matches it.
             Self::Prefix(prefix) => queue.starts_with(prefix),
         }
     }

@@ -1,8 +1,8 @@
 //! Looks up replicated tokens, which only group 0 stores.
 //!
-//! A node of group 0 reads its own state. A node of another group fetches a token from group 0 and caches it for
-//! [`TTL`]. If group 0 is unreachable, a cached token stays usable for [`STALE_TTL`], so that a short outage of that
-//! group does not stop the others.
+//! A node of group 0 reads its own state. A node of another group fetches a token from group 0 and
+//! caches it for [`TTL`]. If group 0 is unreachable, a cached token stays usable for [`STALE_TTL`],
+//! so that a short outage of that group does not stop the others.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -24,7 +24,8 @@ const TTL: Duration = Duration::from_secs(1);
 /// How long a cached token is used while it cannot be revalidated.
 const STALE_TTL: Duration = Duration::from_secs(600);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// For this long after a failed lookup, requests use the cached token and the next lookup runs in the background.
+/// For this long after a failed lookup, requests use the cached token and the next lookup runs in
+/// the background.
 const BACKGROUND_REFRESH_FOR: Duration = Duration::from_secs(5);
 
 /// Recently used tokens by ID. Only existing tokens are cached, which bounds its size.
@@ -34,8 +35,8 @@ pub(crate) struct TokenCache {
     contact: LastContact,
 }
 
-/// When a token lookup last found this node serving clients, and thus in contact with a majority. Only nodes of the
-/// token group use it.
+/// When a token lookup last found this node serving clients, and thus in contact with a majority.
+/// Only nodes of the token group use it.
 #[derive(Clone, Default)]
 struct LastContact(Arc<Mutex<Option<Instant>>>);
 
@@ -72,7 +73,8 @@ impl CachedToken {
     }
 }
 
-/// The response to a token lookup between groups. The entry contains the hash of the secret, not the secret.
+/// The response to a token lookup between groups. The entry contains the hash of the secret, not
+/// the secret.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TokenEntry {
     pub(crate) entry: Option<String>,
@@ -88,8 +90,8 @@ impl TokenCache {
         let is_token_group = || local.routing().is_none_or(|(home, _)| home == TOKEN_GROUP);
         if is_token_group() {
             let entry = find_entry(local, id).await?;
-            // A node that has lost its majority misses revocations, yet it could still forward requests to other
-            // groups. Its tokens therefore expire like cached ones.
+            // A node that has lost its majority misses revocations, yet it could still forward
+            // requests to other groups. Its tokens therefore expire like cached ones.
             if entry.is_some()
                 && local.routing().is_some()
                 && !self.contact.is_recent(local.is_serving())
@@ -98,7 +100,8 @@ impl TokenCache {
                     "cannot verify the token: this node has no contact with a majority of shard 0";
                 return Err(Problem::new(Code::NotServing, detail));
             }
-            // Check the group again: a new node may have learned during the lookup that it is not in the token group.
+            // Check the group again: a new node may have learned during the lookup that it is not
+            // in the token group.
             if entry.is_some() || is_token_group() {
                 return Ok(entry);
             }
@@ -126,8 +129,8 @@ impl TokenCache {
         }
         let requested_at = Instant::now();
         let _lookup = cached.lookup.lock().await;
-        // Freshness is measured at this request's arrival, so that all waiting requests can share a lookup that takes
-        // longer than the TTL.
+        // Freshness is measured at this request's arrival, so that all waiting requests can share a
+        // lookup that takes longer than the TTL.
         match self.usable(id) {
             Some(cached)
                 if cached.confirmed_at + TTL > requested_at || cached.failed_within(TTL) =>
@@ -172,7 +175,8 @@ impl TokenCache {
                     .is_some_and(|expired| expired.confirmed_at.elapsed() >= STALE_TTL)
                 {
                     tokens.remove(id);
-                    // The workers that use this token can no longer settle their messages through this node.
+                    // The workers that use this token can no longer settle their messages through
+                    // this node.
                     local.node()?.data_plane().report_incident();
                 }
                 let cached = tokens.get_mut(id).ok_or(problem)?;
@@ -210,8 +214,8 @@ async fn fetch(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem>
     result.map(|found| found.entry)
 }
 
-/// Extracts the token ID from the path that [`fetch`] requests. The path is served only to other groups, not to
-/// clients.
+/// Extracts the token ID from the path that [`fetch`] requests. The path is served only to other
+/// groups, not to clients.
 pub(crate) fn parse_entry_path(path: &str) -> Option<&str> {
     path.strip_prefix("/v1/tokens/")?.strip_suffix("/entry")
 }

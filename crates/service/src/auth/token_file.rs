@@ -41,8 +41,8 @@ impl TokenRecord {
         }
     }
 
-    /// Derives the secret of an access key. That requires both the key ID and the salt, so neither a backup (which has
-    /// the salt) nor a client's log (which has the key ID) reveals it.
+    /// Derives the secret of an access key. That requires both the key ID and the salt, so neither
+    /// a backup (which has the salt) nor a client's log (which has the key ID) reveals it.
     pub(super) fn secret_of(&self, key_id: &str) -> Option<String> {
         self.sqs_salt.map(|salt| derive_secret(&salt, key_id))
     }
@@ -85,7 +85,8 @@ impl AccessFile {
         Reloadable::new("access file", vec![path], read).map(Self)
     }
 
-    /// Validates the contents of an access file. The error text is worded to be appended to the file's name.
+    /// Validates the contents of an access file. The error text is worded to be appended to the
+    /// file's name.
     pub fn check(text: &str) -> Result<(), String> {
         parse(text.as_bytes()).map(drop)
     }
@@ -109,7 +110,8 @@ pub(super) fn access_key_in(entry: &str, key_id: &str) -> Result<Arc<TokenRecord
     )
 }
 
-/// Extracts the token ID from an access key ID, which consists of `TRL`, the token ID and 32 random hexadecimal digits.
+/// Extracts the token ID from an access key ID, which consists of `TRL`, the token ID and 32 random
+/// hexadecimal digits.
 pub(super) fn token_id_of_key(key_id: &str) -> Option<String> {
     let rest = key_id.strip_prefix("TRL")?;
     Some(
@@ -167,7 +169,8 @@ fn verify(
     now: Timestamp,
 ) -> Result<Arc<TokenRecord>, TokenError> {
     let hash = sha256(presented.as_bytes());
-    // Compare even if the ID is unknown, so that timing does not distinguish that from a wrong secret.
+    // Compare even if the ID is unknown, so that timing does not distinguish that from a wrong
+    // secret.
     let expected = entry.map_or([0; 32], |entry| entry.sha256);
     let matches = constant_time_eq(&hash, &expected);
     let entry = entry.filter(|_| matches).ok_or(TokenError::Invalid)?;
@@ -177,8 +180,8 @@ fn verify(
     Ok(Arc::clone(entry))
 }
 
-/// Parses an access file. An error names the line or the token, if any, and is worded to be appended to the file's
-/// name.
+/// Parses an access file. An error names the line or the token, if any, and is worded to be
+/// appended to the file's name.
 fn parse(bytes: &[u8]) -> Result<Tokens, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| " is not valid UTF-8".to_owned())?;
     let contents: FileContents = toml::from_str(text).map_err(|error| {

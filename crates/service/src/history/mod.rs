@@ -1,4 +1,5 @@
-//! Operations on the message history, which records delivery attempts and finished messages (ADR 0019).
+//! Operations on the message history, which records delivery attempts and finished messages
+//! (ADR 0019).
 
 mod render;
 pub(crate) mod resend;

@@ -19,14 +19,15 @@ use trellis_types::{Seconds, Timestamp, TubeName};
 
 use crate::{calendar::Calendar, messages::render};
 
-/// Presents a message that has left its queue as a [`MessageView`], so that the filters for live messages can be
-/// applied to it. The `phase` is a placeholder.
+/// Presents a message that has left its queue as a [`MessageView`], so that the filters for live
+/// messages can be applied to it. The `phase` is a placeholder.
 pub(super) fn message_view(
     queue: &TubeName,
     record: &HistoryRecord,
     exit: &MessageExit,
 ) -> MessageView {
-    // If a failure made the message leave the queue, the same record has both the failed attempt and the exit.
+    // If a failure made the message leave the queue, the same record has both the failed attempt
+    // and the exit.
     let may_be_dead_letter = matches!(exit.reason, ExitReason::Dropped | ExitReason::Moved(_));
     let reason = match record.attempt.as_ref().map(|attempt| attempt.outcome) {
         Some(Rejected) => Some(DeadLetterReason::Rejected),
@@ -66,8 +67,8 @@ pub(super) fn message_view(
     }
 }
 
-/// Renders the message of a record, or returns `None` if the record has no exit. The body is included if `encoding` is
-/// given and the body was kept.
+/// Renders the message of a record, or returns `None` if the record has no exit. The body is
+/// included if `encoding` is given and the body was kept.
 pub(super) fn message(
     queue: &TubeName,
     stored: &StoredRecord,

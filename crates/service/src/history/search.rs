@@ -1,7 +1,7 @@
 //! Searches a queue: first its live messages, state by state, and then its message history.
 //!
-//! The work of one request is bounded, so a page may be short or empty and still have a cursor from which the client
-//! continues.
+//! The work of one request is bounded, so a page may be short or empty and still have a cursor from
+//! which the client continues.
 
 use std::{fmt, io, ops::Range, str::FromStr, sync::Arc};
 
@@ -36,21 +36,23 @@ const STATES: [MessageState; 4] = [
     MessageState::Dead,
 ];
 
-/// A request returns its page once it has examined this many messages and records, or read [`REQUEST_BYTES_MAX`] of
-/// bodies.
+/// A request returns its page once it has examined this many messages and records, or read
+/// [`REQUEST_BYTES_MAX`] of bodies.
 const REQUEST_EXAMINED_MAX: usize = 100_000;
 const REQUEST_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The fixed cost of one disk read, which is charged against [`REQUEST_BYTES_MAX`] in addition to the bytes read.
+/// The fixed cost of one disk read, which is charged against [`REQUEST_BYTES_MAX`] in addition to
+/// the bytes read.
 const BODY_READ_BYTES: usize = 4 * 1024;
 
-/// Where a search continues. A cursor is valid on any node, and remains valid after history segments are deleted.
+/// Where a search continues. A cursor is valid on any node, and remains valid after history
+/// segments are deleted.
 #[derive(Clone, Copy, Debug)]
 enum SearchCursor {
     /// Among the live messages, with an index into [`STATES`] and the position in that state.
     Live(usize, SearchPosition),
-    /// At a record of the history segment with this number, or at the start of the next older segment if that one is
-    /// gone.
+    /// At a record of the history segment with this number, or at the start of the next older
+    /// segment if that one is gone.
     History(u64, RecordId),
 }
 
@@ -84,15 +86,16 @@ impl Page {
             || self.bytes >= REQUEST_BYTES_MAX
     }
 
-    /// Adds a message. One that changes its state during the search may be found twice, and then replaces its earlier
-    /// entry.
+    /// Adds a message. One that changes its state during the search may be found twice, and then
+    /// replaces its earlier entry.
     fn add(&mut self, message: Message) {
         self.messages.retain(|existing| existing.id != message.id);
         self.messages.push(message);
     }
 }
 
-/// Live messages that match the filter. Their bodies have not been compared with the search text yet.
+/// Live messages that match the filter. Their bodies have not been compared with the search text
+/// yet.
 struct Candidates {
     messages: Vec<(Message, PinnedBody)>,
     examined: usize,
@@ -196,7 +199,8 @@ impl Search {
         wanted.is_none_or(|wanted| text::contains(body, wanted))
     }
 
-    /// Checks the conditions that need no body. `at` is when the message finished or, if it is live, was sent.
+    /// Checks the conditions that need no body. `at` is when the message finished or, if it is
+    /// live, was sent.
     fn matches(&self, view: &MessageView, at: Timestamp, now: Timestamp) -> bool {
         let is_resent = || view.labels.iter().any(|(name, _)| name == RESENT_FROM);
         self.period.contains(&self.calendar.unix_ms(at))
@@ -239,8 +243,8 @@ impl Search {
         Ok(())
     }
 
-    /// Collects matching live messages. One read covers as many states as its limits allow, because a message that
-    /// changes its state between two reads could be missed.
+    /// Collects matching live messages. One read covers as many states as its limits allow, because
+    /// a message that changes its state between two reads could be missed.
     fn candidates(
         &self,
         replica: &StateView<'_>,
@@ -294,7 +298,8 @@ impl Search {
         })
     }
 
-    /// Searches the history segments from `start` on, newest first. This reads from disk and may block.
+    /// Searches the history segments from `start` on, newest first. This reads from disk and may
+    /// block.
     fn add_finished(
         &self,
         page: &mut Page,
@@ -373,8 +378,9 @@ impl Search {
         {
             return Ok(());
         }
-        // The message may have other entries after a move. If it is still a live message or dead letter of this queue,
-        // it is listed as such. If it came back and left again, only its last exit is listed.
+        // The message may have other entries after a move. If it is still a live message or dead
+        // letter of this queue, it is listed as such. If it came back and left again, only its last
+        // exit is listed.
         if !stored.is_final() {
             let is_live = self.local.read_local(|replica| {
                 let view = replica.machine.message(record.job);

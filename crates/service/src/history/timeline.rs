@@ -1,4 +1,5 @@
-//! The timeline of one message: its delivery attempts and exits, in all queues that the caller may read.
+//! The timeline of one message: its delivery attempts and exits, in all queues that the caller may
+//! read.
 
 use std::{cmp::Reverse, io};
 
@@ -132,8 +133,9 @@ fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> TimelineS
     }
 }
 
-/// Whether this ID has been assigned to a message or job. An ID of another group counts as assigned if the routing
-/// table lists that group. Such an ID is handled here only after its group was removed.
+/// Whether this ID has been assigned to a message or job. An ID of another group counts as assigned
+/// if the routing table lists that group. Such an ID is handled here only after its group was
+/// removed.
 pub(super) fn was_assigned(machine: &Machine, job: JobId) -> bool {
     let is_in_range = if job.group() == machine.group() {
         job.0 < machine.cutoff().next_job
@@ -152,8 +154,8 @@ pub(super) fn never_assigned(id: &str) -> Problem {
     )
 }
 
-/// Returns the latest [`RECORDS_MAX`] records of a message, oldest first. To save memory, only the last exit keeps its
-/// body.
+/// Returns the latest [`RECORDS_MAX`] records of a message, oldest first. To save memory, only the
+/// last exit keeps its body.
 fn read_records(
     reader: &MessageHistory,
     job: JobId,

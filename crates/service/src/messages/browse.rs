@@ -80,7 +80,8 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// With `is_dead`, the messages are shown as dead even if they are ready in the dead-letter queue.
+    /// With `is_dead`, the messages are shown as dead even if they are ready in the dead-letter
+    /// queue.
     pub(crate) fn new(
         replica: &StateView<'_>,
         queue: &TubeName,

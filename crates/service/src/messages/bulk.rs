@@ -22,13 +22,14 @@ use crate::{
     routing::placement::check_same_group,
 };
 
-/// The maximum number of messages that one request changes. Its search for them also ends after [`SEARCH_TIMEOUT`].
+/// The maximum number of messages that one request changes. Its search for them also ends after
+/// [`SEARCH_TIMEOUT`].
 const CHANGED_PER_REQUEST_MAX: u64 = 10_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most messages that one read collects.
 const PAGE_MESSAGES: usize = 1_000;
-/// If messages remain, an action pauses for as long as its command took, up to this limit, so that other clients make
-/// progress.
+/// If messages remain, an action pauses for as long as its command took, up to this limit, so that
+/// other clients make progress.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) async fn act(
@@ -44,8 +45,8 @@ pub(crate) async fn act(
             cx.caller.check_send(to.as_str())?;
             check_same_group(cx.local, &queue, "to", to)?;
         }
-        // A redrive returns each dead letter to its source, which can be any queue. A caller with fewer permissions can
-        // use `retry`.
+        // A redrive returns each dead letter to its source, which can be any queue. A caller with
+        // fewer permissions can use `retry`.
         BulkOperation::Redrive => cx.caller.check_send("*")?,
         BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
@@ -169,10 +170,11 @@ fn blame_target_queue(problem: Problem, action: &BulkOperation) -> Problem {
     }
 }
 
-/// Applies `action` to up to `limit` more messages of the selection, and returns how many were changed.
+/// Applies `action` to up to `limit` more messages of the selection, and returns how many were
+/// changed.
 ///
-/// All of them are changed by a single command, so neither a refusal nor a crash of this node leaves a request half
-/// done.
+/// All of them are changed by a single command, so neither a refusal nor a crash of this node
+/// leaves a request half done.
 pub async fn act_on_selection(
     local: &LocalQueues,
     selection: &mut Selection,
@@ -192,8 +194,8 @@ pub async fn act_on_selection(
     let changed_max = limit.min(selection.changes_allowed()) as usize;
     while jobs.len() < changed_max && search_start.elapsed() < SEARCH_TIMEOUT {
         let capacity = changed_max - jobs.len();
-        // A deletion reads whole pages and skips the messages over its limit, because its next pass finds them again.
-        // Other actions make one pass, so they must not skip any.
+        // A deletion reads whole pages and skips the messages over its limit, because its next pass
+        // finds them again. Other actions make one pass, so they must not skip any.
         let max = if is_delete {
             PAGE_MESSAGES
         } else {
@@ -213,7 +215,8 @@ pub async fn act_on_selection(
                 );
                 selection.record_found(jobs.len() - collected);
             }
-            // A deletion makes another pass, to find the messages that changed their state during this one.
+            // A deletion makes another pass, to find the messages that changed their state during
+            // this one.
             None if is_delete && selection.search_again() => {}
             None => break,
         }
@@ -244,9 +247,9 @@ pub async fn act_on_selection(
     Ok(done)
 }
 
-/// Checks that the selected messages fit into their target queues. This runs before the first step of an action that
-/// takes several, so that it is refused up front instead of halfway. Only the messages found within [`SEARCH_TIMEOUT`]
-/// are counted.
+/// Checks that the selected messages fit into their target queues. This runs before the first step
+/// of an action that takes several, so that it is refused up front instead of halfway. Only the
+/// messages found within [`SEARCH_TIMEOUT`] are counted.
 async fn check_targets(
     local: &LocalQueues,
     mut selection: Selection,
@@ -282,8 +285,8 @@ async fn check_targets(
     }
 }
 
-/// Deletes all messages of a queue and returns their number. Messages in flight are deleted only with
-/// `include_in_flight`.
+/// Deletes all messages of a queue and returns their number. Messages in flight are deleted only
+/// with `include_in_flight`.
 pub async fn purge_queue(
     local: &LocalQueues,
     queue: &TubeName,

@@ -54,8 +54,8 @@ pub(crate) async fn list(
     Ok(counts.finish(next.is_some()))
 }
 
-/// Counts messages by cause, in bounded memory. Once there are [`CAUSES_COUNTED_MAX`] causes, a message with a new one
-/// is counted only in the total.
+/// Counts messages by cause, in bounded memory. Once there are [`CAUSES_COUNTED_MAX`] causes, a
+/// message with a new one is counted only in the total.
 #[derive(Default)]
 struct CauseCounts {
     causes: BTreeMap<String, Cause>,

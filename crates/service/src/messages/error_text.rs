@@ -4,13 +4,16 @@ use trellis_types::limits::ERROR_BYTES_MAX;
 
 const ELLIPSIS: &str = " … ";
 
-/// The share of the text's beginning. The end gets more, because it follows the ellipsis without any context.
+/// The share of the text's beginning. The end gets more, because it follows the ellipsis without
+/// any context.
 const HEAD_BYTES_MAX: usize = 80;
 
-/// How far a cut may move to reach a space. Similar errors are then cut at the same word, and so have the same cause.
+/// How far a cut may move to reach a space. Similar errors are then cut at the same word, and so
+/// have the same cause.
 const WORD_BYTES_MAX: usize = 24;
 
-/// Keeps both ends of a long error. Java and JavaScript name the exception first, whereas Python and Go name it last.
+/// Keeps both ends of a long error. Java and JavaScript name the exception first, whereas Python
+/// and Go name it last.
 pub(crate) fn shorten_error(text: String) -> String {
     if text.len() <= ERROR_BYTES_MAX {
         return text;

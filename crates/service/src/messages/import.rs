@@ -19,8 +19,8 @@ use crate::{auth::access::Caller, context::Context, idempotency::request_id};
 
 /// The limit for imported delays and ages. It is the longest delay of a beanstalkd put.
 const TIME_MS_MAX: u64 = u32::MAX as u64 * 1_000;
-/// The limit for imported counters. It leaves space for further attempts, because the attempt number distinguishes one
-/// lease from the next.
+/// The limit for imported counters. It leaves space for further attempts, because the attempt
+/// number distinguishes one lease from the next.
 const COUNT_MAX: u32 = i32::MAX as u32;
 
 pub(crate) async fn import(

@@ -1,4 +1,5 @@
-//! Settling and releasing deliveries, and the check of a queue's consumer. All kinds of workers share these.
+//! Settling and releasing deliveries, and the check of a queue's consumer. All kinds of workers
+//! share these.
 
 use trellis_api::{Code, Problem, delivery::Lease, fields::LeaseId};
 use trellis_node::DeliveredMessage;
@@ -11,8 +12,8 @@ use trellis_types::TubeName;
 use super::render::lease_id;
 use crate::local::LocalQueues;
 
-/// Refuses a worker if the queue is configured for a consumer of another kind. A queue without a consumer accepts all
-/// workers.
+/// Refuses a worker if the queue is configured for a consumer of another kind. A queue without a
+/// consumer accepts all workers.
 pub async fn check_consumer(
     local: &LocalQueues,
     queue: &TubeName,
@@ -50,8 +51,8 @@ fn check_applied_consumer(
     Err(Problem::new(Code::NotPull, detail))
 }
 
-/// Checks again after a pull that the queue still allows pulls. If its consumer changed during the wait, this releases
-/// the newly leased messages and fails.
+/// Checks again after a pull that the queue still allows pulls. If its consumer changed during the
+/// wait, this releases the newly leased messages and fails.
 pub async fn recheck_consumer(
     local: &LocalQueues,
     queue: &TubeName,
@@ -114,8 +115,8 @@ fn settle_command(queue: &TubeName, outcomes: Vec<(LeaseId, Disposition)>) -> Se
     }
 }
 
-/// Returns messages to their queue without counting a failure. If the command fails, they return when their lease or
-/// session ends.
+/// Returns messages to their queue without counting a failure. If the command fails, they return
+/// when their lease or session ends.
 pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<LeaseId>) {
     if leases.is_empty() {
         return;
@@ -131,13 +132,13 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
     }
 }
 
-/// The leases that a response grants for the first time, as opposed to replayed ones. It is stored in the response's
-/// `http::Extensions`.
+/// The leases that a response grants for the first time, as opposed to replayed ones. It is stored
+/// in the response's `http::Extensions`.
 #[derive(Clone, Debug)]
 pub struct NewLeases(pub(crate) Vec<Lease>);
 
-/// Reports an incident if a request fails or is canceled between the grant of its leases and its response. No worker
-/// has those leases, so their expiry must not count as a failure (ADR 0015).
+/// Reports an incident if a request fails or is canceled between the grant of its leases and its
+/// response. No worker has those leases, so their expiry must not count as a failure (ADR 0015).
 #[must_use]
 pub struct LeaseGuard<'a>(Option<(&'a LocalQueues, &'a TubeName)>);
 

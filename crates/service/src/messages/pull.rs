@@ -47,8 +47,8 @@ pub(crate) async fn pull(
         timeout.map(|timeout| check_range("timeout_s", timeout, 1..=limits::LEASE_SECONDS_MAX));
     let timeout = timeout.transpose()?;
     let wait = check_range("wait_s", body.wait_s.unwrap_or(0), 0..=WAIT_SECONDS_MAX)?;
-    // A retry must have the same `content`. It omits the wait, which a retry may shorten. The hash of this text is
-    // stored, so its format must not change.
+    // A retry must have the same `content`. It omits the wait, which a retry may shorten. The hash
+    // of this text is stored, so its format must not change.
     let content = format!("{messages_max} {timeout:?}");
     let pull = managed::PullCommand {
         tube: queue.clone(),
@@ -108,7 +108,8 @@ pub struct LeasedMessage {
     pub trailer: Bytes,
 }
 
-/// Executes a pull that grants leases, and reads the bodies. The caller must have called [`check_consumer`].
+/// Executes a pull that grants leases, and reads the bodies. The caller must have called
+/// [`check_consumer`].
 pub async fn pull_leases(
     local: &LocalQueues,
     caller: &Caller,
@@ -146,7 +147,8 @@ async fn load_bodies(
     let permit = match local.reserve_delivery_memory(queue, bytes).await {
         Ok(permit) => permit,
         Err(problem) => {
-            // Replayed leases are not released, because an earlier response may have delivered them.
+            // Replayed leases are not released, because an earlier response may have delivered
+            // them.
             let new_leases = delivered.iter().filter(|item| !item.replayed);
             release(local, queue, new_leases.map(lease_of).collect()).await;
             return Err(problem);

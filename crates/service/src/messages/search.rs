@@ -12,8 +12,8 @@ use crate::local::StateView;
 /// The most messages that one read examines, because `apply` is blocked meanwhile.
 pub(crate) const EXAMINED_MAX: usize = 10_000;
 
-/// The position of a search within one state. Dead messages are searched first in the queue, then in its dead-letter
-/// queue.
+/// The position of a search within one state. Dead messages are searched first in the queue, then
+/// in its dead-letter queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SearchPosition {
     in_dead_letter_queue: bool,
@@ -28,8 +28,8 @@ pub(crate) struct SearchPage {
     pub(crate) examined: usize,
 }
 
-/// Finds up to `limit` matching messages in one state, examining at most `examined_max`. Returns `None` if the queue or
-/// tube does not exist.
+/// Finds up to `limit` matching messages in one state, examining at most `examined_max`. Returns
+/// `None` if the queue or tube does not exist.
 pub(crate) fn search(
     replica: &StateView<'_>,
     queue: &TubeName,
@@ -73,8 +73,8 @@ pub(crate) fn search(
     Some(found)
 }
 
-/// As [`search`], for the messages that have a key, in one phase or in all. The messages of each key are returned in
-/// order of arrival.
+/// As [`search`], for the messages that have a key, in one phase or in all. The messages of each
+/// key are returned in order of arrival.
 pub(crate) fn search_keyed(
     replica: &StateView<'_>,
     queue: &TubeName,

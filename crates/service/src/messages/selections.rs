@@ -1,11 +1,12 @@
 //! Selections, which fix the set of messages for a later bulk action.
 //!
-//! A selection consists of a filter and a *cutoff*: the next job ID and sequence number at its creation. Messages that
-//! arrive after the cutoff are not selected, so a client can check the count before it acts. The API does not store a
-//! selection, but returns it as a token that also holds the search position, so an action can span several requests to
-//! any nodes.
+//! A selection consists of a filter and a *cutoff*: the next job ID and sequence number at its
+//! creation. Messages that arrive after the cutoff are not selected, so a client can check the
+//! count before it acts. The API does not store a selection, but returns it as a token that also
+//! holds the search position, so an action can span several requests to any nodes.
 //!
-//! A *pass* is one search through the queue. It finds messages with a key first, and then the others state by state.
+//! A *pass* is one search through the queue. It finds messages with a key first, and then the
+//! others state by state.
 
 use std::{
     cell::Cell,
@@ -28,8 +29,8 @@ use crate::{
     local::{LocalQueues, StateView},
 };
 
-/// The prefix of a token that filters by error or cause. Earlier releases would ignore that filter and act on all
-/// messages; with the prefix, they reject the token instead.
+/// The prefix of a token that filters by error or cause. Earlier releases would ignore that filter
+/// and act on all messages; with the prefix, they reject the token instead.
 const NEW_FILTER_PREFIX: &str = "3.";
 const LIFETIME_MS: u64 = 3_600_000;
 /// The number of messages returned as a sample.
@@ -67,8 +68,8 @@ pub(crate) async fn select(
     selection.is_counted = is_complete && selection.filters_errors();
     let is_dead = body.state == Some(MessageState::Dead);
     let result = cx.local.read_linearizable(move |replica| {
-        // The sample comes from earlier reads, so some of its messages may be gone. Reading the body of such a message
-        // would be mistaken for a damaged store and quarantine this node.
+        // The sample comes from earlier reads, so some of its messages may be gone. Reading the
+        // body of such a message would be mistaken for a damaged store and quarantine this node.
         sample.retain(|view| replica.machine.message(view.job).is_some());
         let found = SearchPage {
             messages: sample,
@@ -89,9 +90,9 @@ pub(crate) async fn select(
 
 /// A selection and the progress of the action on it.
 ///
-/// It is serialized into the client's token and into SQS move tasks, and another release may read it, so the field
-/// names are a stored format. The token needs no signature, because a caller that may use it may also select any
-/// messages of the queue.
+/// It is serialized into the client's token and into SQS move tasks, and another release may read
+/// it, so the field names are a stored format. The token needs no signature, because a caller that
+/// may use it may also select any messages of the queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Selection {
     queue: TubeName,
@@ -99,7 +100,8 @@ pub struct Selection {
     filter: Filter,
     /// Whether only messages that have been dead-lettered are selected.
     died: bool,
-    /// The cutoff (next job ID and next sequence number) and the cluster time at the selection's creation.
+    /// The cutoff (next job ID and next sequence number) and the cluster time at the selection's
+    /// creation.
     made: (u64, u64, u64),
     /// The number of messages that matched at its creation, or 0 if they were not counted.
     count: u64,
@@ -109,23 +111,24 @@ pub struct Selection {
     search: (usize, SearchPosition),
     /// The number of messages found in the current pass.
     round: u64,
-    /// The queue's count of arrivals when [`Self::widen_to_queue`] found that all its messages are selected.
+    /// The queue's count of arrivals when [`Self::widen_to_queue`] found that all its messages are
+    /// selected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     covered: Option<u64>,
-    /// The search for messages with a key. It runs first and covers all states at once, so that each key keeps its
-    /// order across requests.
+    /// The search for messages with a key. It runs first and covers all states at once, so that
+    /// each key keeps its order across requests.
     #[serde(default)]
     keyed: SearchProgress,
-    /// The search for delayed messages if the selection has no `state`. It precedes the search for ready ones, so that
-    /// a message that becomes due between two reads is still found. [`STATES`] cannot be reordered instead, because
-    /// earlier releases interpret the index in `search`.
+    /// The search for delayed messages if the selection has no `state`. It precedes the search for
+    /// ready ones, so that a message that becomes due between two reads is still found. [`STATES`]
+    /// cannot be reordered instead, because earlier releases interpret the index in `search`.
     #[serde(default)]
     delayed: SearchProgress,
     /// If a deletion of the queue has started with this selection, the version of that queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deleting: Option<u64>,
-    /// Whether the action changes at most `count` messages. This is set for a filter on errors, which would otherwise
-    /// also match messages that fail later.
+    /// Whether the action changes at most `count` messages. This is set for a filter on errors,
+    /// which would otherwise also match messages that fail later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_counted: bool,
 }
@@ -157,8 +160,8 @@ enum SearchStage {
     State,
 }
 
-/// The states that are searched if the selection names none. Messages in flight are searched only if the action
-/// includes them.
+/// The states that are searched if the selection names none. Messages in flight are searched only
+/// if the action includes them.
 const STATES: [MessageState; 4] = [
     MessageState::Ready,
     MessageState::Delayed,
@@ -189,8 +192,8 @@ impl Selection {
             count: 0,
             done: 0,
             search: (0, SearchPosition::default()),
-            // Without a `state`, start at 1 to force a second pass. A message that changes its state can escape the
-            // first pass, even if that finds nothing else.
+            // Without a `state`, start at 1 to force a second pass. A message that changes its
+            // state can escape the first pass, even if that finds nothing else.
             round: u64::from(state.is_none()),
             covered: None,
             keyed: SearchProgress::default(),
@@ -205,8 +208,9 @@ impl Selection {
         Self::new(local, queue, None, Filter::default(), false).await
     }
 
-    /// Selects the dead messages of a queue. With `include_foreign`, it selects dead letters in any state instead,
-    /// including those that the queue holds for other queues. A message that was only buried is then not selected.
+    /// Selects the dead messages of a queue. With `include_foreign`, it selects dead letters in any
+    /// state instead, including those that the queue holds for other queues. A message that was
+    /// only buried is then not selected.
     pub(crate) async fn of_dead(
         local: &LocalQueues,
         queue: &TubeName,
@@ -292,8 +296,8 @@ impl Selection {
         self.round += new as u64;
     }
 
-    /// Estimates the number of messages that remain. It is 0 only when the pass has ended or the action has reached its
-    /// limit.
+    /// Estimates the number of messages that remain. It is 0 only when the pass has ended or the
+    /// action has reached its limit.
     pub fn remaining(&self) -> u64 {
         match self.current_state(true) {
             None => 0,
@@ -326,7 +330,8 @@ impl Selection {
         searched.get(self.search.0).copied()
     }
 
-    /// The phase that a message must still be in when the action is applied, if the selection names one.
+    /// The phase that a message must still be in when the action is applied, if the selection names
+    /// one.
     pub(crate) fn phase(&self) -> Option<Phase> {
         self.state.map(Into::into)
     }
@@ -342,8 +347,8 @@ impl Selection {
         let is_selected = if view.queue == self.queue {
             self.phase().is_none_or(|phase| phase == view.phase)
         } else {
-            // The message is a dead letter of this queue that is stored in its dead-letter queue. Such messages are
-            // included only if dead ones were selected.
+            // The message is a dead letter of this queue that is stored in its dead-letter queue.
+            // Such messages are included only if dead ones were selected.
             self.state.is_some() || self.died
         };
         is_selected
@@ -352,10 +357,11 @@ impl Selection {
             && (!self.died || view.dead_letter.is_some())
     }
 
-    /// Returns whether every message that is now in the queue is selected. If so, the filter is removed, so that the
-    /// messages stay selected in any state.
+    /// Returns whether every message that is now in the queue is selected. If so, the filter is
+    /// removed, so that the messages stay selected in any state.
     ///
-    /// `arrivals` is the queue's current count of arrivals. A later call only checks that it has not changed.
+    /// `arrivals` is the queue's current count of arrivals. A later call only checks that it has
+    /// not changed.
     pub(crate) async fn widen_to_queue(
         &mut self,
         local: &LocalQueues,
@@ -379,10 +385,12 @@ impl Selection {
         Ok(true)
     }
 
-    /// Continues the search for a message that is not selected. Returns the position at which to continue, or `None` if
-    /// it found one. A state index of `STATES.len()` means that the search is complete.
+    /// Continues the search for a message that is not selected. Returns the position at which to
+    /// continue, or `None` if it found one. A state index of `STATES.len()` means that the search
+    /// is complete.
     ///
-    /// One read covers as many states as it can, because a message may change its state between two reads.
+    /// One read covers as many states as it can, because a message may change its state between two
+    /// reads.
     fn find_unselected(
         &self,
         replica: &StateView<'_>,
@@ -392,7 +400,8 @@ impl Selection {
             view.queue == self.queue
                 && !(self.matches(view) && replica.machine.arrived_before(view.job, self.cutoff()))
         };
-        // Search delayed messages before ready ones, so that one that becomes due between two reads is still found.
+        // Search delayed messages before ready ones, so that one that becomes due between two reads
+        // is still found.
         let mut states = STATES;
         states.swap(0, 1);
         let mut budget = EXAMINED_MAX;
@@ -417,7 +426,8 @@ impl Selection {
         Some((state, position))
     }
 
-    /// Returns the next page of selected messages, which may be empty, or `None` at the end of the pass.
+    /// Returns the next page of selected messages, which may be empty, or `None` at the end of the
+    /// pass.
     pub(crate) async fn next_page(
         &mut self,
         local: &LocalQueues,
@@ -428,8 +438,8 @@ impl Selection {
         Ok(page.map(|(messages, _)| messages))
     }
 
-    /// Advances by one page. Returns its first `keep` matches and the number of all its matches. Only the returned ones
-    /// count toward `limit`.
+    /// Advances by one page. Returns its first `keep` matches and the number of all its matches.
+    /// Only the returned ones count toward `limit`.
     async fn scan(
         &mut self,
         local: &LocalQueues,
@@ -453,7 +463,8 @@ impl Selection {
             let (queue, bounds) = (&selection.queue, (limit, EXAMINED_MAX));
             let count = Cell::new(0);
             let wanted = |view: &MessageView| {
-                // Exclude the messages that the bulk command would skip, or every pass would find them again.
+                // Exclude the messages that the bulk command would skip, or every pass would find
+                // them again.
                 selection.matches(view)
                     && replica
                         .machine

@@ -80,8 +80,8 @@ pub(crate) async fn send(
     respond(cx.local, &queue, &cx.local.execute(send).await?)
 }
 
-/// Adds the `traceparent` header as a label, if it fits and the message has no such label. Instrumented HTTP clients
-/// send the header automatically, so it must not cause a refusal.
+/// Adds the `traceparent` header as a label, if it fits and the message has no such label.
+/// Instrumented HTTP clients send the header automatically, so it must not cause a refusal.
 fn add_trace(labels: &mut Vec<(String, String)>, trace: &str) {
     let used: usize = labels
         .iter()
@@ -182,8 +182,8 @@ fn parse_dedup(dedup: Dedup) -> Result<managed::Dedup, Problem> {
     })
 }
 
-/// Builds the response from the outcome of each message. If every message was refused, the whole request fails with the
-/// first error.
+/// Builds the response from the outcome of each message. If every message was refused, the whole
+/// request fails with the first error.
 pub(crate) fn respond(
     local: &LocalQueues,
     queue: &TubeName,

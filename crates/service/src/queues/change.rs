@@ -15,14 +15,16 @@ use trellis_types::TubeName;
 
 use crate::local::LocalQueues;
 
-/// What happens to the settings that a request omits: `PATCH` keeps them, and `PUT` resets them to their defaults.
+/// What happens to the settings that a request omits: `PATCH` keeps them, and `PUT` resets them to
+/// their defaults.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Omitted {
     Kept,
     Reset,
 }
 
-/// Returns the policy and annotations that result from `changes`. The caller must have caught up with the leader.
+/// Returns the policy and annotations that result from `changes`. The caller must have caught up
+/// with the leader.
 pub(super) fn apply(
     local: &LocalQueues,
     name: &TubeName,
@@ -45,7 +47,8 @@ pub(super) fn apply(
         }
         Some(previous) => previous.policy.clone(),
         None => {
-            // A reset does not remove a webhook, so it also keeps the concurrency limit that protects the receiver.
+            // A reset does not remove a webhook, so it also keeps the concurrency limit that
+            // protects the receiver.
             let is_webhook = annotations
                 .consumer
                 .as_ref()
@@ -56,8 +59,8 @@ pub(super) fn apply(
                 Some(_) => sqs::default_policy(
                     name,
                     match previous_sqs {
-                        // The default retention depends on whether the queue has messages. Keep the earlier choice, so
-                        // that repeating the request gives the same result.
+                        // The default retention depends on whether the queue has messages. Keep the
+                        // earlier choice, so that repeating the request gives the same result.
                         Some(previous) => previous.policy.retention.is_none(),
                         None => local.backlog(name) > Some(0),
                     },
@@ -102,8 +105,8 @@ pub(super) fn apply(
             "FifoThroughputLimit perMessageGroupId requires DeduplicationScope messageGroup";
         return Err(Problem::contradiction("sqs", detail));
     }
-    // Update the modification time only if something changed, so that repeating a request does not give the queue a new
-    // version.
+    // Update the modification time only if something changed, so that repeating a request does not
+    // give the queue a new version.
     if annotations.sqs.is_none()
         || sqs != SqsAnnotations::read(&stored)
         || previous.is_none_or(|current| current.policy != policy)
@@ -136,8 +139,8 @@ fn merge(annotations: SqsAnnotations, changed: SqsSettings) -> SqsAnnotations {
     }
 }
 
-/// Returns the queue's SQS settings, or `None` unless it was configured for SQS clients and its policy is one that they
-/// expect.
+/// Returns the queue's SQS settings, or `None` unless it was configured for SQS clients and its
+/// policy is one that they expect.
 pub(super) fn sqs_settings(name: &TubeName, queue: &ManagedView) -> Option<SqsSettings> {
     let is_configured = Annotations::read(&queue.annotations).sqs.is_some();
     let annotations = SqsAnnotations::read(&queue.annotations);

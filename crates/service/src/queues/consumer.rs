@@ -60,8 +60,8 @@ pub(crate) async fn put(
     })
 }
 
-/// Applies a request, with the secret and headers that [`validate`] returned for it. `candidate` becomes the secret if
-/// the webhook has none. Returns the secret if this request generated it.
+/// Applies a request, with the secret and headers that [`validate`] returned for it. `candidate`
+/// becomes the secret if the webhook has none. Returns the secret if this request generated it.
 pub(super) fn set_consumer(
     annotations: &mut Annotations,
     policy: &mut Policy,
@@ -95,7 +95,8 @@ pub(super) fn set_consumer(
         if let Some(prefix) = &body.id_prefix {
             consumer.id_prefix.clone_from(prefix);
         }
-        // Change the version even if the URL is the same, so that setting a webhook again resets its circuit breaker.
+        // Change the version even if the URL is the same, so that setting a webhook again resets
+        // its circuit breaker.
         consumer.version = rand::random();
     }
     generated
@@ -113,7 +114,8 @@ pub(crate) async fn delete(
     removed.await.map(|_| ())
 }
 
-/// Removes the consumer, and the default concurrency limit that came with it unless that has been changed since.
+/// Removes the consumer, and the default concurrency limit that came with it unless that has been
+/// changed since.
 fn remove_consumer(annotations: &mut Annotations, policy: &mut Policy) {
     let was_added = annotations
         .consumer
@@ -139,7 +141,8 @@ pub(crate) async fn rotate_secret(
     let candidate = new_secret(cx, "rotate", &queue)?;
     let mut secret = candidate.clone();
     let changed = change_consumer(cx.local, &queue, |annotations, _| {
-        // This closure runs again after a conflict, and the secret that its earlier run found may be gone by then.
+        // This closure runs again after a conflict, and the secret that its earlier run found may
+        // be gone by then.
         secret = candidate.clone();
         let consumer = annotations.consumer.as_mut();
         let consumer = consumer.filter(|consumer| consumer.kind == DeliveryKind::Url);
@@ -169,7 +172,8 @@ pub(crate) async fn rotate_secret(
     })
 }
 
-/// Validates the request without changing anything. Returns the secret and the headers that it specifies.
+/// Validates the request without changing anything. Returns the secret and the headers that it
+/// specifies.
 pub(super) async fn validate(
     local: &LocalQueues,
     queue: &TubeName,
@@ -204,7 +208,8 @@ pub(super) async fn validate(
         check_url_option(local, body.kind, "headers").await?;
     }
     if let Some(prefix) = body.id_prefix.as_ref().filter(|value| !value.is_empty()) {
-        // A period would be ambiguous in the signed text, where it separates the ID from the timestamp.
+        // A period would be ambiguous in the signed text, where it separates the ID from the
+        // timestamp.
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if prefix.len() > ID_PREFIX_BYTES_MAX || !prefix.bytes().all(is_allowed) {
             let detail = format!(
@@ -217,8 +222,8 @@ pub(super) async fn validate(
     Ok((given, headers))
 }
 
-/// Checks an option that only webhooks have. It requires feature level 3, because nodes of earlier releases would
-/// ignore it when they deliver.
+/// Checks an option that only webhooks have. It requires feature level 3, because nodes of earlier
+/// releases would ignore it when they deliver.
 async fn check_url_option(
     local: &LocalQueues,
     kind: ConsumerKind,
@@ -238,12 +243,13 @@ async fn check_url_option(
 pub(crate) struct ScheduleQueue {
     /// The signing secret, if this request generated it.
     pub(crate) secret: Option<String>,
-    /// Whether the queue still has the schedule's previous URL. It keeps that until the schedule itself has been saved.
+    /// Whether the queue still has the schedule's previous URL. It keeps that until the schedule
+    /// itself has been saved.
     pub(crate) has_other_url: bool,
 }
 
-/// Creates or updates the queue through which a schedule with a URL delivers its webhooks. The caller must have called
-/// [`check_url`].
+/// Creates or updates the queue through which a schedule with a URL delivers its webhooks. The
+/// caller must have called [`check_url`].
 pub(crate) async fn put_schedule_queue(
     cx: &Context<'_>,
     queue: &TubeName,
@@ -261,8 +267,8 @@ pub(crate) async fn put_schedule_queue(
             ),
             None => Default::default(),
         };
-        // An interrupted creation leaves an unused queue with a secret that no client has seen. Discard that consumer,
-        // so that this request generates and returns a new secret.
+        // An interrupted creation leaves an unused queue with a secret that no client has seen.
+        // Discard that consumer, so that this request generates and returns a new secret.
         if previous.is_none()
             && annotations.of_schedule
             && annotations
@@ -290,8 +296,8 @@ pub(crate) async fn put_schedule_queue(
     Ok(result)
 }
 
-/// Marks a schedule's own queue so that the scheduler deletes it once it is unused. Earlier releases created these
-/// queues without the mark.
+/// Marks a schedule's own queue so that the scheduler deletes it once it is unused. Earlier
+/// releases created these queues without the mark.
 pub(crate) async fn mark_schedule_queue(
     local: &LocalQueues,
     own_queue: &TubeName,
@@ -304,7 +310,8 @@ pub(crate) async fn mark_schedule_queue(
         annotations.of_schedule = true;
         Ok(())
     });
-    // The mark only enables cleanup, so these errors, such as full memory, must not prevent the change to the schedule.
+    // The mark only enables cleanup, so these errors, such as full memory, must not prevent the
+    // change to the schedule.
     let ignored = [Code::QueueNotFound, Code::QueueClosed, Code::MemoryFull];
     match marked.await {
         Err(problem) if !ignored.contains(&problem.code()) => Err(problem),
@@ -320,8 +327,8 @@ fn new_secret(cx: &Context<'_>, kind: &str, queue: &TubeName) -> Result<Secret, 
     ))
 }
 
-/// Makes the consumer a webhook receiver. Existing secrets are kept unless one is given. Returns the secret
-/// that this request, or an earlier attempt of it, has generated.
+/// Makes the consumer a webhook receiver. Existing secrets are kept unless one is given. Returns
+/// the secret that this request, or an earlier attempt of it, has generated.
 fn set_receiver(
     annotations: &mut Annotations,
     policy: &mut Policy,

@@ -56,8 +56,8 @@ pub async fn delete_queue_and_messages(
     remove(local, name, Precondition::Exists, DeletableMessages::All).await
 }
 
-/// Deletes a queue, after which its name refers to a plain tube again. The conditions that can refuse the deletion are
-/// checked before any message is deleted.
+/// Deletes a queue, after which its name refers to a plain tube again. The conditions that can
+/// refuse the deletion are checked before any message is deleted.
 async fn remove(
     local: &LocalQueues,
     name: &TubeName,
@@ -88,7 +88,8 @@ async fn remove(
         }
     };
     if !local.has(Feature::PurgeOnDelete) {
-        // Run the steps in their own task. Otherwise a client that disconnects would leave the queue closed.
+        // Run the steps in their own task. Otherwise a client that disconnects would leave the
+        // queue closed.
         let removing = remove_in_steps(local.clone(), name.clone(), managed, selection);
         return tokio::spawn(removing)
             .await
@@ -123,15 +124,16 @@ async fn wait_until_deleted(local: &LocalQueues, selection: &Selection) -> Resul
     Ok(())
 }
 
-/// Closes, empties and drops the queue with separate commands, because the single command requires feature level 3.
+/// Closes, empties and drops the queue with separate commands, because the single command requires
+/// feature level 3.
 async fn remove_in_steps(
     local: LocalQueues,
     name: TubeName,
     managed: ManagedView,
     mut selection: Selection,
 ) -> Result<(), Problem> {
-    // The queue is closed so that no message arrives while it is emptied. After a failure, it is reopened only if it
-    // was open before.
+    // The queue is closed so that no message arrives while it is emptied. After a failure, it is
+    // reopened only if it was open before.
     let was_open = !managed.policy.closed;
     let removing = async {
         let mut version = managed.version;
@@ -167,7 +169,8 @@ async fn remove_in_steps(
     removed
 }
 
-/// Reopens the queue after a failed deletion. It retries for a few seconds, because an election may be in progress.
+/// Reopens the queue after a failed deletion. It retries for a few seconds, because an election may
+/// be in progress.
 async fn reopen(local: &LocalQueues, name: &TubeName, mut should_wait: bool) {
     let open = |managed: Option<&ManagedView>| {
         let managed = managed.ok_or_else(|| Problem::no_queue(name.as_str()))?;

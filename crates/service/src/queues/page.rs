@@ -16,7 +16,8 @@ const TUBES_PER_SCAN: usize = 5_000;
 /// The order in which tubes are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueOrder {
-    /// By name. Only this order supports pagination, because only names do not change between requests.
+    /// By name. Only this order supports pagination, because only names do not change between
+    /// requests.
     #[default]
     Name,
     /// Most ready jobs first.
@@ -83,12 +84,14 @@ pub struct QueuePage {
     pub totals: QueueTotals,
     /// The tubes, in the requested order.
     pub queues: Vec<QueueSummary>,
-    /// The name after which the next page starts. `None` on the last page, and in any order other than by name.
+    /// The name after which the next page starts. `None` on the last page, and in any order other
+    /// than by name.
     pub next: Option<String>,
 }
 
 impl QueuePage {
-    /// Merges in the corresponding page of another group, and keeps the first `limit` tubes of both.
+    /// Merges in the corresponding page of another group, and keeps the first `limit` tubes of
+    /// both.
     pub fn merge(&mut self, other: Self, order: QueueOrder, limit: usize) {
         add_totals(&mut self.totals, &other.totals);
         self.queues.extend(other.queues);
@@ -110,8 +113,8 @@ pub struct QueueFilter<'a> {
     pub prefix: &'a str,
     /// Only names that sort after this one are listed.
     pub after: &'a str,
-    /// Returns whether the caller may see a tube. Hidden tubes are also left out of the totals. `None` allows all
-    /// tubes.
+    /// Returns whether the caller may see a tube. Hidden tubes are also left out of the totals.
+    /// `None` allows all tubes.
     pub visible: Option<&'a dyn Fn(&str) -> bool>,
     /// The tubes that beanstalkd would have removed. They are neither listed nor counted.
     pub unused: &'a UnusedTubes,
@@ -131,8 +134,8 @@ impl QueueFilter<'_> {
     }
 }
 
-/// Lists up to `limit` matching tubes from this node's applied state. With many tubes it blocks for several
-/// milliseconds.
+/// Lists up to `limit` matching tubes from this node's applied state. With many tubes it blocks for
+/// several milliseconds.
 pub fn list_page(
     node: &Node,
     filter: QueueFilter<'_>,
@@ -186,14 +189,15 @@ pub fn list_page(
 /// The counts that accumulate over the scans of one listing.
 #[derive(Default)]
 struct ScanTotals {
-    /// The totals of the visible tubes. They are computed only if the filter has a `visible` predicate.
+    /// The totals of the visible tubes. They are computed only if the filter has a `visible`
+    /// predicate.
     totals: QueueTotals,
     /// The number of tubes that are unused, or that another group lists.
     skipped_tubes: u64,
 }
 
-/// Scans up to [`TUBES_PER_SCAN`] tubes from `offset` on, updates `scanned`, and returns those that match. Returns
-/// `None` if `offset` is past the last tube.
+/// Scans up to [`TUBES_PER_SCAN`] tubes from `offset` on, updates `scanned`, and returns those that
+/// match. Returns `None` if `offset` is past the last tube.
 fn scan(
     cluster: &ClusterHandle,
     offset: usize,
@@ -232,8 +236,8 @@ fn scan(
     })?
 }
 
-/// Whether another group owns the tube and this group has none of its jobs. The tube then exists here only because
-/// clients refer to it.
+/// Whether another group owns the tube and this group has none of its jobs. The tube then exists
+/// here only because clients refer to it.
 fn belongs_to_other_group(machine: &Machine, tube: &TubeName) -> bool {
     let Some(table) = machine.routing() else {
         return false;
@@ -271,8 +275,8 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
     })
 }
 
-/// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for tubes that are
-/// returned, or when sorting by failures.
+/// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for
+/// tubes that are returned, or when sorting by failures.
 fn with_failures(machine: &Machine, mut queue: QueueSummary, now: Timestamp) -> QueueSummary {
     let now = now.max(machine.now());
     if let Ok(name) = TubeName::parse(queue.name.as_bytes()) {
@@ -304,7 +308,8 @@ fn totals(machine: &Machine) -> QueueTotals {
 mod tests {
     use super::*;
 
-    /// Returns the page that one group would return for these pairs of tube name and number of ready jobs.
+    /// Returns the page that one group would return for these pairs of tube name and number of
+    /// ready jobs.
     fn page(tubes: &[(&str, u64)], order: QueueOrder, after: &str, limit: usize) -> QueuePage {
         let queue = |(name, ready): &(&str, u64)| QueueSummary {
             name: (*name).to_owned(),

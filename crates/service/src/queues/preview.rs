@@ -1,7 +1,7 @@
 //! Validates a change to a queue without applying it.
 //!
-//! This is a route rather than a parameter of `PATCH`, because earlier releases would ignore the parameter and apply
-//! the change.
+//! This is a route rather than a parameter of `PATCH`, because earlier releases would ignore the
+//! parameter and apply the change.
 
 use trellis_api::{Code, Problem, Request, queues::Preview, routes};
 use trellis_push::{Annotations, Secret};
@@ -18,8 +18,8 @@ use super::{
 };
 use crate::context::Context;
 
-/// A preview also counts the messages that would expire within this time. That exposes a retention given in the wrong
-/// unit, even if no message is old enough yet.
+/// A preview also counts the messages that would expire within this time. That exposes a retention
+/// given in the wrong unit, even if no message is old enough yet.
 const EXPIRY_LOOKAHEAD: Seconds = Seconds(60);
 
 pub(crate) async fn preview(
@@ -51,7 +51,8 @@ pub(crate) async fn preview(
     let mut set = SetQueue {
         tube: name.clone(),
         version: None,
-        // The dead-letter queue is left out of the check, because the caller may be about to create it.
+        // The dead-letter queue is left out of the check, because the caller may be about to create
+        // it.
         policy: Policy {
             dead_letter_queue: None,
             ..policy.clone()

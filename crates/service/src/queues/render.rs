@@ -74,7 +74,8 @@ pub(crate) fn queue(
     }
 }
 
-/// Renders the consumer in a queue's annotations. Returns `None` if it has none, so that any worker may pull.
+/// Renders the consumer in a queue's annotations. Returns `None` if it has none, so that any worker
+/// may pull.
 pub(crate) fn consumer(annotations: &[u8]) -> Option<Consumer> {
     let consumer = Annotations::read(annotations).consumer?;
     Some(Consumer {

@@ -80,8 +80,8 @@ pub(crate) async fn patch(
     change(cx.local, cx.caller, &name, precondition, merge).await
 }
 
-/// Checks a dead-letter queue that `policy` newly sets. It must be in the same group, it must accept this queue as a
-/// source, and the caller must be allowed to send to it.
+/// Checks a dead-letter queue that `policy` newly sets. It must be in the same group, it must
+/// accept this queue as a source, and the caller must be allowed to send to it.
 pub fn check_dead_letter_queue(
     local: &LocalQueues,
     caller: &Caller,
@@ -107,8 +107,8 @@ pub fn check_dead_letter_queue(
     Ok(())
 }
 
-/// Refuses to turn off key ordering in an SQS FIFO queue. SQS clients rely on the order, and SQS does not allow a
-/// queue's type to change.
+/// Refuses to turn off key ordering in an SQS FIFO queue. SQS clients rely on the order, and SQS
+/// does not allow a queue's type to change.
 pub(super) fn check_fifo(
     name: &TubeName,
     before: Option<&ManagedView>,
@@ -162,8 +162,8 @@ async fn change(
     )
 }
 
-/// Reads, modifies and writes a queue's policy and annotations. After a concurrent change it tries again, up to
-/// [`ATTEMPTS_MAX`] attempts in all.
+/// Reads, modifies and writes a queue's policy and annotations. After a concurrent change it tries
+/// again, up to [`ATTEMPTS_MAX`] attempts in all.
 pub(crate) async fn update(
     local: &LocalQueues,
     name: &TubeName,
@@ -172,7 +172,8 @@ pub(crate) async fn update(
     update_queue(local, name, modify).await
 }
 
-/// As `update`, for a frontend with its own error type: reads, modifies and writes a queue's policy and annotations.
+/// As `update`, for a frontend with its own error type: reads, modifies and writes a queue's policy
+/// and annotations.
 pub async fn update_queue<E: From<Problem>>(
     local: &LocalQueues,
     name: &TubeName,

@@ -1,5 +1,5 @@
-//! Explains whether a queue is delivering messages, and why not. The status is derived from the replicated state on
-//! each request.
+//! Explains whether a queue is delivering messages, and why not. The status is derived from the
+//! replicated state on each request.
 
 use trellis_api::{
     Problem,
@@ -22,18 +22,20 @@ use crate::calendar::Calendar;
 
 /// The number of queues per read, which limits how long a read blocks `apply`.
 const QUEUES_PER_READ: usize = 200;
-/// Workers count as missing only after this many seconds without a delivery, because a worker may poll or be between
-/// two messages.
+/// Workers count as missing only after this many seconds without a delivery, because a worker may
+/// poll or be between two messages.
 const WORKER_GAP_S: u64 = 10;
 /// The least time without progress after which a queue is stalled, however short its timeout is.
 const STALL_S: u64 = 30;
 /// A queue is failing after this many consecutive failures, however well it worked before.
 const FAILING_STREAK: u64 = 5;
-/// A queue is also failing if it has at least this many recent failures, and no more acknowledgements than failures.
+/// A queue is also failing if it has at least this many recent failures, and no more
+/// acknowledgements than failures.
 const FAILING_COUNT_MIN: u64 = 3;
 /// This many acknowledgements after the latest failure show that a queue has recovered.
 const RECOVERY_STREAK: u64 = 5;
-/// After this many seconds, a failure no longer affects the status of a queue that has nothing to deliver.
+/// After this many seconds, a failure no longer affects the status of a queue that has nothing to
+/// deliver.
 const FAILURE_AGE_MAX_S: u64 = 3_600;
 /// A pause of at least this length, a year, is reported as lasting until the queue is resumed.
 const TIMED_PAUSE_MAX_S: u64 = 365 * 86_400;
@@ -44,8 +46,8 @@ struct WebhookState {
     error: Option<String>,
 }
 
-/// Returns the status of each queue, as this node has applied it, or `None` for one that no longer exists. `push`
-/// supplies webhook errors below feature level 4, which does not replicate them.
+/// Returns the status of each queue, as this node has applied it, or `None` for one that no longer
+/// exists. `push` supplies webhook errors below feature level 4, which does not replicate them.
 pub(crate) fn statuses(
     node: &Node,
     push: Option<&Push>,
@@ -77,8 +79,8 @@ pub(crate) fn statuses(
     statuses
 }
 
-/// Sets the status of the listed queues, which must belong to this group. Without `push`, a failing webhook is
-/// reported only from feature level 4.
+/// Sets the status of the listed queues, which must belong to this group. Without `push`, a failing
+/// webhook is reported only from feature level 4.
 pub fn add_statuses(node: &Node, push: Option<&Push>, queues: &mut [QueueSummary]) {
     let named = queues
         .iter_mut()
@@ -104,7 +106,8 @@ pub(crate) fn receiver_error(queue: &QueueView, now: Timestamp) -> Option<String
     Some(error_line(&failure.error))
 }
 
-/// Returns the latest failure, unless a message was acknowledged or the consumer changed since, or it is outdated.
+/// Returns the latest failure, unless a message was acknowledged or the consumer changed since, or
+/// it is outdated.
 fn unresolved_failure(queue: &QueueView, now: Timestamp) -> Option<&FailureRecord> {
     let managed = queue.managed.as_ref()?;
     let has_work = queue.ready + queue.delayed + queue.in_flight > 0;
@@ -127,8 +130,9 @@ fn new_status(
     }
 }
 
-/// Chooses the status of a queue. A reason that stops deliveries takes precedence over the expiry or refusal of
-/// messages, which are usually its result. The detail mentions every loss and refusal, whatever the code is.
+/// Chooses the status of a queue. A reason that stops deliveries takes precedence over the expiry
+/// or refusal of messages, which are usually its result. The detail mentions every loss and
+/// refusal, whatever the code is.
 fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp) -> QueueStatus {
     let queue = &activity.queue;
     if queue
@@ -207,8 +211,8 @@ fn obstacle_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStat
     }
 }
 
-/// Detects workers that hold messages but do nothing. A worker that stays within the timeout, or extends its lease, is
-/// only slow.
+/// Detects workers that hold messages but do nothing. A worker that stays within the timeout, or
+/// extends its lease, is only slow.
 fn stalled_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
     let queue = &activity.queue;
     let limit_s = STALL_S.max(activity.timeout.0.into());
@@ -350,7 +354,8 @@ fn webhook_status(activity: &QueueActivity, webhook_state: &WebhookState) -> Opt
         let detail = format!("{paused}. Start them with `trellis outgoing resume`.");
         return Some(new_status(QueueCondition::OutgoingPaused, true, detail));
     }
-    // The error is reported even for an empty queue, because its messages may all have been dropped.
+    // The error is reported even for an empty queue, because its messages may all have been
+    // dropped.
     let error = webhook_state.error.as_ref()?;
     let detail = format!("The webhook receiver is failing ({error}).");
     Some(new_status(QueueCondition::ReceiverFailing, true, detail))

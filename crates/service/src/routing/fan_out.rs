@@ -13,10 +13,12 @@ use trellis_types::GroupId;
 use super::link::encode_request;
 use crate::auth::access::Caller;
 
-/// How long a list waits for another group. A group that takes longer is omitted and reported in `silent_groups`.
+/// How long a list waits for another group. A group that takes longer is omitted and reported in
+/// `silent_groups`.
 pub const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sends a request without its body to all other groups concurrently. A group that fails or times out yields `None`.
+/// Sends a request without its body to all other groups concurrently. A group that fails or times
+/// out yields `None`.
 pub async fn query_other_groups<T: DeserializeOwned>(
     groups: &Groups,
     caller: &Caller,

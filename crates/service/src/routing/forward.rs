@@ -1,8 +1,8 @@
 //! Executes a request in the responsible group, by forwarding it if that is another one (ADR 0014).
 //!
-//! The group that receives a forwarded request does not forward it again. If a pull or a settlement may have been lost
-//! between the groups, this node reports an incident, so that the affected deliveries do not count as failures (ADR
-//! 0015).
+//! The group that receives a forwarded request does not forward it again. If a pull or a settlement
+//! may have been lost between the groups, this node reports an incident, so that the affected
+//! deliveries do not count as failures (ADR 0015).
 
 use std::time::{Duration, Instant};
 
@@ -84,7 +84,8 @@ impl AuthorizedRequest<'_> {
     }
 }
 
-/// How a request affects leases, which determines what must happen if it or its response is lost between groups.
+/// How a request affects leases, which determines what must happen if it or its response is lost
+/// between groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// The request grants leases.
@@ -110,8 +111,8 @@ pub struct Forwarding<'a> {
 }
 
 impl Forwarding<'_> {
-    /// Executes the request in `group`. Returns the response and the version of that group's routing table, or 0 if the
-    /// group is this one or the forwarding failed.
+    /// Executes the request in `group`. Returns the response and the version of that group's
+    /// routing table, or 0 if the group is this one or the forwarding failed.
     async fn at_group<F: Future<Output = RawResponse>>(
         &self,
         group: GroupId,
@@ -124,7 +125,8 @@ impl Forwarding<'_> {
         forwarded.unwrap_or_else(|problem| (problem.into(), 0))
     }
 
-    /// Executes the request in the group that owns the queue's name. `execute` serves it if that is this group.
+    /// Executes the request in the group that owns the queue's name. `execute` serves it if that is
+    /// this group.
     pub async fn at_owner<F: Future<Output = RawResponse>>(
         &self,
         queue: &TubeName,
@@ -138,7 +140,8 @@ impl Forwarding<'_> {
                 .map(|(_, table)| table.owner(queue))
                 .unwrap_or_default();
             let (response, version) = self.at_group(owner, &execute).await;
-            // "Not found" is final only if the name is not being reassigned and this node's table is current.
+            // "Not found" is final only if the name is not being reassigned and this node's table
+            // is current.
             let is_final = response.status() != StatusCode::NOT_FOUND
                 || self.local.routing().is_none_or(|(_, table)| {
                     table.version >= version && table.put_target(queue) == Some(owner)
@@ -156,7 +159,8 @@ impl Forwarding<'_> {
         let incoming = match self.local.node()?.groups().forward(group, request).await {
             Ok(incoming) => incoming,
             Err(error) => {
-                // A settlement or a lease may have been lost between the groups (docs/internals/adr/0015).
+                // A settlement or a lease may have been lost between the groups
+                // (docs/internals/adr/0015).
                 let is_lost = self.kind == RequestKind::Settle
                     || (self.kind == RequestKind::Pull && error == ForwardError::OutcomeUnknown);
                 if let Some(queue) = queue.filter(|_| is_lost) {
@@ -173,7 +177,8 @@ impl Forwarding<'_> {
                     .local
                     .reserve_memory(self.queue, body_bytes(&incoming))
                     .await;
-                // The other group has already executed the request, so the error must not claim that it had no effect.
+                // The other group has already executed the request, so the error must not claim
+                // that it had no effect.
                 let permit = permit.map_err(|_| command_problem(SubmitError::OutcomeUnknown))?;
                 link::receive_response(incoming, permit).await?
             }
@@ -209,7 +214,8 @@ impl Forwarding<'_> {
             }
             Err(overload) => overload,
         };
-        // An earlier release does not list the leases in the response head, so they cannot be released.
+        // An earlier release does not list the leases in the response head, so they cannot be
+        // released.
         let leases = incoming.head().leases.clone();
         let leases = leases
             .ok_or_else(|| command_problem(SubmitError::OutcomeUnknown))?
@@ -218,8 +224,8 @@ impl Forwarding<'_> {
         if !leases.is_empty() {
             let release = release_request(queue, leases.into_iter().map(Lease).collect());
             let release = link::encode_request(&Caller::node(), &release.encode());
-            // If this fails, the leases expire. The guard reports an incident, so the expiry does not count as a
-            // failure.
+            // If this fails, the leases expire. The guard reports an incident, so the expiry does
+            // not count as a failure.
             let _ = self.local.node()?.groups().forward(group, release).await;
         }
         Err(overload)

@@ -1,4 +1,5 @@
-//! Converts requests and responses to and from the messages of `Link.Pass`, the RPC that forwards them between groups.
+//! Converts requests and responses to and from the messages of `Link.Pass`, the RPC that forwards
+//! them between groups.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use trellis_api::{Code, Problem, RawRequest, RawResponse};
@@ -38,8 +39,8 @@ pub(crate) fn encode_response(response: RawResponse) -> ForwardedChunk {
     ForwardedChunk {
         status: response.status().as_u16().into(),
         headers: response.headers().iter().map(encode_header).collect(),
-        // This flag makes the forwarding node try another node of this group. An overload error is returned to the
-        // client instead, so that the client backs off.
+        // This flag makes the forwarding node try another node of this group. An overload error is
+        // returned to the client instead, so that the client backs off.
         not_serving: problem_of(&response).is_some_and(|problem| {
             problem.code() == Code::NotServing && !Overload::is_overload(&problem)
         }),

@@ -14,8 +14,8 @@ pub(crate) fn remote_owner(local: &LocalQueues, queue: &TubeName) -> Option<Grou
     Some(table.owner(queue)).filter(|owner| *owner != home)
 }
 
-/// Checks that two queues are in the same group. Messages move between queues in a single command, which cannot span
-/// groups.
+/// Checks that two queues are in the same group. Messages move between queues in a single command,
+/// which cannot span groups.
 pub fn check_same_group(
     local: &LocalQueues,
     queue: &TubeName,

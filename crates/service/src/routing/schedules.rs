@@ -1,5 +1,5 @@
-//! Routes requests for schedules. A schedule is stored in the group that owns its queue, so its name alone does not
-//! identify the group, and the groups have to be searched.
+//! Routes requests for schedules. A schedule is stored in the group that owns its queue, so its
+//! name alone does not identify the group, and the groups have to be searched.
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -55,7 +55,8 @@ async fn search(call: &AuthorizedRequest<'_>, groups: &[GroupId]) -> RawResponse
             None if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
                 unavailable = Some(response)
             }
-            // This takes precedence over the errors below, which would tell the client that nothing changed.
+            // This takes precedence over the errors below, which would tell the client that nothing
+            // changed.
             Some(Code::OutcomeUnknown) => unavailable = Some(response),
             Some(Code::NoMajority | Code::NotServing | Code::UpgradeUnfinished) => {
                 unavailable = unavailable.or(Some(response))
@@ -69,7 +70,8 @@ async fn search(call: &AuthorizedRequest<'_>, groups: &[GroupId]) -> RawResponse
         .unwrap_or_else(|| Problem::unexpected().into())
 }
 
-/// Checks that no group other than `owner` has a schedule of this name. Two of them would send every message twice.
+/// Checks that no group other than `owner` has a schedule of this name. Two of them would send
+/// every message twice.
 async fn check_unique(
     call: &AuthorizedRequest<'_>,
     name: &str,
@@ -92,8 +94,8 @@ async fn check_unique(
         }
     }
     let is_dry_run = DryRun::decode(call.cx.raw.query()).is_ok_and(|query| query.dry_run);
-    // An unavailable group blocks only the creation of a schedule. An existing one passed this check when it was
-    // created.
+    // An unavailable group blocks only the creation of a schedule. An existing one passed this
+    // check when it was created.
     if let Some(group) = unavailable.filter(|_| !is_dry_run)
         && exists_in(call, name, owner).await != Some(true)
     {
@@ -130,8 +132,8 @@ async fn exists_in(call: &AuthorizedRequest<'_>, name: &str, group: GroupId) -> 
     }
 }
 
-/// The fields of a schedule request that determine its queue. Other fields are ignored, because the owning group may
-/// run a release that knows more of them.
+/// The fields of a schedule request that determine its queue. Other fields are ignored, because the
+/// owning group may run a release that knows more of them.
 #[derive(Deserialize)]
 struct ScheduleTarget {
     queue: Option<String>,

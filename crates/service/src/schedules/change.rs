@@ -20,7 +20,8 @@ use crate::{
     queues::settings::ATTEMPTS_MAX,
 };
 
-/// The limit on the body of a schedule's message, which is stored in the schedule's document in base64.
+/// The limit on the body of a schedule's message, which is stored in the schedule's document in
+/// base64.
 const BODY_BYTES_MAX: usize = 36 * 1024;
 
 pub(crate) async fn put(
@@ -47,7 +48,8 @@ pub(crate) async fn put(
     if let Some(previous) = &previous {
         schedule.inherit_from(previous.clone());
     }
-    // A one-time schedule may have run before its request is retried, so a time in the past is accepted for a retry.
+    // A one-time schedule may have run before its request is retried, so a time in the past is
+    // accepted for a retry.
     let is_retry = idempotency_key.is_some()
         && previous
             .as_ref()
@@ -106,8 +108,8 @@ pub(crate) async fn put(
         )
     };
     match save(version, &schedule).await {
-        // The conflict may only mean that the schedule has just run. Try once more, because failing would lose a secret
-        // that was generated above.
+        // The conflict may only mean that the schedule has just run. Try once more, because failing
+        // would lose a secret that was generated above.
         Err(problem) if problem.code() == Code::Conflict && body.url.is_some() && version != 0 => {
             let (current, version) = find(cx.local, &name).await?;
             let has_only_run = previous.is_some_and(|mut previous| {
@@ -193,8 +195,8 @@ fn parse(
                 problem.with_field("cron")
             }
             TimingError::Zone(_) => problem.with_field("zone"),
-            // This error has no field, because released clients take this code with the field `at` to mean that the
-            // time has passed.
+            // This error has no field, because released clients take this code with the field `at`
+            // to mean that the time has passed.
             TimingError::At(_) => problem,
         }
     };
@@ -246,7 +248,8 @@ pub(crate) async fn delete(
             version: None,
             purge: None,
         };
-        // The schedule is deleted either way. A queue that still has messages to deliver is removed later.
+        // The schedule is deleted either way. A queue that still has messages to deliver is removed
+        // later.
         let _ = cx.local.execute(command).await;
     }
     Ok(())
@@ -321,7 +324,8 @@ pub(crate) async fn run(
             .await
             .map_err(command_problem)
         {
-            // The scheduler or an earlier attempt of this request changed the document. Nothing was sent.
+            // The scheduler or an earlier attempt of this request changed the document. Nothing was
+            // sent.
             Err(problem) if problem.code() == Code::Conflict && attempts < ATTEMPTS_MAX => {
                 attempts += 1
             }

@@ -31,8 +31,8 @@ pub(super) fn schedule(
     };
     let last = schedule.last.as_ref();
     let failure = diagnose(local, name, schedule, now);
-    // The status `Failed` is reported only from feature level 3, because older nodes cannot parse a list that contains
-    // it.
+    // The status `Failed` is reported only from feature level 3, because older nodes cannot parse a
+    // list that contains it.
     let failed = failure
         .as_ref()
         .filter(|diagnosis| diagnosis.has_failed && local.has(Feature::FailedScheduleStatus))
@@ -77,8 +77,8 @@ struct Failure {
     has_failed: bool,
 }
 
-/// Explains why a schedule does not work, or returns `None` if no problem is known. The reason is not stored, but
-/// derived from the state of its queue.
+/// Explains why a schedule does not work, or returns `None` if no problem is known. The reason is
+/// not stored, but derived from the state of its queue.
 fn diagnose(
     local: &LocalQueues,
     name: &str,
@@ -108,7 +108,8 @@ fn diagnose(
             has_failed: next <= now && !schedule.paused,
         });
     }
-    // Only the totals of the schedule's own queue reflect its messages. Another queue may have other producers.
+    // Only the totals of the schedule's own queue reflect its messages. Another queue may have
+    // other producers.
     let failed = failed.filter(|_| schedule_queue_name(name).is_ok_and(|own| own == queue))?;
     let stopped = Annotations::read(&annotations?).consumer?.stopped;
     let cause = stopped

@@ -80,7 +80,8 @@ pub(crate) async fn show(
     })
 }
 
-/// Returns the queue name patterns that are assigned to a group, including those that it shares with other groups.
+/// Returns the queue name patterns that are assigned to a group, including those that it shares
+/// with other groups.
 fn patterns(table: &RoutingTable, group: GroupId) -> Vec<String> {
     let is_assigned = |rule: &&RoutingRule| rule.from.as_ref().unwrap_or(&rule.to).contains(&group);
     let patterns = table.rules().filter(is_assigned);

@@ -17,8 +17,8 @@ const KEYS_MAX: usize = 100;
 /// The number of one-minute buckets over which rates are averaged.
 const RATE_WINDOW_MINUTES: u64 = 5;
 
-/// Returns the bucket number and the totals for each of the last `count` time buckets, oldest first and including the
-/// current one. Buckets without events are not stored, and are returned as zeros.
+/// Returns the bucket number and the totals for each of the last `count` time buckets, oldest first
+/// and including the current one. Buckets without events are not stored, and are returned as zeros.
 fn steps(
     series: &TimeSeries,
     totals: Totals,

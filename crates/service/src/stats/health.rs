@@ -1,4 +1,5 @@
-//! The figures that alerts are based on. Unlike per-queue metrics, they cover all queues of a group.
+//! The figures that alerts are based on. Unlike per-queue metrics, they cover all queues of a
+//! group.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -21,7 +22,8 @@ pub struct QueueHealth {
     pub conditions: Vec<(QueueCondition, u64)>,
     /// The queues and plain tubes that need attention, up to a limit for each condition.
     pub needing_attention: Vec<(String, QueueCondition)>,
-    /// The longest wait of a ready message in seconds, except in queues that are paused or have only dead letters.
+    /// The longest wait of a ready message in seconds, except in queues that are paused or have
+    /// only dead letters.
     pub backlog_age_s: u64,
     /// Buried messages, and the dead letters that are ready in dead-letter queues.
     pub dead_letters: u64,

@@ -39,7 +39,8 @@ pub(super) fn render(
     }
 }
 
-/// Sums the series of this group's queues that are `visible`. With many queues it blocks for several milliseconds.
+/// Sums the series of this group's queues that are `visible`. With many queues it blocks for
+/// several milliseconds.
 pub(crate) fn of_all_queues(node: &Node, range: Range, visible: impl Fn(&str) -> bool) -> Series {
     let (resolution, count) = steps_in(range);
     let now = node.data_plane().cluster_time().unwrap_or_default();
@@ -68,8 +69,8 @@ pub(crate) fn of_all_queues(node: &Node, range: Range, visible: impl Fn(&str) ->
     render(sums, resolution, now)
 }
 
-/// Adds the series of another group. Steps are matched by their distance from the present, because each group has its
-/// own clock.
+/// Adds the series of another group. Steps are matched by their distance from the present, because
+/// each group has its own clock.
 pub(crate) fn add(series: &mut Series, other: &Series) {
     for (step, other) in series.steps.iter_mut().rev().zip(other.steps.iter().rev()) {
         step.counts = Totals::from(step.counts).plus(&other.counts.into()).into();

@@ -24,8 +24,8 @@ use crate::{
 const TUBES_PER_READ: usize = 5_000;
 /// Only this many queues are listed, those with the most operations.
 const QUEUES_LISTED_MAX: usize = 1_000;
-/// How long to wait for another group. It exceeds the timeout for lists, because counting many queues takes longer than
-/// listing a page of them.
+/// How long to wait for another group. It exceeds the timeout for lists, because counting many
+/// queues takes longer than listing a page of them.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn show(
@@ -80,7 +80,8 @@ async fn local_usage(
     let mut queues = Vec::new();
     for offset in (0..).step_by(TUBES_PER_READ) {
         let caller = caller.clone();
-        // The sums are computed inside the read, because returning the daily totals of all its queues would take 25 MB.
+        // The sums are computed inside the read, because returning the daily totals of all its
+        // queues would take 25 MB.
         let result = local.read_linearizable(move |replica| {
             let tubes = replica.machine.tubes().skip(offset).take(TUBES_PER_READ);
             let mut tubes = tubes.peekable();

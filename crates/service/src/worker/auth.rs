@@ -51,8 +51,8 @@ impl WorkerAuth {
         matches!(self, Self::Client { headers, .. } if headers.contains_key(AUTHORIZATION))
     }
 
-    /// Returns an error if the worker's token no longer allows it to consume any queue. A failed lookup is ignored
-    /// here, and is reported with the next batch.
+    /// Returns an error if the worker's token no longer allows it to consume any queue. A failed
+    /// lookup is ignored here, and is reported with the next batch.
     pub(super) async fn revocation(&self) -> Option<Problem> {
         let caller = self.caller().await.ok()?;
         let denied = caller.check(Permission::AnyQueue(Access::Consume)).err()?;

@@ -21,8 +21,8 @@ use crate::{
     messages::leases::{lease_of, settle},
 };
 
-/// The limit on the total size of a batch's bodies, which a single large message may exceed. Many WebSocket clients
-/// refuse frames above 1 MiB.
+/// The limit on the total size of a batch's bodies, which a single large message may exceed. Many
+/// WebSocket clients refuse frames above 1 MiB.
 const BATCH_BYTES_MAX: u64 = 256 * 1024;
 /// How often a batch that is not full checks for more messages.
 const FILL_INTERVAL: Duration = Duration::from_millis(20);
@@ -85,7 +85,8 @@ pub async fn pull_until(
         .await
 }
 
-/// Waits for the first messages of a batch, and then adds more until the batch is full or its fill time is over.
+/// Waits for the first messages of a batch, and then adds more until the batch is full or its fill
+/// time is over.
 pub(super) async fn collect(
     local: LocalQueues,
     subscription: Subscription,
@@ -122,7 +123,8 @@ pub(super) async fn collect(
     }
 }
 
-/// Adds messages until the batch is full or its fill time is over. Returns the session, unless it has ended.
+/// Adds messages until the batch is full or its fill time is over. Returns the session, unless it
+/// has ended.
 async fn fill(
     local: &LocalQueues,
     subscription: &Subscription,
@@ -169,7 +171,8 @@ async fn fill(
         has_waited = true;
     }
     if has_waited {
-        // Restart the processing timeouts, so that the time spent filling the batch is not taken from the worker.
+        // Restart the processing timeouts, so that the time spent filling the batch is not taken
+        // from the worker.
         let extended = batch
             .iter()
             .map(|message| (lease_of(message), Disposition::Extend(Seconds(0))));
@@ -178,7 +181,8 @@ async fn fill(
     Some(worker)
 }
 
-/// Returns how long a batch may be filled. That is at most half of the shortest remaining timeout of its messages.
+/// Returns how long a batch may be filled. That is at most half of the shortest remaining timeout
+/// of its messages.
 fn fill_time_limit(
     local: &LocalQueues,
     subscription: &Subscription,

@@ -1,4 +1,5 @@
-//! A worker's subscriptions in other groups. A node of each group runs a session, and this node relays the frames.
+//! A worker's subscriptions in other groups. A node of each group runs a session, and this node
+//! relays the frames.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +13,12 @@ use trellis_types::GroupId;
 use super::auth::WorkerAuth;
 use crate::{auth::access::Caller, error::forward_problem, local::LocalQueues};
 
-/// The number of relayed frames that are buffered for the worker. It is small because a frame can take megabytes, which
-/// no memory budget covers.
+/// The number of relayed frames that are buffered for the worker. It is small because a frame can
+/// take megabytes, which no memory budget covers.
 const BUFFERED_FRAMES: usize = 1;
 
-/// Returns the base of the batch numbers in a forwarded session, so that a batch number identifies its group. The
-/// numbers stay below 2^53, the limit for exact integers in JavaScript.
+/// Returns the base of the batch numbers in a forwarded session, so that a batch number identifies
+/// its group. The numbers stay below 2^53, the limit for exact integers in JavaScript.
 pub(super) fn first_batch(group: GroupId) -> u64 {
     (u64::from(group.0) + 1) << 32
 }
@@ -47,7 +48,8 @@ pub(super) struct RemoteSessions {
     receiver: mpsc::Receiver<RelayedFrame>,
     /// The batches that the worker has received and not settled.
     unsettled: BTreeSet<u64>,
-    /// Whether new batches are withheld from the worker. Their messages are released when the remote session closes.
+    /// Whether new batches are withheld from the worker. Their messages are released when the
+    /// remote session closes.
     is_draining: bool,
 }
 
@@ -91,8 +93,8 @@ impl RemoteSessions {
         }
     }
 
-    /// Stops relaying new batches, and ends the sessions whose batches are all settled. Returns whether all sessions
-    /// have ended.
+    /// Stops relaying new batches, and ends the sessions whose batches are all settled. Returns
+    /// whether all sessions have ended.
     pub(super) fn drain(&mut self) -> bool {
         self.is_draining = true;
         let is_idle = |group: &GroupId, _: &mut _| {
@@ -132,7 +134,8 @@ impl RemoteSessions {
                         return;
                     }
                 }
-                // Sending fails if the worker has disconnected, and then nothing needs to be reported.
+                // Sending fails if the worker has disconnected, and then nothing needs to be
+                // reported.
                 let _ = sender.send((to, None)).await;
             });
             self.sessions.insert(to, outgoing);
@@ -141,8 +144,8 @@ impl RemoteSessions {
             text: String::from_utf8_lossy(text).into_owned(),
             ..WorkerUpstream::default()
         };
-        // Do not wait for space in the channel. That could deadlock, because the other node may be waiting for this one
-        // to read.
+        // Do not wait for space in the channel. That could deadlock, because the other node may be
+        // waiting for this one to read.
         let sent = self
             .sessions
             .get(&to)
@@ -168,8 +171,8 @@ impl RemoteSessions {
 }
 
 fn end_session(outgoing: &mpsc::Sender<WorkerUpstream>, is_clean: bool) {
-    // If this frame is lost, the other node sees only the end of the stream, and does not count the deliveries as
-    // failed.
+    // If this frame is lost, the other node sees only the end of the stream, and does not count the
+    // deliveries as failed.
     let _ = outgoing.try_send(WorkerUpstream {
         closed_cleanly: is_clean,
         disconnected: !is_clean,

@@ -66,8 +66,8 @@ pub(crate) struct WorkerSession {
     last_batch: u64,
     collecting: FuturesUnordered<BoxFuture<'static, CollectedBatch>>,
     cancel: watch::Sender<bool>,
-    /// Whether the session ends once its batches are settled. This is set when this node shuts down, or a session on
-    /// this node or in another group has ended.
+    /// Whether the session ends once its batches are settled. This is set when this node shuts
+    /// down, or a session on this node or in another group has ended.
     is_draining: bool,
 }
 
@@ -133,8 +133,8 @@ impl WorkerSession {
                 frame = self.remote.receive() => match frame {
                     Some(text) if self.remote.is_authorized(&self.auth).await => transport.send(text).await,
                     Some(_) => break,
-                    // The session in another group has ended. Drain this one too, so that the worker reconnects and
-                    // subscribes again.
+                    // The session in another group has ended. Drain this one too, so that the
+                    // worker reconnects and subscribes again.
                     None => {
                         self.is_draining = true;
                         true
@@ -179,7 +179,8 @@ impl WorkerSession {
             }
         };
         let (results, problem) = match outcome {
-            // A subscription gets no reply except its first batch, and the reply to a forwarded frame arrives later.
+            // A subscription gets no reply except its first batch, and the reply to a forwarded
+            // frame arrives later.
             Ok(None) => return true,
             Ok(results) => (results, None),
             Err(problem) => (None, Some(problem)),
@@ -208,7 +209,8 @@ impl WorkerSession {
         }
     }
 
-    /// Forwards a frame to another group. The reply arrives later through [`RemoteSessions::receive`].
+    /// Forwards a frame to another group. The reply arrives later through
+    /// [`RemoteSessions::receive`].
     async fn forward(
         &mut self,
         to: GroupId,
@@ -263,8 +265,8 @@ impl WorkerSession {
         Ok(())
     }
 
-    /// Checks that the worker may consume the queue. This is repeated for each batch, because the token or the queue's
-    /// consumer may have changed.
+    /// Checks that the worker may consume the queue. This is repeated for each batch, because the
+    /// token or the queue's consumer may have changed.
     async fn check_access(&mut self, queue: &TubeName) -> Result<Caller, Problem> {
         let caller = self.auth.consumer_of(queue.as_str()).await?;
         check_consumer(&self.local, queue, DeliveryKind::Function).await?;
@@ -356,8 +358,8 @@ impl WorkerSession {
                     rendered.push(delivery);
                     leases.push(render::lease_id(&message));
                 }
-                // The body cannot be read. The message is left out, and returns to its queue when its delivery times
-                // out.
+                // The body cannot be read. The message is left out, and returns to its queue when
+                // its delivery times out.
                 Err(_) => self.local.report_incident(&queue),
             }
         }
@@ -381,8 +383,8 @@ impl WorkerSession {
         send(transport, &reply).await
     }
 
-    /// Settles a batch. Messages in `ack` are acknowledged and those in `retry` fail. The others fail if the frame has
-    /// an `error`, and are acknowledged otherwise.
+    /// Settles a batch. Messages in `ack` are acknowledged and those in `retry` fail. The others
+    /// fail if the frame has an `error`, and are acknowledged otherwise.
     async fn settle(&mut self, number: u64, frame: WorkerFrame) -> Result<Settled, Problem> {
         if frame.max_batch_size.or(frame.max_batch_wait_ms).is_some() || frame.encoding.is_some() {
             let detail = "max_batch_size, max_batch_wait_ms and encoding require `queue`";
@@ -437,8 +439,8 @@ impl WorkerSession {
         Ok(results)
     }
 
-    /// Ends the session. Messages that the worker has not received are released. Unsettled ones are also released if
-    /// `is_clean`, and otherwise count as failed.
+    /// Ends the session. Messages that the worker has not received are released. Unsettled ones are
+    /// also released if `is_clean`, and otherwise count as failed.
     async fn close(mut self, is_clean: bool) {
         self.cancel.send_replace(true);
         self.remote.close(is_clean);

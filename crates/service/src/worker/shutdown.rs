@@ -1,5 +1,5 @@
-//! Lets a stopping process wait until its worker sessions have closed. Otherwise the workers would see a broken
-//! connection instead of being redirected.
+//! Lets a stopping process wait until its worker sessions have closed. Otherwise the workers would
+//! see a broken connection instead of being redirected.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},

@@ -1,4 +1,5 @@
-//! The transport that carries a worker's frames: a WebSocket, or a stream from a node of another group.
+//! The transport that carries a worker's frames: a WebSocket, or a stream from a node of another
+//! group.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ use trellis_node::{WorkerDownstream, WorkerUpstream};
 /// A client that accepts no data for this long is disconnected.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often a WebSocket is pinged. Proxies commonly close connections that are idle for 50 or 60 s.
+/// How often a WebSocket is pinged. Proxies commonly close connections that are idle for 50 or 60
+/// s.
 pub const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// An event on a worker's connection.
@@ -18,10 +20,11 @@ pub const PING_INTERVAL: Duration = Duration::from_secs(30);
 pub enum WorkerEvent {
     /// A JSON frame.
     Frame(Bytes),
-    /// The worker announced a planned exit, or the cluster failed or was overloaded. Its messages are released without
-    /// counting a failure.
+    /// The worker announced a planned exit, or the cluster failed or was overloaded. Its messages
+    /// are released without counting a failure.
     Closed,
-    /// The worker's connection broke, or was closed without announcing a planned exit. Its deliveries count as failed.
+    /// The worker's connection broke, or was closed without announcing a planned exit. Its
+    /// deliveries count as failed.
     Disconnected,
 }
 

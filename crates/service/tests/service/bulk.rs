@@ -20,7 +20,8 @@ fn a_move_includes_a_message_that_becomes_due_between_its_requests() {
     for _ in 0..101 {
         send(json!({"messages": vec![json!({"body": "ready"}); 100]}));
     }
-    // Once due, this message sorts before the ready ones, at a position that the first request has already passed.
+    // Once due, this message sorts before the ready ones, at a position that the first request has
+    // already passed.
     send(json!({"body": "delayed", "delay_s": 3, "priority": 0}));
     let everything = SelectMessages::request(from.clone(), body(json!({"all": true})));
     let mut selection = group.call(everything).expect("a selection").selection;

@@ -122,7 +122,8 @@ fn errors_are_the_same_in_every_group() {
     }
 }
 
-/// `trellis apply` skips a schedule whose time has passed, and recognizes that error by its field `at`.
+/// `trellis apply` skips a schedule whose time has passed, and recognizes that error by its field
+/// `at`.
 #[test]
 fn an_invalid_time_is_not_reported_as_a_past_one() {
     let group = Group::start();

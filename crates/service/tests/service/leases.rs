@@ -1,4 +1,5 @@
-//! Tests that a lease that reaches no worker costs its message no attempt, and that ordinary timeouts still count.
+//! Tests that a lease that reaches no worker costs its message no attempt, and that ordinary
+//! timeouts still count.
 
 use std::time::Duration;
 
@@ -51,8 +52,8 @@ fn a_pull_that_waits_for_memory_costs_no_attempt() {
     );
 }
 
-/// Lets the leases of a message in `q` expire until one counts as a failure, for at most 20 deliveries. Returns the
-/// message's failure count. `meanwhile` is called before each pull.
+/// Lets the leases of a message in `q` expire until one counts as a failure, for at most 20
+/// deliveries. Returns the message's failure count. `meanwhile` is called before each pull.
 fn failures_after_a_timeout(group: &Group, mut meanwhile: impl FnMut()) -> u32 {
     let queue = name("q");
     let settings = body(json!({"retry_delay_s": 0}));

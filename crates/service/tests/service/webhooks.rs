@@ -1,4 +1,5 @@
-//! Webhook consumers and schedules. The queues stay empty or have no webhook, so nothing is delivered.
+//! Webhook consumers and schedules. The queues stay empty or have no webhook, so nothing is
+//! delivered.
 
 use std::net::TcpListener;
 

@@ -73,8 +73,8 @@ impl<T> BatchResult<T> {
             match result.map_err(|error| error.into_parts()) {
                 Ok(result) => successful.push(Successful { id, result }),
                 Err((kind, message)) => {
-                    // Clients do not retry an entry that is the sender's fault, so throttling must not be reported as
-                    // that.
+                    // Clients do not retry an entry that is the sender's fault, so throttling must
+                    // not be reported as that.
                     let sender_fault = kind.is_sender_fault() && kind != Kind::RequestThrottled;
                     failed.push(Failed {
                         id,

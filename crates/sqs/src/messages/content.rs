@@ -50,7 +50,8 @@ impl From<MessageAttribute> for AttributeValue {
 }
 
 impl AttributeValue {
-    /// The size that the attribute's type and value add to its message. A binary value counts with its decoded size.
+    /// The size that the attribute's type and value add to its message. A binary value counts with
+    /// its decoded size.
     pub(super) fn bytes(&self) -> usize {
         let binary = self
             .binary_value
@@ -107,8 +108,8 @@ impl AttributeValue {
 
 /// Whether a text has only the characters that XML 1.0 allows, as SQS requires.
 pub(crate) fn is_text(text: &str) -> bool {
-    // The fast path avoids decoding most bodies. In UTF-8, the only excluded characters outside of ASCII (U+FFFE and
-    // U+FFFF) start with 0xEF.
+    // The fast path avoids decoding most bodies. In UTF-8, the only excluded characters outside of
+    // ASCII (U+FFFE and U+FFFF) start with 0xEF.
     text.bytes().fold(true, |is_plain, byte| {
         is_plain & (byte >= b' ') & (byte != 0xEF)
     }) || text.chars().all(is_xml_character)
@@ -187,8 +188,8 @@ pub(super) fn md5_of_body(body: &str) -> String {
     hex::encode(Md5::digest(body))
 }
 
-/// Computes the MD5 sum of the attributes, or returns `None` if there are none. SDKs compute the same sum, and reject a
-/// response that differs.
+/// Computes the MD5 sum of the attributes, or returns `None` if there are none. SDKs compute the
+/// same sum, and reject a response that differs.
 pub(super) fn md5_of_attributes(attributes: &Attributes) -> Option<String> {
     let mut md5 = (!attributes.is_empty()).then(Md5::new)?;
     let add = |md5: &mut Md5, bytes: &[u8]| {

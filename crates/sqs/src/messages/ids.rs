@@ -1,5 +1,5 @@
-//! Message IDs, sequence numbers and receipt handles. They are derived from the job ID instead of being stored, so any
-//! node of the group can create and check them.
+//! Message IDs, sequence numbers and receipt handles. They are derived from the job ID instead of
+//! being stored, so any node of the group can create and check them.
 
 use crc32c::{crc32c, crc32c_append};
 use trellis_api::fields::{LeaseId, message_uuid};
@@ -8,8 +8,8 @@ use trellis_types::{JobId, TubeName};
 
 use crate::error::{Kind, Result, invalid};
 
-/// Creates and parses the identifiers of one group. They depend on its cluster ID, which a restore changes, so old
-/// receipt handles cannot settle the messages of a restored cluster.
+/// Creates and parses the identifiers of one group. They depend on its cluster ID, which a restore
+/// changes, so old receipt handles cannot settle the messages of a restored cluster.
 #[derive(Clone, Copy)]
 pub(super) struct IdCodec {
     cluster_hash: u64,
@@ -46,8 +46,8 @@ impl IdCodec {
     }
 }
 
-/// Extracts the lease from a receipt handle without verifying its checksum, so it may belong to another queue or
-/// cluster.
+/// Extracts the lease from a receipt handle without verifying its checksum, so it may belong to
+/// another queue or cluster.
 pub(super) fn unverified_lease(handle: &str) -> Option<LeaseId> {
     let mut parts = handle.split('-');
     Some(LeaseId {
@@ -56,7 +56,8 @@ pub(super) fn unverified_lease(handle: &str) -> Option<LeaseId> {
     })
 }
 
-/// Formats a FIFO sequence number. It has twenty digits, as on AWS, so it also sorts correctly as text.
+/// Formats a FIFO sequence number. It has twenty digits, as on AWS, so it also sorts correctly as
+/// text.
 pub(super) fn sequence_number(job: JobId) -> String {
     format!("1{:019}", job.0)
 }

@@ -42,8 +42,8 @@ use crate::{
 };
 
 const MESSAGES_MAX: u32 = 10;
-/// The lease for a receive with a visibility timeout of 0. It only has to cover reading the bodies, and is ended before
-/// the response.
+/// The lease for a receive with a visibility timeout of 0. It only has to cover reading the bodies,
+/// and is ended before the response.
 const READ_LEASE: Seconds = Seconds(30);
 /// The attribute that marks a body that was encoded because SQS cannot carry it unchanged.
 const ENCODING_ATTRIBUTE: &str = "Trellis.Encoding";
@@ -128,7 +128,8 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         tube: name,
         messages_max: max.unwrap_or(1),
         bytes_max: cx.local.pulled_bytes_max(),
-        // Always set the timeout. Otherwise a job that was put over the beanstalkd protocol would use its own TTR.
+        // Always set the timeout. Otherwise a job that was put over the beanstalkd protocol would
+        // use its own TTR.
         timeout: Some(if visibility == 0 {
             READ_LEASE
         } else {
@@ -170,8 +171,8 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     Ok(response.map(|body| leased.permit.attach(body)))
 }
 
-/// Returns the leases in a response that no earlier response has delivered. They are parsed from the body, because
-/// another group may have built the response.
+/// Returns the leases in a response that no earlier response has delivered. They are parsed from
+/// the body, because another group may have built the response.
 pub(crate) fn new_leases_in(response: &RawResponse) -> Vec<Lease> {
     if response.headers().contains_key(REPLAYED_HEADER) {
         return Vec::new();
@@ -194,8 +195,8 @@ fn request_id(cx: &Context<'_>, attempt_id: &str) -> Result<IdempotencyKey> {
     })
 }
 
-/// Settles all leased messages with one disposition. If this fails, the client still gets the messages, and their
-/// leases expire without counting as failures.
+/// Settles all leased messages with one disposition. If this fails, the client still gets the
+/// messages, and their leases expire without counting as failures.
 async fn settle_leased(
     cx: &Context<'_>,
     queue: &Settings,
@@ -272,8 +273,8 @@ impl Renderer<'_> {
         metadata: SqsMetadata,
     ) -> BTreeMap<&'static str, String> {
         let (view, endpoint, is_fifo) = (&leased.view, &self.cx.endpoint, self.queue.is_fifo());
-        // The receive count is derived from failures. The attempt number would also include deliveries that the cluster
-        // interrupted, and those before a redrive.
+        // The receive count is derived from failures. The attempt number would also include
+        // deliveries that the cluster interrupted, and those before a redrive.
         let source = view
             .dead_letter
             .as_ref()
@@ -305,8 +306,8 @@ impl Renderer<'_> {
         add("SenderId", &|| Some(endpoint.account.clone()));
         add("SentTimestamp", &|| Some(time(view.created)));
         add(TRACE_HEADER, &|| metadata.trace_header.clone());
-        // FIFO clients require a message group ID, so a message that another protocol sent without a key uses its
-        // message ID.
+        // FIFO clients require a message group ID, so a message that another protocol sent without
+        // a key uses its message ID.
         add("MessageGroupId", &|| {
             view.key
                 .clone()
@@ -315,8 +316,8 @@ impl Renderer<'_> {
         if is_fifo {
             add("SequenceNumber", &|| Some(sequence_number(view.job)));
             add("MessageDeduplicationId", &|| {
-                // A dead letter gets a new deduplication ID. Tools copy this ID when they send the message back, and
-                // the source queue would discard the original ID as a duplicate.
+                // A dead letter gets a new deduplication ID. Tools copy this ID when they send the
+                // message back, and the source queue would discard the original ID as a duplicate.
                 let of_dead_letter = source.map(|_| self.ids.message_id(view.job));
                 let id = of_dead_letter.or_else(|| metadata.dedup_id.clone());
                 Some(id.unwrap_or_else(|| content_dedup_id(&leased.body)))

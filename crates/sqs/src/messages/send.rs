@@ -162,7 +162,8 @@ impl NewMessage {
         self.message_body.len() + attributes.sum::<usize>()
     }
 
-    /// Checks the parameters that a FIFO queue requires. As on AWS, these errors refuse a whole batch.
+    /// Checks the parameters that a FIFO queue requires. As on AWS, these errors refuse a whole
+    /// batch.
     fn check_fifo(&self, queue: &Settings) -> Result<()> {
         if self.message_group_id.is_none() {
             return Err(missing("MessageGroupId"));
@@ -218,8 +219,8 @@ impl NewMessage {
         }
     }
 
-    /// Computes the deduplication record. Its hash is stored in the replicated state, so the hashed text must not
-    /// change.
+    /// Computes the deduplication record. Its hash is stored in the replicated state, so the hashed
+    /// text must not change.
     fn dedup(&self, queue: &Settings) -> Dedup {
         let id = self
             .message_deduplication_id
@@ -238,7 +239,8 @@ impl NewMessage {
         }
     }
 
-    /// Validates the entry. Returns the message to send, and its result without the message ID and sequence number.
+    /// Validates the entry. Returns the message to send, and its result without the message ID and
+    /// sequence number.
     fn prepare(self, cx: &Context<'_>, queue: &Settings) -> Result<(Message, SentMessage)> {
         self.check(queue)?;
         let delay_ms = u64::from(self.delay_s(queue)?) * 1_000;

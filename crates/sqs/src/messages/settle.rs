@@ -109,8 +109,8 @@ fn parse_visibility(seconds: Option<i64>) -> Result<Disposition> {
         .ok_or_else(|| missing("VisibilityTimeout"))
 }
 
-/// Converts a new visibility timeout to a disposition. A timeout of 0 is a failure rather than a release, so that it
-/// counts toward the move to the dead-letter queue.
+/// Converts a new visibility timeout to a disposition. A timeout of 0 is a failure rather than a
+/// release, so that it counts toward the move to the dead-letter queue.
 pub(super) fn visibility_disposition(seconds: u32) -> Disposition {
     match seconds {
         0 => Disposition::Fail {

@@ -1,4 +1,5 @@
-//! Message move tasks. A request stores the task in a replicated document, and the leader carries it out.
+//! Message move tasks. A request stores the task in a replicated document, and the leader carries
+//! it out.
 
 pub(crate) mod actions;
 pub(crate) mod runner;

@@ -1,7 +1,7 @@
 //! Runs message move tasks on the leader.
 //!
-//! Each step moves some messages and then records its progress in the task's document. A step is safe to repeat, so
-//! neither a failover nor two leaders at once move a message twice.
+//! Each step moves some messages and then records its progress in the task's document. A step is
+//! safe to repeat, so neither a failover nor two leaders at once move a message twice.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -27,8 +27,8 @@ const NO_SOURCE: &str = "some messages remain, because they have no source queue
 /// Polls for move tasks and runs them while this node is the leader. It never returns.
 pub async fn run_move_tasks(local: LocalQueues) {
     let mut workers: BTreeMap<TubeName, JoinHandle<()>> = BTreeMap::new();
-    // The document and queue versions of the queues without a running task. Their documents need not be parsed again
-    // until a version changes.
+    // The document and queue versions of the queues without a running task. Their documents need
+    // not be parsed again until a version changes.
     let mut idle = BTreeMap::new();
     loop {
         sleep_until(time::next_tick(POLL_INTERVAL)).await;
@@ -133,8 +133,8 @@ async fn run(local: &LocalQueues, queue: &TubeName) -> Result<()> {
             (0, Status::Completed)
         } else if moved_before_pass.replace(task.moved) == Some(task.moved) {
             match task.destination {
-                // A whole pass moved nothing. With a destination, that means a consumer took the messages that it had
-                // found.
+                // A whole pass moved nothing. With a destination, that means a consumer took the
+                // messages that it had found.
                 Some(_) => (0, Status::Completed),
                 None => (0, Status::Failed(NO_SOURCE.to_owned())),
             }
@@ -167,7 +167,8 @@ async fn step(
     action: &BulkOperation,
     limit: u64,
 ) -> Result<(u64, Status), Problem> {
-    // Check that the destination is still a queue. Otherwise a plain tube of that name would receive the messages.
+    // Check that the destination is still a queue. Otherwise a plain tube of that name would
+    // receive the messages.
     if let BulkOperation::Move(to) = action
         && !local.read_local(|replica| replica.machine.is_queue(to))?
     {

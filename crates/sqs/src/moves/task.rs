@@ -15,8 +15,8 @@ const ATTEMPTS_MAX: usize = 10;
 /// The move tasks of one source queue. The document has the name of that queue.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Tasks {
-    /// The queue's salt, a random number chosen at its creation. A queue that is created again has another one, and so
-    /// does not inherit the tasks.
+    /// The queue's salt, a random number chosen at its creation. A queue that is created again has
+    /// another one, and so does not inherit the tasks.
     pub(super) salt: u64,
     /// The tasks, newest first. Only the first can be running.
     pub(super) tasks: Vec<Task>,
@@ -41,8 +41,8 @@ pub(super) struct Task {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Status {
-    /// The task is running. Its selection excludes messages that arrived later, so repeating a step after a failover
-    /// moves nothing twice.
+    /// The task is running. Its selection excludes messages that arrived later, so repeating a step
+    /// after a failover moves nothing twice.
     Running(Box<Selection>),
     Completed,
     Cancelled,
@@ -109,7 +109,8 @@ impl Tasks {
     }
 }
 
-/// Builds a task handle. It contains the queue's name, by which a cancellation is routed to the right group.
+/// Builds a task handle. It contains the queue's name, by which a cancellation is routed to the
+/// right group.
 pub(super) fn handle(queue: &TubeName, id: u64) -> String {
     URL_SAFE_NO_PAD.encode(format!("{id} {queue}"))
 }

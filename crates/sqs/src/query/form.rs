@@ -1,6 +1,7 @@
 //! Decodes the parameters of a URL and of an `application/x-www-form-urlencoded` body.
 //!
-//! Form libraries replace invalid UTF-8, which would change a message without an error, so this parser refuses it.
+//! Form libraries replace invalid UTF-8, which would change a message without an error, so this
+//! parser refuses it.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -16,7 +17,8 @@ const NAME_BYTES_MAX: usize = 256;
 
 pub(crate) type Parameters = BTreeMap<String, String>;
 
-/// Merges the parameters of all `sources`. A signature does not cover their order, so a name cannot have two values.
+/// Merges the parameters of all `sources`. A signature does not cover their order, so a name cannot
+/// have two values.
 pub(crate) fn parse(sources: &[&[u8]]) -> Result<Parameters> {
     let pairs = || {
         let pairs = sources

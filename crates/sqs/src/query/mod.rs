@@ -1,4 +1,5 @@
-//! The Query protocol, as a translation to and from the JSON protocol. The actions see only JSON, and so do other groups.
+//! The Query protocol, as a translation to and from the JSON protocol. The actions see only JSON,
+//! and so do other groups.
 
 pub(crate) mod form;
 pub(crate) mod request;

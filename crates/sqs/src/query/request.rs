@@ -1,7 +1,8 @@
 //! Translates the parameters of a Query request into the JSON request of its action.
 //!
-//! A parameter's name is a path, such as `SendMessageBatchRequestEntry.2.MessageAttribute.1.Value.DataType`. The paths
-//! are first merged into a tree. Its names then tell which nodes are lists, maps and integers.
+//! A parameter's name is a path, such as
+//! `SendMessageBatchRequestEntry.2.MessageAttribute.1.Value.DataType`. The paths are first merged
+//! into a tree. Its names then tell which nodes are lists, maps and integers.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,8 @@ use crate::{
     error::{Kind, Result, invalid, missing},
 };
 
-/// The size limit of all decoded values. It leaves room for binary attributes in base64, and bounds the JSON request.
+/// The size limit of all decoded values. It leaves room for binary attributes in base64, and bounds
+/// the JSON request.
 const VALUES_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX as usize;
 /// Twice as many as a full batch has. Each part of a name takes several hundred bytes in the tree.
 const NESTED_NODES_MAX: usize = 4_000;
@@ -84,8 +86,8 @@ enum Shape {
     StructureMap,
 }
 
-/// Returns the JSON name and the shape of a parameter. SDKs use the singular for the items of a collection, and some use
-/// the JSON name for an empty one.
+/// Returns the JSON name and the shape of a parameter. SDKs use the singular for the items of a
+/// collection, and some use the JSON name for an empty one.
 fn member(action: Action, name: &str) -> (&str, Shape) {
     match name {
         "DelaySeconds"
@@ -120,7 +122,8 @@ fn member(action: Action, name: &str) -> (&str, Shape) {
     }
 }
 
-/// The parameters whose names start with one path. Each `name` argument below is that path's last word, for errors.
+/// The parameters whose names start with one path. Each `name` argument below is that path's last
+/// word, for errors.
 #[derive(Default)]
 struct Node {
     value: String,
@@ -171,7 +174,8 @@ impl Node {
         }
     }
 
-    /// Returns the items of a collection in the order of their numbers. A single item needs no number.
+    /// Returns the items of a collection in the order of their numbers. A single item needs no
+    /// number.
     fn into_items(self, name: &str) -> Result<Vec<Self>> {
         if !self
             .children

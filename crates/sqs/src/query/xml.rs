@@ -111,7 +111,8 @@ pub(crate) fn from_json(
     })
 }
 
-/// Returns whether the action's response has a result element. SDKs require that element even if it is empty.
+/// Returns whether the action's response has a result element. SDKs require that element even if it
+/// is empty.
 fn has_result(action: Action) -> bool {
     !matches!(
         action,
@@ -150,8 +151,8 @@ fn write_element(
     }
 }
 
-/// Writes a member of a structure. A list or map has no element of its own, but one for each of its items. The keys of a
-/// map come from users, so they are written as text and never as names.
+/// Writes a member of a structure. A list or map has no element of its own, but one for each of its
+/// items. The keys of a map come from users, so they are written as text and never as names.
 fn write_member(
     writer: &mut Writer<Vec<u8>>,
     action: &str,
@@ -190,7 +191,8 @@ fn write_member(
     }
 }
 
-/// Characters that XML cannot represent are replaced. They occur only in tags and error messages, never in messages.
+/// Characters that XML cannot represent are replaced. They occur only in tags and error messages,
+/// never in messages.
 fn write_text(writer: &mut Writer<Vec<u8>>, name: &str, text: &str) -> io::Result<()> {
     let text = if is_text(text) {
         Cow::Borrowed(text)
@@ -198,8 +200,8 @@ fn write_text(writer: &mut Writer<Vec<u8>>, name: &str, text: &str) -> io::Resul
         text.replace(|character| !is_xml_character(character), "\u{FFFD}")
             .into()
     };
-    // Version 2 of the SDK for JavaScript drops text that is only white space, and then rejects the whole response for
-    // its checksum. CDATA cannot preserve a carriage return.
+    // Version 2 of the SDK for JavaScript drops text that is only white space, and then rejects the
+    // whole response for its checksum. CDATA cannot preserve a carriage return.
     if !text.is_empty() && text.trim().is_empty() && !text.contains('\r') {
         return writer
             .create_element(name)

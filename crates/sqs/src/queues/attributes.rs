@@ -17,7 +17,8 @@ use crate::{
 };
 
 const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
-/// The size limit of an attribute's value. Some values are JSON documents, which take many times their size in memory.
+/// The size limit of an attribute's value. Some values are JSON documents, which take many times
+/// their size in memory.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// Valid attribute names for which a queue may have no value.
 pub(super) const OPTIONAL_ATTRIBUTES: [&str; 5] = [
@@ -98,7 +99,8 @@ pub(super) async fn check_level(
         // `apply` reports invalid values.
         let _ = set_encryption(&mut encryption, Attribute { name, value });
     }
-    // A node of an earlier release would neither report the attributes nor keep them when it changes the queue.
+    // A node of an earlier release would neither report the attributes nor keep them when it
+    // changes the queue.
     if cx.encrypted_volumes && encryption != SqsEncryption::default() {
         cx.local
             .require(Feature::SqsEncryption, "an encryption attribute")
@@ -188,7 +190,8 @@ fn set(cx: &Context<'_>, draft: &mut SettingsDraft, attribute: Attribute<'_>) ->
             );
         }
         "KmsMasterKeyId" | "SqsManagedSseEnabled" | "KmsDataKeyReusePeriodSeconds" => {
-            // Tools send the default values even if the user did not set them, so those are always accepted.
+            // Tools send the default values even if the user did not set them, so those are always
+            // accepted.
             if !set_encryption(&mut sqs.encryption, attribute)? && !cx.encrypted_volumes {
                 return unsupported(
                     "Trellis does not encrypt stored messages; if its volumes are encrypted, the server setting \

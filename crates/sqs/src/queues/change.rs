@@ -70,7 +70,8 @@ pub(crate) async fn untag(cx: &Context<'_>, request: UntagQueue) -> Result<Empty
         .await
 }
 
-/// Changes an existing queue. It returns `None` as the number of affected messages, for [`Context::audit`].
+/// Changes an existing queue. It returns `None` as the number of affected messages, for
+/// [`Context::audit`].
 pub(super) async fn update(
     cx: &Context<'_>,
     name: &TubeName,

@@ -1,4 +1,5 @@
-//! The `CreateQueue` action. It also succeeds if the queue already exists with the requested attributes.
+//! The `CreateQueue` action. It also succeeds if the queue already exists with the requested
+//! attributes.
 
 use std::collections::BTreeMap;
 
@@ -39,8 +40,8 @@ pub(crate) async fn create(cx: &Context<'_>, request: CreateQueue) -> Result<Que
     let name = parse_name(&request.queue_name)?;
     cx.check_visible(&name)?;
     attributes::check_level(cx, &request.attributes).await?;
-    // Workers that start together all create their queue. After a conflict, the second iteration compares the request
-    // with the queue that now exists.
+    // Workers that start together all create their queue. After a conflict, the second iteration
+    // compares the request with the queue that now exists.
     for _ in 0..2 {
         let view = cx.local.queue(&name).await?.0;
         let has_jobs = view.as_ref().is_some_and(|counts| {
@@ -80,7 +81,8 @@ impl CreateQueue {
     }
 }
 
-/// Checks that an existing queue matches the request. Only the attributes and tags that the request names are compared.
+/// Checks that an existing queue matches the request. Only the attributes and tags that the request
+/// names are compared.
 fn check_matches_existing(
     cx: &Context<'_>,
     request: &CreateQueue,

@@ -15,8 +15,8 @@ use crate::{
     json::Empty,
 };
 
-/// How long a request waits for the deletion to finish, so that the client can create the queue again at once. The
-/// cluster finishes the deletion either way.
+/// How long a request waits for the deletion to finish, so that the client can create the queue
+/// again at once. The cluster finishes the deletion either way.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -56,8 +56,8 @@ async fn remove(cx: &Context<'_>, name: &TubeName) -> Result<Option<u64>> {
     Ok(messages)
 }
 
-/// Removes this dead-letter queue from the settings of its sources. SQS allows deleting one that is in use, and tools
-/// delete queues in any order.
+/// Removes this dead-letter queue from the settings of its sources. SQS allows deleting one that is
+/// in use, and tools delete queues in any order.
 async fn detach_sources(cx: &Context<'_>, name: &TubeName) -> Result<()> {
     let sources = lookup::sources(cx.local, name).await?;
     sources
@@ -78,8 +78,8 @@ async fn detach_sources(cx: &Context<'_>, name: &TubeName) -> Result<()> {
     Ok(())
 }
 
-/// Deletes all messages. It responds only when the purge is complete, so a node failure cannot interrupt a purge that
-/// was acknowledged.
+/// Deletes all messages. It responds only when the purge is complete, so a node failure cannot
+/// interrupt a purge that was acknowledged.
 pub(crate) async fn purge(cx: &Context<'_>, request: QueueUrl) -> Result<Empty> {
     let name = cx.queue_name(&request.queue_url, Access::Admin)?;
     let purging = async {

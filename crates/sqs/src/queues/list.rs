@@ -68,7 +68,8 @@ pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List
     for (group, found) in
         query_other_groups::<Vec<String>>(groups, cx.caller, &raw, GROUP_TIMEOUT).await
     {
-        // Fail if a group is missing, because a partial list would make tools believe that queues were deleted.
+        // Fail if a group is missing, because a partial list would make tools believe that queues
+        // were deleted.
         let unavailable = || {
             Kind::ServiceUnavailable.error(format!(
                 "shard {group} did not respond, or runs an earlier release"
@@ -129,8 +130,8 @@ impl Page {
         })
     }
 
-    /// Returns the URLs of this page and the token for the next. As on AWS, only a request with `MaxResults` gets a
-    /// token.
+    /// Returns the URLs of this page and the token for the next. As on AWS, only a request with
+    /// `MaxResults` gets a token.
     fn select(&self, cx: &Context<'_>, mut names: Vec<String>) -> (Vec<String>, Option<String>) {
         names.retain(|name| {
             self.after

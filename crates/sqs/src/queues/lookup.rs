@@ -24,7 +24,8 @@ pub(crate) fn applied_settings(local: &LocalQueues, name: &TubeName) -> Result<O
     Ok(found.map(|(policy, annotations)| Settings::new(name, policy, &annotations)))
 }
 
-/// Returns a queue's settings. It needs no round trip to the leader unless the queue seems to be missing.
+/// Returns a queue's settings. It needs no round trip to the leader unless the queue seems to be
+/// missing.
 pub(crate) async fn settings(local: &LocalQueues, name: &TubeName) -> Result<Settings> {
     check_level(local).await?;
     if let Some(settings) = applied_settings(local, name)? {

@@ -14,7 +14,8 @@ use crate::{
     error::{Result, invalid},
 };
 
-/// The request of an action that takes only a queue, and the response of one that returns only its URL.
+/// The request of an action that takes only a queue, and the response of one that returns only its
+/// URL.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 pub(crate) struct QueueUrl {
@@ -47,8 +48,8 @@ pub(crate) struct GetQueueAttributes {
     others: NumberedNames,
 }
 
-/// The unknown members of a request. Kombu 5.3 and 5.4 put the Query protocol's `AttributeName.N` into JSON, so those
-/// are accepted. Any other is refused.
+/// The unknown members of a request. Kombu 5.3 and 5.4 put the Query protocol's `AttributeName.N`
+/// into JSON, so those are accepted. Any other is refused.
 #[derive(Deserialize)]
 #[serde(transparent)]
 pub(crate) struct NumberedNames(BTreeMap<String, Value>);
@@ -99,7 +100,8 @@ pub(crate) async fn attributes(
     let (view, managed) = lookup::current_queue(cx.local, &name).await?;
     let settings = Settings::new(&name, managed.policy, &managed.annotations);
     let mut attributes = attributes::render(cx, &settings);
-    // A message that waits for a retry has been received, so it counts as hidden instead of delayed.
+    // A message that waits for a retry has been received, so it counts as hidden instead of
+    // delayed.
     attributes.extend([
         ("ApproximateNumberOfMessages", view.ready.to_string()),
         (

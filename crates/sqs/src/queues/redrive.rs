@@ -48,16 +48,16 @@ fn invalid_value(attribute: &str, reason: impl std::fmt::Display) -> Error {
     invalid(format!("invalid {attribute}: {reason}"))
 }
 
-/// Parses an ARN in a policy. Every error is reported as an invalid value, because `QueueDoesNotExist` would refer to
-/// the request's own queue.
+/// Parses an ARN in a policy. Every error is reported as an invalid value, because
+/// `QueueDoesNotExist` would refer to the request's own queue.
 fn parse_arn(endpoint: &Endpoint, attribute: &str, arn: &str) -> Result<TubeName> {
     endpoint
         .parse_arn(arn)
         .map_err(|error| invalid_value(attribute, error.into_parts().1))
 }
 
-/// Renders the `RedrivePolicy`. Returns `None` if the queue has no dead-letter queue, or if its retries are unlimited,
-/// which SQS cannot express.
+/// Renders the `RedrivePolicy`. Returns `None` if the queue has no dead-letter queue, or if its
+/// retries are unlimited, which SQS cannot express.
 pub(super) fn render(endpoint: &Endpoint, settings: &Settings) -> Option<String> {
     let (queue, retries) = settings
         .policy
@@ -100,7 +100,8 @@ pub(super) fn set_policy(endpoint: &Endpoint, settings: &mut Settings, text: &st
     Ok(())
 }
 
-/// Removes the dead-letter queue together with the retry limit, because an SQS queue without one retries indefinitely.
+/// Removes the dead-letter queue together with the retry limit, because an SQS queue without one
+/// retries indefinitely.
 pub(super) fn detach(settings: &mut Settings) {
     if settings.policy.dead_letter_queue.take().is_some() {
         settings.policy.max_retries = None;

@@ -1,4 +1,5 @@
-//! A queue's settings as SQS sees them: its policy, and the SQS attributes that are stored in its annotations.
+//! A queue's settings as SQS sees them: its policy, and the SQS attributes that are stored in its
+//! annotations.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +47,8 @@ impl Settings {
     }
 }
 
-/// A queue's settings while they are being changed. It keeps the queue's other annotations, such as its consumer and
-/// tags.
+/// A queue's settings while they are being changed. It keeps the queue's other annotations, such as
+/// its consumer and tags.
 #[derive(Clone, Debug)]
 pub(crate) struct SettingsDraft {
     pub(crate) settings: Settings,

@@ -10,8 +10,8 @@ use trellis_types::{JobId, NodeId};
 
 use super::{BackupWriter, LAYOUT_VERSION};
 
-/// Writes a backup of `machine`, whose jobs have not been part of any cluster, and passes it to `out` in chunks.
-/// `read_body` supplies the body of each job.
+/// Writes a backup of `machine`, whose jobs have not been part of any cluster, and passes it to
+/// `out` in chunks. `read_body` supplies the body of each job.
 ///
 /// `written_at_ms` is the Unix time that corresponds to the state machine's current time.
 pub fn compose_backup(

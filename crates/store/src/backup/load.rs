@@ -7,17 +7,18 @@ use trellis_rpc::{codec::decode_row, pb};
 
 use super::{BackupError, BackupReader};
 
-/// Reads the rest of a backup and returns its state machine. This verifies the checksums of blocks and bodies, the job
-/// counts and the digest. It needs as much memory as a node with the same jobs.
+/// Reads the rest of a backup and returns its state machine. This verifies the checksums of blocks
+/// and bodies, the job counts and the digest. It needs as much memory as a node with the same jobs.
 ///
-/// `on_row` receives each row with its record, and its errors become [`BackupError::Write`]. `on_block` is called
-/// whenever a block has been read.
+/// `on_row` receives each row with its record, and its errors become [`BackupError::Write`].
+/// `on_block` is called whenever a block has been read.
 pub fn load_backup<R: Read>(
     reader: &mut BackupReader<R>,
     mut on_row: impl FnMut(&Row, pb::BackupRecord) -> io::Result<()>,
     mut on_block: impl FnMut(&BackupReader<R>),
 ) -> Result<Machine, BackupError> {
-    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is checked afterwards.
+    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is
+    // checked afterwards.
     let mut first_error = None;
     let mut records = Vec::new().into_iter();
     let mut next_row = || -> Result<Option<Row>, BackupError> {
@@ -63,7 +64,8 @@ pub fn load_backup<R: Read>(
     Ok(machine)
 }
 
-/// Decodes a record's row, and checks that the body matches the length and checksum in it. Only a job may have a body.
+/// Decodes a record's row, and checks that the body matches the length and checksum in it. Only a
+/// job may have a body.
 fn decode_and_verify(record: &pb::BackupRecord) -> Result<Row, BackupError> {
     let row = decode_row(&record.row).map_err(|error| BackupError::damaged("a row", error))?;
     let body = &record.body;

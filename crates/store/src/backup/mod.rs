@@ -1,9 +1,10 @@
-//! Writes, reads and restores backups. A backup has all rows and bodies of the state at one applied index, in a format
-//! that is independent of RocksDB.
+//! Writes, reads and restores backups. A backup has all rows and bodies of the state at one applied
+//! index, in a format that is independent of RocksDB.
 //!
-//! The file consists of a header, *blocks* of rows, and a trailer. Each block is a zstd frame, preceded by a *marker*
-//! with its number, length and checksum. The header and the trailer are markers too. Markers are skippable frames, so
-//! any zstd decoder can extract the rows. A file without the trailer is incomplete.
+//! The file consists of a header, *blocks* of rows, and a trailer. Each block is a zstd frame,
+//! preceded by a *marker* with its number, length and checksum. The header and the trailer are
+//! markers too. Markers are skippable frames, so any zstd decoder can extract the rows. A file
+//! without the trailer is incomplete.
 //!
 //! See `proto/trellis/backup.proto` and ADR 0011.
 
@@ -35,7 +36,8 @@ const MARKER_PREFIX: &[u8] = b"TRELLIS";
 /// The maximum size of a marker, which contains only names, IDs and counters.
 const MARKER_BYTES_MAX: u32 = 64 * 1024;
 
-/// The maximum size of a block, compressed or not. It allows for the largest body being added to an almost full block.
+/// The maximum size of a block, compressed or not. It allows for the largest body being added to an
+/// almost full block.
 const BLOCK_BYTES_MAX: u32 = 2 * BODY_BYTES_MAX;
 
 /// The uncompressed size at which the writer closes a block.

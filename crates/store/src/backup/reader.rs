@@ -27,13 +27,14 @@ pub struct BackupLineage {
     pub ancestors: Vec<ClusterId>,
 }
 
-/// Reads a backup block by block, verifying the number and checksum of each. It also exposes the raw bytes, so that a
-/// caller can copy the backup while checking it.
+/// Reads a backup block by block, verifying the number and checksum of each. It also exposes the
+/// raw bytes, so that a caller can copy the backup while checking it.
 pub struct BackupReader<R> {
     input: R,
     /// The number of bytes read so far.
     offset: u64,
-    /// The raw bytes of the part that was read last: the header, a block with its marker, or the trailer.
+    /// The raw bytes of the part that was read last: the header, a block with its marker, or the
+    /// trailer.
     raw: Vec<u8>,
     /// The offset of the compressed block in `raw`.
     block_start: usize,
@@ -107,14 +108,14 @@ impl<R: Read> BackupReader<R> {
         self.offset
     }
 
-    /// Returns the raw bytes of the part that was read last. Concatenating these after every step reproduces the
-    /// backup.
+    /// Returns the raw bytes of the part that was read last. Concatenating these after every step
+    /// reproduces the backup.
     pub fn raw(&self) -> &[u8] {
         &self.raw
     }
 
-    /// Reads and verifies the next block. Returns false after the last block, once the trailer has confirmed that the
-    /// backup is complete.
+    /// Reads and verifies the next block. Returns false after the last block, once the trailer has
+    /// confirmed that the backup is complete.
     pub fn next_block(&mut self) -> Result<bool, BackupError> {
         if self.trailer.is_some() {
             return Ok(false);
@@ -237,8 +238,8 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    /// Appends `bytes` bytes of input to `raw`. The buffer grows as data arrives, so a wrong length cannot cause a
-    /// large allocation.
+    /// Appends `bytes` bytes of input to `raw`. The buffer grows as data arrives, so a wrong length
+    /// cannot cause a large allocation.
     fn read(&mut self, bytes: u64) -> Result<(), BackupError> {
         let read = (&mut self.input).take(bytes).read_to_end(&mut self.raw);
         let read = read.map_err(BackupError::Read)? as u64;
@@ -254,8 +255,8 @@ impl<R: Read> BackupReader<R> {
 }
 
 impl<R: Read + Seek> BackupReader<R> {
-    /// Seeks so that block `number` is read next. `offset` is the value that [`Self::bytes_read`] had before that
-    /// block.
+    /// Seeks so that block `number` is read next. `offset` is the value that [`Self::bytes_read`]
+    /// had before that block.
     pub fn seek_to_block(&mut self, number: u64, offset: u64) -> Result<(), BackupError> {
         self.input
             .seek(SeekFrom::Start(offset))
@@ -270,7 +271,8 @@ impl<R: Read + Seek> BackupReader<R> {
     }
 }
 
-/// Returns the trailer if `tail` ends with one. This checks a file for completeness without reading all of it.
+/// Returns the trailer if `tail` ends with one. This checks a file for completeness without reading
+/// all of it.
 pub fn find_trailer(tail: &[u8]) -> Option<pb::BackupTrailer> {
     let starts = (0..tail.len()).filter(|start| tail[*start..].starts_with(&SKIPPABLE_FRAME_MAGIC));
     starts.rev().find_map(|start| {

@@ -1,8 +1,8 @@
 //! Restores a backup into an empty data directory, as the only node of a new cluster (ADR 0011).
 //!
-//! A node must never start with only some of the backup's jobs. The restore therefore creates the `restoring` marker
-//! first, then the state and the log, and writes `FORMAT` last. A directory with the marker but without `FORMAT` cannot
-//! be opened, and the next restore clears it.
+//! A node must never start with only some of the backup's jobs. The restore therefore creates the
+//! `restoring` marker first, then the state and the log, and writes `FORMAT` last. A directory with
+//! the marker but without `FORMAT` cannot be opened, and the next restore clears it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -59,8 +59,8 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
 }
 
-/// Whether the data directory `dir` contains a node, intact or damaged. The remains of an interrupted restore do not
-/// count.
+/// Whether the data directory `dir` contains a node, intact or damaged. The remains of an
+/// interrupted restore do not count.
 pub fn contains_node(dir: &Path) -> bool {
     let exists = |name: &&str| dir.join(name).exists();
     dir.join("FORMAT").exists()
@@ -68,8 +68,8 @@ pub fn contains_node(dir: &Path) -> bool {
         || (!dir.join(RESTORE_MARKER).exists() && CREATED_DIRS.iter().any(exists))
 }
 
-/// Restores a backup into the empty data directory `dir`, as the first node of a new cluster. `on_block` is called
-/// whenever a block has been read.
+/// Restores a backup into the empty data directory `dir`, as the first node of a new cluster.
+/// `on_block` is called whenever a block has been read.
 ///
 /// The directory becomes a valid node only after the whole backup has been verified and synced.
 pub fn restore<R: Read>(
@@ -108,7 +108,8 @@ pub fn restore<R: Read>(
     Ok(result?)
 }
 
-/// Removes what an earlier attempt wrote. `FORMAT` goes first, so that a crash cannot leave a valid but partial node.
+/// Removes what an earlier attempt wrote. `FORMAT` goes first, so that a crash cannot leave a valid
+/// but partial node.
 fn remove_restored_files(dir: &Path) -> io::Result<()> {
     for name in ["FORMAT", "FORMAT.new"] {
         match fs::remove_file(dir.join(name)) {
@@ -247,10 +248,11 @@ impl StateImport {
         Ok(())
     }
 
-    /// Adapts the state to the new cluster and flushes it. `machine` must have been loaded from the same rows.
+    /// Adapts the state to the new cluster and flushes it. `machine` must have been loaded from the
+    /// same rows.
     ///
-    /// This discards the message history, raises the feature level, skips job IDs, pauses retention, and records
-    /// the cluster that wrote the backup as replaced.
+    /// This discards the message history, raises the feature level, skips job IDs, pauses
+    /// retention, and records the cluster that wrote the backup as replaced.
     fn finish(&mut self, machine: &mut Machine, header: &pb::BackupHeader) -> io::Result<()> {
         let backup_time = Timestamp(header.written_at_ms);
         self.write_window()?;
@@ -273,13 +275,14 @@ impl StateImport {
                 cluster_id: cluster.halves(),
             });
         }
-        // Retention periods ran until the backup was taken. The wall clock may be ahead of cluster time, so the pause
-        // starts no later than just before the next timer.
+        // Retention periods ran until the backup was taken. The wall clock may be ahead of cluster
+        // time, so the pause starts no later than just before the next timer.
         let next_timer = machine.next_due().map(|next_timer| next_timer.before_ms(1));
         new_meta.pause_retention(
             next_timer.map_or(backup_time, |next_timer| next_timer.min(backup_time)),
         );
-        // The digest is a sum over all rows, so the old meta row's share can be replaced by the new one's.
+        // The digest is a sum over all rows, so the old meta row's share can be replaced by the new
+        // one's.
         let digest_of = |meta_row: MetaRow| {
             let machine =
                 Machine::load([Row::Meta(meta_row)]).map_err(|error| codec::invalid_data(error.0));

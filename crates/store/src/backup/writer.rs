@@ -46,7 +46,8 @@ impl<'a> BackupWriter<'a> {
         })
     }
 
-    /// Adds an encoded row. For a job, `job` is the decoded row and `body` its body; otherwise `body` is empty.
+    /// Adds an encoded row. For a job, `job` is the decoded row and `body` its body; otherwise
+    /// `body` is empty.
     pub(crate) fn add(&mut self, row: Bytes, job: Option<&JobRow>, body: Bytes) -> io::Result<()> {
         let trailer = &mut self.trailer;
         trailer.rows += 1;

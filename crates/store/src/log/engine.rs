@@ -5,20 +5,24 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-/// Durable storage for *frames*, which are encoded entries, and for small named values. It knows nothing about Raft.
+/// Durable storage for *frames*, which are encoded entries, and for small named values. It knows
+/// nothing about Raft.
 ///
-/// Frames have consecutive indexes. They are added only at the end, and removed only from either end.
+/// Frames have consecutive indexes. They are added only at the end, and removed only from either
+/// end.
 pub trait LogEngine: Send + Sync + 'static {
-    /// Performs `ops` in order and atomically: after a crash, either all or none have taken effect. They are synced
-    /// when this returns.
+    /// Performs `ops` in order and atomically: after a crash, either all or none have taken effect.
+    /// They are synced when this returns.
     ///
     /// # Errors
     ///
-    /// An I/O error, or an operation that would leave a gap or overwrite a frame. The caller must not retry.
+    /// An I/O error, or an operation that would leave a gap or overwrite a frame. The caller must
+    /// not retry.
     fn write(&self, ops: &[LogOp<'_>]) -> io::Result<()>;
 
-    /// Returns the stored frames in `range` with their indexes, in order and without gaps. It stops once their size has
-    /// reached `bytes_max`, but returns at least one frame if any is in the range.
+    /// Returns the stored frames in `range` with their indexes, in order and without gaps. It stops
+    /// once their size has reached `bytes_max`, but returns at least one frame if any is in the
+    /// range.
     ///
     /// # Errors
     ///

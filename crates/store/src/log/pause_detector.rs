@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 /// A check that runs this much later than scheduled means that the process was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 
-/// Detects pauses from the gaps between periodic checks. While the process is stopped or its virtual machine is
-/// suspended, no write can complete, so that time says nothing about the disk.
+/// Detects pauses from the gaps between periodic checks. While the process is stopped or its
+/// virtual machine is suspended, no write can complete, so that time says nothing about the disk.
 #[derive(Debug)]
 pub(super) struct PauseDetector {
     interval: Duration,

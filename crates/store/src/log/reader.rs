@@ -1,7 +1,7 @@
 //! Reads log entries from the in-memory tail or, if they are older, from disk.
 //!
-//! A disk read holds no lock, so the log may be truncated or purged meanwhile. The reader detects this with a counter
-//! and starts over.
+//! A disk read holds no lock, so the log may be truncated or purged meanwhile. The reader detects
+//! this with a counter and starts over.
 
 use std::fmt::Debug;
 use std::io;
@@ -32,7 +32,8 @@ struct TailLookup {
 }
 
 impl LogReader {
-    /// Returns the log's entries in `range`, up to about `bytes_max` bytes. The limit never excludes the first entry.
+    /// Returns the log's entries in `range`, up to about `bytes_max` bytes. The limit never
+    /// excludes the first entry.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         loop {
             let lookup = self.look_up_in_tail(&range, bytes_max);
@@ -42,7 +43,8 @@ impl LogReader {
             let disk_range = lookup.disk_range.clone();
             let (mut entries, complete) = self.read_disk(disk_range.clone(), bytes_max).await?;
             if self.context.view.read().removal_count != lookup.removal_count {
-                // The log was truncated or purged during the read, so the result may mix old and new entries.
+                // The log was truncated or purged during the read, so the result may mix old and
+                // new entries.
                 continue;
             }
             let first_index = entries.first().map(codec::index);
@@ -73,7 +75,8 @@ impl LogReader {
             (0..0, view.tail.read(start, end, bytes_max))
         } else {
             let disk_range = start..end.min(tail_start);
-            // A bounded read returns only the part from disk. The caller requests the rest with its next read.
+            // A bounded read returns only the part from disk. The caller requests the rest with its
+            // next read.
             let entries = match bytes_max {
                 usize::MAX => view.tail.read(tail_start, end, bytes_max),
                 _ => Vec::new(),
@@ -87,8 +90,8 @@ impl LogReader {
         }
     }
 
-    /// Reads `range` from disk. The flag is true if fewer than `bytes_max` bytes were read, in which case the result
-    /// should cover the whole range.
+    /// Reads `range` from disk. The flag is true if fewer than `bytes_max` bytes were read, in
+    /// which case the result should cover the whole range.
     async fn read_disk(
         &self,
         range: Range<u64>,
@@ -122,7 +125,8 @@ impl LogReader {
         }
     }
 
-    /// Stops the store and quarantines the node. A log with missing entries must be neither replicated nor applied.
+    /// Stops the store and quarantines the node. A log with missing entries must be neither
+    /// replicated nor applied.
     fn stop_on_damage(&self, detail: impl std::fmt::Display) -> io::Error {
         self.context
             .failure

@@ -1,7 +1,7 @@
 //! Rebuilds the in-memory view of the log at startup, and verifies every entry.
 //!
-//! The engine has already verified its sectors and discarded a torn last write. Any problem found here is therefore
-//! damage, and may affect acknowledged jobs (fault 33).
+//! The engine has already verified its sectors and discarded a torn last write. Any problem found
+//! here is therefore damage, and may affect acknowledged jobs (fault 33).
 
 use std::io;
 
@@ -13,16 +13,16 @@ use crate::codec;
 use crate::options::LogOptions;
 use crate::watermarks::Watermarks;
 
-/// The size of each read during recovery. It is small compared with the tail, so that recovery needs little additional
-/// memory.
+/// The size of each read during recovery. It is small compared with the tail, so that recovery
+/// needs little additional memory.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Reads the whole log, and reports its size and synced index to `watermarks`.
 ///
 /// # Errors
 ///
-/// `InvalidData` unless every entry has a valid checksum, is stored at its own index, directly follows its predecessor
-/// or the purge point, and has a higher log ID.
+/// `InvalidData` unless every entry has a valid checksum, is stored at its own index, directly
+/// follows its predecessor or the purge point, and has a higher log ID.
 pub(super) fn recover(
     engine: &dyn LogEngine,
     options: &LogOptions,
@@ -93,7 +93,8 @@ pub(super) fn recover(
         Some(last) if committed.index > last.index => *last,
         _ => committed,
     });
-    // A log with neither entries nor a purge point has no commit position, whatever value is stored.
+    // A log with neither entries nor a purge point has no commit position, whatever value is
+    // stored.
     let committed = committed.filter(|_| last.is_some());
     watermarks.set_synced(index_after(&last).checked_sub(1));
     Ok(LogView {

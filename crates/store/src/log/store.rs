@@ -1,4 +1,5 @@
-//! Implements openraft's log storage on top of the writer thread, and runs a watchdog for writes that hang.
+//! Implements openraft's log storage on top of the writer thread, and runs a watchdog for writes
+//! that hang.
 
 use std::io;
 use std::sync::Arc;
@@ -28,8 +29,8 @@ use crate::watermarks::Watermarks;
 
 /// This node's Raft log. Clones share the same log.
 ///
-/// Appends, votes, truncations and purges pass through one queue to one writer thread, and complete in order. Dropping
-/// the last clone blocks until the queue has been written.
+/// Appends, votes, truncations and purges pass through one queue to one writer thread, and complete
+/// in order. Dropping the last clone blocks until the queue has been written.
 #[derive(Clone)]
 pub struct LogStore {
     context: Arc<LogContext>,
@@ -105,8 +106,9 @@ impl LogStore {
         })
     }
 
-    /// Returns how long the current write has been running or waiting to start, or `None` if the writer is idle. A
-    /// leader transfers leadership after 2 s, and the store stops after 10 s (design 10.7).
+    /// Returns how long the current write has been running or waiting to start, or `None` if the
+    /// writer is idle. A leader transfers leadership after 2 s, and the store stops after 10 s
+    /// (design 10.7).
     pub fn stalled_for(&self) -> Option<Duration> {
         self.context.stalled_for()
     }
@@ -126,8 +128,8 @@ impl LogStore {
         self.context.view.read().purged.as_ref().map(|id| id.index)
     }
 
-    /// Returns the term of the latest synced vote, or 0 if there is none. This is the highest term that the node has
-    /// acknowledged.
+    /// Returns the term of the latest synced vote, or 0 if there is none. This is the highest term
+    /// that the node has acknowledged.
     pub fn vote_term(&self) -> u64 {
         self.context
             .view
@@ -137,20 +139,21 @@ impl LogStore {
             .map_or(0, |vote| vote.leader_id.term)
     }
 
-    /// Returns the size of the entries after `index`, or of all entries for `None`, to within about 1 MiB. This is how
-    /// much the log has grown since a snapshot at `index`. Each entry counts as at least 512 bytes.
+    /// Returns the size of the entries after `index`, or of all entries for `None`, to within about
+    /// 1 MiB. This is how much the log has grown since a snapshot at `index`. Each entry counts as
+    /// at least 512 bytes.
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.context.watermarks.bytes_after(index)
     }
 
-    /// Returns an index up to which the log can be purged while keeping at least `bytes` of it for lagging followers.
-    /// Returns `None` if the log is too short for that.
+    /// Returns an index up to which the log can be purged while keeping at least `bytes` of it for
+    /// lagging followers. Returns `None` if the log is too short for that.
     pub fn index_keeping(&self, bytes: u64) -> Option<u64> {
         self.context.watermarks.index_keeping(bytes)
     }
 
-    /// Deletes the segments that purges have freed, except for one spare. This is for a node that is low on disk space.
-    /// It blocks, and a failure stops the store.
+    /// Deletes the segments that purges have freed, except for one spare. This is for a node that
+    /// is low on disk space. It blocks, and a failure stops the store.
     pub fn compact(&self) -> io::Result<()> {
         self.context.failure.check()?;
         self.context.engine.reclaim().map_err(|error| {
@@ -168,8 +171,8 @@ impl LogStore {
         self.context.view.read().is_pristine()
     }
 
-    /// Stops the store if `entries` would leave a gap or their log IDs do not increase. Tolerating that would hide a
-    /// lost entry until it is needed (design 10.8).
+    /// Stops the store if `entries` would leave a gap or their log IDs do not increase. Tolerating
+    /// that would hide a lost entry until it is needed (design 10.8).
     fn check_contiguous(&self, entries: &[Entry]) -> io::Result<()> {
         let (mut last, is_pristine) = {
             let view = self.context.view.read();

@@ -36,8 +36,8 @@ impl<E: Clone> Tail<E> {
         self.entries.push_back((entry, bytes));
     }
 
-    /// Returns the entries in `start..end` that fit in `bytes_max`, but at least the first. `start` must not precede
-    /// the tail.
+    /// Returns the entries in `start..end` that fit in `bytes_max`, but at least the first. `start`
+    /// must not precede the tail.
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<E> {
         let skip = usize::try_from(start.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(end.saturating_sub(start)).unwrap_or(usize::MAX);
@@ -55,8 +55,8 @@ impl<E: Clone> Tail<E> {
             .collect()
     }
 
-    /// Drops the oldest entries until at most `bytes_max` bytes remain. Entries from `synced_end` on are kept, because
-    /// they cannot be read from disk yet.
+    /// Drops the oldest entries until at most `bytes_max` bytes remain. Entries from `synced_end`
+    /// on are kept, because they cannot be read from disk yet.
     pub(crate) fn evict(&mut self, bytes_max: usize, synced_end: u64) {
         while self.bytes > bytes_max && self.first < synced_end {
             self.drop_first();

@@ -15,7 +15,8 @@ pub(super) struct LogView {
     /// The latest vote that is synced.
     pub(super) vote: Option<Vote>,
     pub(super) tail: Tail<Entry>,
-    /// Counts truncations and purges, so that a reader can detect one that happened during its disk read.
+    /// Counts truncations and purges, so that a reader can detect one that happened during its disk
+    /// read.
     pub(super) removal_count: u64,
 }
 

@@ -1,9 +1,10 @@
 //! The log's writer thread and its queue.
 //!
-//! The writer takes the requests that were queued during the previous sync, up to `batch_bytes`, and performs them as
-//! one atomic write (group commit). Unless the write includes a truncation, it adds the latest commit position, which
-//! thus needs no sync of its own. It then advances the synced watermark and completes the requests in order. After a
-//! failed write, it fails all queued requests and exits.
+//! The writer takes the requests that were queued during the previous sync, up to `batch_bytes`,
+//! and performs them as one atomic write (group commit). Unless the write includes a truncation, it
+//! adds the latest commit position, which thus needs no sync of its own. It then advances the
+//! synced watermark and completes the requests in order. After a failed write, it fails all queued
+//! requests and exits.
 
 use std::collections::VecDeque;
 use std::io;
@@ -75,7 +76,8 @@ pub(super) enum WriteRequest {
         end: u64,
         done: oneshot::Sender<io::Result<()>>,
     },
-    /// Removes the entries from `start` up to and including `up_to`, and stores the new purge point.
+    /// Removes the entries from `start` up to and including `up_to`, and stores the new purge
+    /// point.
     Purge { start: u64, up_to: LogId },
 }
 
@@ -100,7 +102,8 @@ impl LogContext {
         }
     }
 
-    /// Queues a request whose entries have a size of `bytes`. This does not wait for space in the queue.
+    /// Queues a request whose entries have a size of `bytes`. This does not wait for space in the
+    /// queue.
     pub(super) fn submit(&self, bytes: usize, request: WriteRequest) -> io::Result<()> {
         self.failure.check()?;
         let mut queue = self.queue.lock();
@@ -129,8 +132,9 @@ impl LogContext {
         }
     }
 
-    /// Returns how long the current write has been running or, if there is none, how long the oldest request has been
-    /// queued. A long queue in front of a disk that makes progress is not a stall.
+    /// Returns how long the current write has been running or, if there is none, how long the
+    /// oldest request has been queued. A long queue in front of a disk that makes progress is not a
+    /// stall.
     pub(super) fn stalled_for(&self) -> Option<Duration> {
         let queue = self.queue.lock();
         let since = queue
@@ -139,7 +143,8 @@ impl LogContext {
         Some(since.elapsed())
     }
 
-    /// Wakes the appends that wait for space and the threads that wait for a sync, so that they notice a failure.
+    /// Wakes the appends that wait for space and the threads that wait for a sync, so that they
+    /// notice a failure.
     pub(super) fn wake(&self) {
         self.space_available.notify_waiters();
         self.watermarks.wake();
@@ -151,8 +156,8 @@ impl LogContext {
         self.work_available.notify_all();
     }
 
-    /// Blocks until requests are queued, and removes as many as fit in one write. Returns `None` once the queue is
-    /// closed and empty.
+    /// Blocks until requests are queued, and removes as many as fit in one write. Returns `None`
+    /// once the queue is closed and empty.
     fn next_batch(&self) -> Option<VecDeque<QueuedRequest>> {
         let mut queue = self.queue.lock();
         queue.write_started_at = None;
@@ -327,11 +332,12 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns the commit position to store with a log that ends at `last`. It is limited to `last`, because openraft
-    /// cannot start from a commit position beyond its log.
+    /// Returns the commit position to store with a log that ends at `last`. It is limited to
+    /// `last`, because openraft cannot start from a commit position beyond its log.
     ///
-    /// That entry really is committed: a truncation returns only after it is synced, and committed entries are never
-    /// truncated, so up to the commit position the log on disk is the committed log.
+    /// That entry really is committed: a truncation returns only after it is synced, and committed
+    /// entries are never truncated, so up to the commit position the log on disk is the committed
+    /// log.
     fn storable_committed(&self, last: &Option<LogId>) -> Option<LogId> {
         let committed = self.context.view.read().committed?;
         let last = (*last)?;

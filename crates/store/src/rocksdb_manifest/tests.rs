@@ -50,7 +50,8 @@ fn payloads() -> impl Strategy<Value = Vec<Vec<u8>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Fault 32: a crash can truncate the file anywhere, and the records before that point remain valid.
+    /// Fault 32: a crash can truncate the file anywhere, and the records before that point remain
+    /// valid.
     #[test]
     fn a_manifest_truncated_anywhere_is_not_damaged(payloads in payloads(), cut: prop::sample::Index) {
         let mut content = encode_manifest(&payloads);
@@ -107,7 +108,8 @@ proptest! {
                 // After the repair, the file looks as if a crash had truncated it.
                 prop_assert_eq!(classify_end(&torn[..offset]), ManifestEnd::Normal);
             }
-            // Either nothing was lost, or everything, or so little that RocksDB treats the file as truncated.
+            // Either nothing was lost, or everything, or so little that RocksDB treats the file as
+            // truncated.
             ManifestEnd::Normal => {}
             ManifestEnd::Damaged(offset) => prop_assert!(false, "at {}, the batch begins at {}", offset, start),
         }
@@ -124,8 +126,8 @@ proptest! {
     }
 }
 
-/// Faults 31 and 32 with a real database: however much of the last edit a power failure leaves, the earlier data
-/// survives.
+/// Faults 31 and 32 with a real database: however much of the last edit a power failure leaves, the
+/// earlier data survives.
 #[test]
 fn rocksdb_opens_after_the_last_edit_is_truncated_anywhere() {
     let original = tempfile::tempdir().unwrap();
@@ -222,8 +224,8 @@ fn copy_with_manifest(original: &Path, content: &[u8]) -> tempfile::TempDir {
     dir
 }
 
-/// Returns a copy of `intact` for every subset of the blocks of `size` bytes between `start` and `end`, with that
-/// subset zeroed as if the disk had not written it.
+/// Returns a copy of `intact` for every subset of the blocks of `size` bytes between `start` and
+/// `end`, with that subset zeroed as if the disk had not written it.
 fn torn_variants(intact: &[u8], start: usize, end: usize, size: usize) -> Vec<Vec<u8>> {
     let blocks: Vec<usize> = (start / size..end.div_ceil(size)).collect();
     let choices = 0_u32..1 << blocks.len();
@@ -239,8 +241,8 @@ fn torn_variants(intact: &[u8], start: usize, end: usize, size: usize) -> Vec<Ve
     choices.map(lose).collect()
 }
 
-/// Fault 31 for an atomic flush, which writes one edit per column family with one sync. The test covers many alignments
-/// of the batch to pages and blocks, and every subset of its pages.
+/// Fault 31 for an atomic flush, which writes one edit per column family with one sync. The test
+/// covers many alignments of the batch to pages and blocks, and every subset of its pages.
 #[test]
 fn rocksdb_opens_after_a_torn_atomic_flush() {
     let original = tempfile::tempdir().unwrap();

@@ -1,10 +1,11 @@
 //! Parses a `VersionEdit` of RocksDB's MANIFEST, only to find its place in an atomic group.
 //!
-//! An atomic flush writes one edit per column family, with a single sync. Each edit records how many more follow, and
-//! RocksDB ignores a group that is incomplete. The tags are those of RocksDB's `db/version_edit.h`, and must be
-//! rechecked at each RocksDB upgrade.
+//! An atomic flush writes one edit per column family, with a single sync. Each edit records how
+//! many more follow, and RocksDB ignores a group that is incomplete. The tags are those of
+//! RocksDB's `db/version_edit.h`, and must be rechecked at each RocksDB upgrade.
 
-/// The tags whose value is one varint, such as the log number, the next file number and the last sequence number.
+/// The tags whose value is one varint, such as the log number, the next file number and the last
+/// sequence number.
 const VARINT_TAGS: [u64; 7] = [2, 3, 4, 9, 10, 200, 203];
 /// The tags whose value is one string: the comparator, and the name of a new column family.
 const STRING_TAGS: [u64; 2] = [1, 201];
@@ -18,8 +19,8 @@ const BLOB_GARBAGE: u64 = 401;
 /// Marks a tag that older versions of RocksDB may skip. Its value is one string.
 const IGNORABLE_TAG_BIT: u64 = 1 << 13;
 
-/// Returns how many edits of the same atomic group follow the edit in `payload`. Returns `None` if it is not part of a
-/// group, or cannot be parsed to its end.
+/// Returns how many edits of the same atomic group follow the edit in `payload`. Returns `None` if
+/// it is not part of a group, or cannot be parsed to its end.
 pub(super) fn remaining_in_group(payload: &[u8]) -> Option<u64> {
     let mut cursor = FieldCursor(payload);
     let mut remaining = None;
@@ -101,7 +102,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns an edit with a log number, a new file with one custom field, and a column family, followed by `group`.
+    /// Returns an edit with a log number, a new file with one custom field, and a column family,
+    /// followed by `group`.
     fn version_edit(group: &[u8]) -> Vec<u8> {
         let new_file = [103, 0, 9, 200, 1, 1, b'a', 1, b'b', 3, 4, 5, 1, 7, 1];
         [&[2, 0x80, 1][..], &new_file, &[0xc8, 1, 3], group].concat()

@@ -17,7 +17,8 @@ use crate::failure::FailureLatch;
 use crate::free_space::free_space;
 use crate::state::{Generation, read_position_at};
 
-/// The `snapshots` directory. One snapshot is current, and older ones remain only while they are being read.
+/// The `snapshots` directory. One snapshot is current, and older ones remain only while they are
+/// being read.
 pub(crate) struct SnapshotDir {
     dir: PathBuf,
     failure: FailureLatch,
@@ -26,8 +27,9 @@ pub(crate) struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Opens the directory and keeps only the newest complete snapshot whose index is at least `min_index`. Damaged
-    /// snapshots are removed too, because a new one can be built from the state.
+    /// Opens the directory and keeps only the newest complete snapshot whose index is at least
+    /// `min_index`. Damaged snapshots are removed too, because a new one can be built from the
+    /// state.
     pub(crate) fn open(
         dir: &Path,
         min_index: Option<u64>,
@@ -47,8 +49,9 @@ impl SnapshotDir {
             };
             // A directory that still has its temporary name is left over from an earlier process.
             let has_final_name = path.file_name().is_some_and(|name| !is_temp_name(name));
-            // A crash during an install can leave a snapshot that is older than the start of the log. A follower that
-            // received it would need entries that no longer exist. Removing it causes a new one to be built.
+            // A crash during an install can leave a snapshot that is older than the start of the
+            // log. A follower that received it would need entries that no longer exist. Removing it
+            // causes a new one to be built.
             let is_usable = |snapshot: &StoredSnapshot| {
                 has_final_name && Some(snapshot.position().index) >= min_index
             };
@@ -78,7 +81,8 @@ impl SnapshotDir {
         self.current.lock().clone()
     }
 
-    /// Returns the lock that is held while a snapshot is built or installed, so that only one of these runs at a time.
+    /// Returns the lock that is held while a snapshot is built or installed, so that only one of
+    /// these runs at a time.
     pub(crate) fn lock_builds(&self) -> MutexGuard<'_, ()> {
         self.build_lock.lock()
     }
@@ -95,8 +99,8 @@ impl SnapshotDir {
 
     /// Builds a snapshot of all windows that have been written to `generation`.
     ///
-    /// Its position is read from the checkpoint (design 10.4), because more windows may have been written since the
-    /// snapshot was requested.
+    /// Its position is read from the checkpoint (design 10.4), because more windows may have been
+    /// written since the snapshot was requested.
     pub(crate) fn build(&self, generation: &Generation) -> io::Result<StagedSnapshot> {
         let temp_dir = TempSnapshotDir::create(self.new_temp_path())?;
         let path = temp_dir.path()?;
@@ -105,8 +109,9 @@ impl SnapshotDir {
         let previous = self.current();
         let mut files = Vec::new();
         let is_urgent = free_space(&data_path).is_ok_and(|space| space.free < space.total / 4);
-        // Read at full speed if the disk is filling up, because a snapshot allows the log to be purged. Do the same for
-        // the first snapshot, because a restored node waits for it before it serves clients.
+        // Read at full speed if the disk is filling up, because a snapshot allows the log to be
+        // purged. Do the same for the first snapshot, because a restored node waits for it before
+        // it serves clients.
         let mut limiter = RateLimiter::new(is_urgent || previous.is_none());
         for entry in fs::read_dir(&data_path)? {
             let entry = entry?;
@@ -145,11 +150,11 @@ impl SnapshotDir {
         })
     }
 
-    /// Durably makes `staged` the current snapshot, unless the current one is newer or identical. Returns the snapshot
-    /// that is current afterwards.
+    /// Durably makes `staged` the current snapshot, unless the current one is newer or identical.
+    /// Returns the snapshot that is current afterwards.
     ///
-    /// A snapshot at the same position but with other files does replace the current one. That releases the files from
-    /// before a compaction.
+    /// A snapshot at the same position but with other files does replace the current one. That
+    /// releases the files from before a compaction.
     pub(crate) fn make_current(&self, staged: StagedSnapshot) -> io::Result<Arc<StoredSnapshot>> {
         let mut current = self.current.lock();
         if let Some(current) = &*current

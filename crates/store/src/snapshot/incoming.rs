@@ -13,7 +13,8 @@ use crate::codec;
 use crate::data_dir;
 use crate::state::{read_position_at, verify_state};
 
-/// The maximum number of files that a peer may send for one snapshot. It is far above what any real state has.
+/// The maximum number of files that a peer may send for one snapshot. It is far above what any real
+/// state has.
 const FILES_MAX: usize = 100_000;
 
 /// A snapshot that is being received. Dropping it deletes its files.
@@ -78,8 +79,8 @@ impl StagedSnapshot {
         self.manifest.position
     }
 
-    /// Creates a RocksDB database from this snapshot in the new directory `path`. Immutable files are hard-linked, and
-    /// the others are copied. The caller must sync the parent of `path`.
+    /// Creates a RocksDB database from this snapshot in the new directory `path`. Immutable files
+    /// are hard-linked, and the others are copied. The caller must sync the parent of `path`.
     pub(crate) fn link_into(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)?;
         let from = data_path_of(self.dir.path()?);
@@ -197,9 +198,9 @@ impl SnapshotReceiver for IncomingSnapshot {
         let path = self.dir.path()?;
         data_dir::sync_dir(&data_path_of(path))?;
         data_dir::sync_dir(path)?;
-        // A file that was damaged before the sender computed its checksum passes the checks above, so load the state
-        // once. If the damage were found only during the install, it would stop this node, and do so again after every
-        // restart.
+        // A file that was damaged before the sender computed its checksum passes the checks above,
+        // so load the state once. If the damage were found only during the install, it would stop
+        // this node, and do so again after every restart.
         verify_state(&data_path_of(path))?;
         self.finished = true;
         Ok(())

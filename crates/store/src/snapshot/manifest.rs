@@ -1,5 +1,5 @@
-//! The `manifest` file of a snapshot, and the rules for the names of a snapshot's files. This file is unrelated to
-//! RocksDB's MANIFEST.
+//! The `manifest` file of a snapshot, and the rules for the names of a snapshot's files. This file
+//! is unrelated to RocksDB's MANIFEST.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -13,7 +13,8 @@ use super::rate_limiter::RateLimiter;
 use crate::codec;
 use crate::data_dir;
 
-/// Describes a snapshot and lists its files. It is written last, so a snapshot without one is incomplete.
+/// Describes a snapshot and lists its files. It is written last, so a snapshot without one is
+/// incomplete.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Manifest {
     pub(super) position: Position,
@@ -85,8 +86,8 @@ impl Manifest {
 /// The size of each read while a file's checksum is computed.
 const READ_BYTES: usize = 256 * 1024;
 
-/// Returns the length and CRC-32C of a file, reading it at the rate of `limiter`. It also syncs the file unless
-/// `is_durable`, which means that RocksDB has already synced it.
+/// Returns the length and CRC-32C of a file, reading it at the rate of `limiter`. It also syncs the
+/// file unless `is_durable`, which means that RocksDB has already synced it.
 pub(super) fn checksum_file(
     path: &Path,
     is_durable: bool,
@@ -111,8 +112,8 @@ pub(super) fn checksum_file(
     Ok((len, crc))
 }
 
-/// Whether a file name from a peer is safe to create. It must not be a path, a hidden file, or the name of one of
-/// RocksDB's scratch files.
+/// Whether a file name from a peer is safe to create. It must not be a path, a hidden file, or the
+/// name of one of RocksDB's scratch files.
 pub(super) fn is_safe_file_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     !name.is_empty()
@@ -122,13 +123,14 @@ pub(super) fn is_safe_file_name(name: &str) -> bool {
         && !is_scratch(name)
 }
 
-/// Whether `name` is one of RocksDB's lock, log or temporary files, which are not part of a snapshot.
+/// Whether `name` is one of RocksDB's lock, log or temporary files, which are not part of a
+/// snapshot.
 pub(super) fn is_scratch(name: &str) -> bool {
     name == "LOCK" || name.starts_with("LOG") || name.ends_with(".dbtmp") || name.ends_with(".log")
 }
 
-/// Whether `name` is a table or blob file. RocksDB never modifies these, so several directories can share them through
-/// hard links.
+/// Whether `name` is a table or blob file. RocksDB never modifies these, so several directories can
+/// share them through hard links.
 pub(super) fn is_immutable(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }

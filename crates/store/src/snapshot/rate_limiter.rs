@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The maximum read rate. Snapshots and backups are background work, and compete with client commands for the CPU and
-/// the disk.
+/// The maximum read rate. Snapshots and backups are background work, and compete with client
+/// commands for the CPU and the disk.
 const BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 /// Shorter delays are skipped, so that a small snapshot is built without sleeping.
 const SLEEP_MIN: Duration = Duration::from_millis(10);
@@ -16,7 +16,8 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// An urgent limiter never sleeps. This is for a snapshot that is needed at once, for example to free disk space.
+    /// An urgent limiter never sleeps. This is for a snapshot that is needed at once, for example
+    /// to free disk space.
     pub(crate) fn new(is_urgent: bool) -> Self {
         Self {
             is_urgent,

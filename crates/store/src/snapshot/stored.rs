@@ -14,7 +14,8 @@ use super::manifest::Manifest;
 use crate::failure::FailureLatch;
 use crate::state::verify_checksums;
 
-/// A complete snapshot on disk. After [`Self::retire`], dropping the last reference deletes its directory.
+/// A complete snapshot on disk. After [`Self::retire`], dropping the last reference deletes its
+/// directory.
 pub(crate) struct StoredSnapshot {
     dir: PathBuf,
     manifest: Manifest,
@@ -46,10 +47,11 @@ impl StoredSnapshot {
         }
     }
 
-    /// Verifies the checksum of a file while it is sent from start to end. Chunks that are out of sequence are ignored.
+    /// Verifies the checksum of a file while it is sent from start to end. Chunks that are out of
+    /// sequence are ignored.
     ///
-    /// The receiver would reject a damaged file on every attempt (fault 35). The snapshot shares its tables with this
-    /// node's state, so a mismatch quarantines this node.
+    /// The receiver would reject a damaged file on every attempt (fault 35). The snapshot shares
+    /// its tables with this node's state, so a mismatch quarantines this node.
     fn verify_chunk(&self, file: &SnapshotFile, offset: u64, chunk: &[u8]) -> io::Result<()> {
         let mut progress = self.progress.lock();
         if offset == 0 {
@@ -74,8 +76,8 @@ impl StoredSnapshot {
         Ok(())
     }
 
-    /// Opens the snapshot in `dir`. Returns `None` if it has no manifest, or a file is missing or has the wrong length.
-    /// The contents of the files are verified only when they are sent.
+    /// Opens the snapshot in `dir`. Returns `None` if it has no manifest, or a file is missing or
+    /// has the wrong length. The contents of the files are verified only when they are sent.
     pub(super) fn open(dir: PathBuf, failure: &FailureLatch) -> io::Result<Option<Self>> {
         let Some(manifest) = Manifest::read(&dir)? else {
             return Ok(None);
@@ -99,8 +101,8 @@ impl StoredSnapshot {
         self.obsolete.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the known length and checksum of `path` if it is a hard link to this snapshot's file `name`. The caller
-    /// then need not read the file again.
+    /// Returns the known length and checksum of `path` if it is a hard link to this snapshot's file
+    /// `name`. The caller then need not read the file again.
     pub(super) fn checksum_if_same_file(
         &self,
         path: &Path,

@@ -17,7 +17,8 @@ use crate::backup::BackupWriter;
 use crate::codec;
 use crate::snapshot::RateLimiter;
 
-/// The applied position that a backup must include, with the totals at that position for progress reports.
+/// The applied position that a backup must include, with the totals at that position for progress
+/// reports.
 #[derive(Debug)]
 pub struct BackupPoint {
     position: Position,
@@ -42,8 +43,9 @@ pub struct BackupMetadata {
 const ROWS_PER_CHECK: u64 = 10_000;
 
 impl RocksStateStore {
-    /// Closes the open window, and returns the position for [`Self::write_backup`]. This does not wait for the disk. It
-    /// must be called between two entries, after the replies to the last entry have pinned their bodies.
+    /// Closes the open window, and returns the position for [`Self::write_backup`]. This does not
+    /// wait for the disk. It must be called between two entries, after the replies to the last
+    /// entry have pinned their bodies.
     ///
     /// # Errors
     ///
@@ -60,11 +62,11 @@ impl RocksStateStore {
         })
     }
 
-    /// Writes a backup of the state at `point` or slightly later, and passes it to `out` in chunks. This blocks until
-    /// the backup is complete.
+    /// Writes a backup of the state at `point` or slightly later, and passes it to `out` in chunks.
+    /// This blocks until the backup is complete.
     ///
-    /// Deleted jobs keep their disk space meanwhile, so `may_continue` is called periodically. If it returns an error,
-    /// the backup is aborted, and the reason is written to it for its reader.
+    /// Deleted jobs keep their disk space meanwhile, so `may_continue` is called periodically. If
+    /// it returns an error, the backup is aborted, and the reason is written to it for its reader.
     pub fn write_backup(
         &self,
         point: &BackupPoint,

@@ -1,8 +1,9 @@
 //! Decides how many of RocksDB's blob files, which hold the large bodies, compactions may rewrite.
 //!
-//! RocksDB deletes a blob file once all its bodies are deleted. Jobs mostly finish in arrival order, so that suffices
-//! unless many live long. Garbage collection copies the live bodies of a file before it frees any space, so with a
-//! backlog that nearly fills the disk it must rewrite only a few files at a time.
+//! RocksDB deletes a blob file once all its bodies are deleted. Jobs mostly finish in arrival
+//! order, so that suffices unless many live long. Garbage collection copies the live bodies of a
+//! file before it frees any space, so with a backlog that nearly fills the disk it must rewrite
+//! only a few files at a time.
 
 /// The number and total size of the blob files, and the free disk space.
 #[derive(Clone, Copy, Debug)]
@@ -16,18 +17,20 @@ pub(super) struct BlobStats {
 }
 
 impl BlobStats {
-    /// Returns the value for RocksDB's `blob_garbage_collection_age_cutoff`: the fraction of the blob files, oldest
-    /// first, that compactions rewrite.
+    /// Returns the value for RocksDB's `blob_garbage_collection_age_cutoff`: the fraction of the
+    /// blob files, oldest first, that compactions rewrite.
     ///
-    /// It is 0 until the garbage exceeds either the free space or a quarter of the files' size. It then covers as many
-    /// files as fit in a quarter of the free space, but at least one file and at most a quarter of them.
+    /// It is 0 until the garbage exceeds either the free space or a quarter of the files' size. It
+    /// then covers as many files as fit in a quarter of the free space, but at least one file and
+    /// at most a quarter of them.
     pub(super) fn gc_age_cutoff(self) -> String {
         if self.files == 0 || self.garbage_bytes <= self.free_bytes.min(self.bytes / 4) {
             return "0".to_owned();
         }
         let average = (self.bytes / self.files).max(1);
         let count = (self.free_bytes / 4 / average).clamp(1, self.files.div_ceil(4));
-        // RocksDB multiplies the fraction by the number of files and rounds down, so add half a file.
+        // RocksDB multiplies the fraction by the number of files and rounds down, so add half a
+        // file.
         let fraction = (count as f64 + 0.5) / self.files as f64;
         format!("{:.9}", fraction.min(1.0))
     }
@@ -61,7 +64,8 @@ mod tests {
 
     #[test]
     fn the_number_of_rewritten_files_is_limited_by_free_space() {
-        // More than a quarter is garbage. The free space limits the first case, and a quarter of the files the second.
+        // More than a quarter is garbage. The free space limits the first case, and a quarter of
+        // the files the second.
         assert_eq!(files_rewritten(400, 80 * GIB, 30 * GIB, 20 * GIB), 25);
         assert_eq!(files_rewritten(400, 80 * GIB, 30 * GIB, 1_000 * GIB), 100);
         // The disk is nearly full.

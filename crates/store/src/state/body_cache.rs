@@ -6,11 +6,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use trellis_types::JobId;
 
-/// A size-limited cache of the most recently written bodies, which evicts the oldest first. Most queues are short, so a
-/// job is usually reserved soon after it is put.
+/// A size-limited cache of the most recently written bodies, which evicts the oldest first. Most
+/// queues are short, so a job is usually reserved soon after it is put.
 ///
-/// Job IDs increase and windows are written in order, so the entries are sorted by ID and can be found by binary
-/// search.
+/// Job IDs increase and windows are written in order, so the entries are sorted by ID and can be
+/// found by binary search.
 pub(super) struct BodyCache {
     bytes_max: usize,
     entries: Mutex<CacheEntries>,
@@ -49,7 +49,8 @@ impl BodyCache {
             if body.len() + ENTRY_OVERHEAD_BYTES > self.bytes_max {
                 continue;
             }
-            // IDs can go backwards only if the state was replaced. Clear the cache so that it stays sorted.
+            // IDs can go backwards only if the state was replaced. Clear the cache so that it stays
+            // sorted.
             if entries.bodies.back().is_some_and(|(last, _)| last >= job) {
                 *entries = CacheEntries::default();
             }

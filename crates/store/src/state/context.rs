@@ -1,7 +1,8 @@
-//! The state that `apply`, the background threads and readers share, and the operations that coordinate them: queueing
-//! windows, flushing, and building snapshots.
+//! The state that `apply`, the background threads and readers share, and the operations that
+//! coordinate them: queueing windows, flushing, and building snapshots.
 //!
-//! A snapshot build waits until its window is written, flushes, and takes a checkpoint, while `apply` continues.
+//! A snapshot build waits until its window is written, flushes, and takes a checkpoint, while
+//! `apply` continues.
 //!
 //! Lock order: the snapshot build lock, `dirty`, then `queue`.
 
@@ -44,20 +45,22 @@ pub(super) struct StateContext {
     pub(super) pins: PinCounts,
     pub(super) dirty: Mutex<DirtySet>,
     pub(super) queue: Mutex<WindowQueue>,
-    /// Notified when a window is queued or written, when an install starts or ends, and when the threads should stop.
+    /// Notified when a window is queued or written, when an install starts or ends, and when the
+    /// threads should stop.
     pub(super) queue_changed: Condvar,
-    /// Wakes `apply`, which waits asynchronously, when the writer has made space for another window.
+    /// Wakes `apply`, which waits asynchronously, when the writer has made space for another
+    /// window.
     pub(super) capacity_available: Notify,
     pub(super) generation: RwLock<Arc<Generation>>,
     pub(super) snapshots: SnapshotDir,
-    /// Increases when an install starts to replace the state, and again when the first entry after it is recorded. In
-    /// between it is odd: consensus replaces the state machine only after the install, so readers may still see the old
-    /// one.
+    /// Increases when an install starts to replace the state, and again when the first entry after
+    /// it is recorded. In between it is odd: consensus replaces the state machine only after the
+    /// install, so readers may still see the old one.
     pub(super) install_phase: AtomicU64,
 }
 
-/// Whether, at this [`StateContext::install_phase`], the state machine and the generation may belong to different
-/// states.
+/// Whether, at this [`StateContext::install_phase`], the state machine and the generation may
+/// belong to different states.
 pub(super) fn is_replacing(phase: u64) -> bool {
     phase % 2 == 1
 }
@@ -67,15 +70,15 @@ impl StateContext {
         self.generation.read().clone()
     }
 
-    /// Raises the directory's format to match the feature level of `machine`. Call this before storing any of its rows,
-    /// so that an older binary does not open data that it would misread.
+    /// Raises the directory's format to match the feature level of `machine`. Call this before
+    /// storing any of its rows, so that an older binary does not open data that it would misread.
     pub(super) fn raise_format(&self, machine: &Machine) -> io::Result<()> {
         let raised = self.format.raise_for_level(machine.feature_level());
         raised.map_err(|error| self.failure.stop_on_error("cannot upgrade FORMAT", &error))
     }
 
-    /// Makes the install phase even, because the state machine that records entries now belongs to the current
-    /// generation.
+    /// Makes the install phase even, because the state machine that records entries now belongs to
+    /// the current generation.
     pub(super) fn end_replacement(&self) {
         let phase = self.install_phase.load(Ordering::SeqCst);
         if is_replacing(phase) {
@@ -89,8 +92,9 @@ impl StateContext {
         self.capacity_available.notify_waiters();
     }
 
-    /// Blocks until a window is queued and returns the oldest, or returns `None` once `should_stop` is true. The window
-    /// stays in the queue while it is written, so that readers still find its bodies.
+    /// Blocks until a window is queued and returns the oldest, or returns `None` once `should_stop`
+    /// is true. The window stays in the queue while it is written, so that readers still find its
+    /// bodies.
     pub(super) fn next_window(&self, should_stop: impl Fn() -> bool) -> Option<Arc<WriteWindow>> {
         let mut queue = self.queue.lock();
         loop {
@@ -104,7 +108,8 @@ impl StateContext {
         }
     }
 
-    /// Caches the bodies of the oldest window, removes it from the queue, and requests a flush if one is due.
+    /// Caches the bodies of the oldest window, removes it from the queue, and requests a flush if
+    /// one is due.
     pub(super) fn on_window_written(&self, window: &WriteWindow) {
         self.cache.extend(&window.bodies);
         let metrics = &self.metrics;
@@ -159,7 +164,8 @@ impl StateContext {
         Ok(())
     }
 
-    /// Records that a restart will find the state up to `index`, which allows the log to be purged up to there.
+    /// Records that a restart will find the state up to `index`, which allows the log to be purged
+    /// up to there.
     fn raise_durable(&self, index: u64) {
         let mut queue = self.queue.lock();
         if queue.durable_index < Some(index) {
@@ -169,8 +175,8 @@ impl StateContext {
         }
     }
 
-    /// Returns the body of `job` if it is in the open window or a queued one. A body moves from the open window to the
-    /// queue and then to RocksDB, so searching in that order cannot miss it.
+    /// Returns the body of `job` if it is in the open window or a queued one. A body moves from the
+    /// open window to the queue and then to RocksDB, so searching in that order cannot miss it.
     pub(super) fn unwritten_body(&self, job: JobId) -> Option<Bytes> {
         if let Some(body) = self.dirty.lock().body(job) {
             return Some(body);
@@ -203,10 +209,11 @@ impl StateContext {
         self.queue_changed.notify_all();
     }
 
-    /// Closes the open window if any entry was applied since the last one, even if the queue is full. Returns the
-    /// applied position and the install count, for [`Self::wait_written`].
+    /// Closes the open window if any entry was applied since the last one, even if the queue is
+    /// full. Returns the applied position and the install count, for [`Self::wait_written`].
     ///
-    /// `machine` must be at that position, and the replies to the last entry must already have pinned their bodies.
+    /// `machine` must be at that position, and the replies to the last entry must already have
+    /// pinned their bodies.
     pub(super) fn close_pending_window(&self, machine: &Machine) -> io::Result<(Position, u64)> {
         let mut dirty = self.dirty.lock();
         let applied = dirty.applied.ok_or_else(|| {
@@ -228,8 +235,8 @@ impl StateContext {
         };
         let is_due = dirty.bytes() >= self.options.window_bytes
             || now.duration_since(since) >= self.options.window_duration;
-        // While the queue is full, the open window keeps growing. `apply` blocks only when that window reaches its size
-        // limit.
+        // While the queue is full, the open window keeps growing. `apply` blocks only when that
+        // window reaches its size limit.
         is_due && self.queue.lock().windows.len() < self.options.queued_windows_max
     }
 
@@ -239,8 +246,8 @@ impl StateContext {
             || self.queue.lock().windows.len() < self.options.queued_windows_max
     }
 
-    /// Blocks until the windows up to `index` are written. Returns false if a snapshot was installed since
-    /// `install_count` was read.
+    /// Blocks until the windows up to `index` are written. Returns false if a snapshot was
+    /// installed since `install_count` was read.
     pub(super) fn wait_written(&self, index: u64, install_count: u64) -> io::Result<bool> {
         let mut queue = self.queue.lock();
         loop {
@@ -258,8 +265,8 @@ impl StateContext {
         }
     }
 
-    /// Builds a snapshot that includes at least `min_position`, and blocks until it is done. If an install intervenes,
-    /// this returns the installed snapshot instead.
+    /// Builds a snapshot that includes at least `min_position`, and blocks until it is done. If an
+    /// install intervenes, this returns the installed snapshot instead.
     pub(super) fn build_snapshot(
         &self,
         min_position: Position,
@@ -276,7 +283,8 @@ impl StateContext {
             self.failure
                 .stop_on_error("cannot create a snapshot", &error)
         })?;
-        // An install that starts after this check waits for the build lock, and then replaces this snapshot.
+        // An install that starts after this check waits for the build lock, and then replaces this
+        // snapshot.
         if self.queue.lock().install_count != install_count {
             drop((staged, build_guard));
             return self.wait_for_installed_snapshot();
@@ -285,7 +293,8 @@ impl StateContext {
             self.failure
                 .stop_on_error("cannot store the snapshot", &error)
         })?;
-        // The checkpoint flushed the state again, including the windows that were written since the flush above.
+        // The checkpoint flushed the state again, including the windows that were written since the
+        // flush above.
         self.raise_durable(snapshot.position().index);
         self.metrics.snapshots.inc();
         self.metrics
@@ -294,8 +303,8 @@ impl StateContext {
         Ok(snapshot)
     }
 
-    /// Replaces the current snapshot, if there is one, with one of the same or a later position. This releases the
-    /// obsolete files that the old snapshot linked.
+    /// Replaces the current snapshot, if there is one, with one of the same or a later position.
+    /// This releases the obsolete files that the old snapshot linked.
     pub(super) fn rebuild_snapshot(&self) -> io::Result<()> {
         let Some(current) = self.snapshots.current() else {
             return Ok(());
@@ -310,8 +319,8 @@ impl StateContext {
         Ok(())
     }
 
-    /// Waits for the install that superseded a snapshot build, and returns the current snapshot. The install needs
-    /// [`SnapshotDir::lock_builds`], so the caller must have released it.
+    /// Waits for the install that superseded a snapshot build, and returns the current snapshot.
+    /// The install needs [`SnapshotDir::lock_builds`], so the caller must have released it.
     fn wait_for_installed_snapshot(&self) -> io::Result<Arc<dyn Snapshot>> {
         let mut queue = self.queue.lock();
         loop {

@@ -1,5 +1,5 @@
-//! The file `state/CURRENT`, which names the current generation. It is distinct from the `CURRENT` file that RocksDB
-//! keeps inside each generation.
+//! The file `state/CURRENT`, which names the current generation. It is distinct from the `CURRENT`
+//! file that RocksDB keeps inside each generation.
 
 use std::fs;
 use std::io;
@@ -13,8 +13,9 @@ use crate::data_dir;
 pub(crate) struct CurrentFile {
     /// The number of the current generation, which is also the name of its directory.
     pub(crate) generation: u64,
-    /// The index of the snapshot or backup from which the generation was created, if any. After a crash the log may end
-    /// before this index, because it is purged only after this file is replaced.
+    /// The index of the snapshot or backup from which the generation was created, if any. After a
+    /// crash the log may end before this index, because it is purged only after this file is
+    /// replaced.
     pub(crate) installed_index: Option<u64>,
 }
 
@@ -112,7 +113,8 @@ mod tests {
         assert_eq!(old.generation, 3, "a file without a checksum is accepted");
     }
 
-    /// Fault 34. If the file named another generation, startup could delete the real one as a leftover.
+    /// Fault 34. If the file named another generation, startup could delete the real one as a
+    /// leftover.
     #[test]
     fn no_flipped_bit_changes_the_parsed_content() {
         let current = CurrentFile {

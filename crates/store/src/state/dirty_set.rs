@@ -1,16 +1,17 @@
 //! Collects the changes of applied entries, and turns them into write windows (ADR 0001).
 //!
-//! For each entry, [`DirtySet`] records only which keys changed, along with new bodies and history records. When the
-//! window is closed, between two entries, it reads the current rows for those keys from the state machine. A row that
-//! changed many times is therefore written once, and a key without a row becomes a deletion. A job, tube or blocked
-//! reserve that was created and removed within the window is not written at all.
+//! For each entry, [`DirtySet`] records only which keys changed, along with new bodies and history
+//! records. When the window is closed, between two entries, it reads the current rows for those
+//! keys from the state machine. A row that changed many times is therefore written once, and a key
+//! without a row becomes a deletion. A job, tube or blocked reserve that was created and removed
+//! within the window is not written at all.
 //!
-//! Closing a window blocks `apply`. To keep that short when many jobs change, some job rows are encoded ahead, and
-//! encoded again if they change later.
+//! Closing a window blocks `apply`. To keep that short when many jobs change, some job rows are
+//! encoded ahead, and encoded again if they change later.
 //!
-//! A deleted job's body may still be needed: it may be pinned, or a reply to the entry that deleted the job may be
-//! about to pin it. If that body is on disk, it becomes an *orphan*. The window stores a marker for it, and a later
-//! window or the next start deletes both.
+//! A deleted job's body may still be needed: it may be pinned, or a reply to the entry that deleted
+//! the job may be about to pin it. If that body is on disk, it becomes an *orphan*. The window
+//! stores a marker for it, and a later window or the next start deletes both.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -45,8 +46,9 @@ pub(super) struct DirtySet {
     dirty_since: Option<Instant>,
     /// The size of the new bodies and history records in the open window.
     bytes: usize,
-    /// The bodies of jobs that were created in the last window and deleted by the entry that closed it. They are not
-    /// written, but are kept until the next entry so that replies can still pin them.
+    /// The bodies of jobs that were created in the last window and deleted by the entry that closed
+    /// it. They are not written, but are kept until the next entry so that replies can still pin
+    /// them.
     just_deleted_bodies: JobMap<Bytes>,
     /// The deleted jobs whose bodies are still stored, each with an orphan marker.
     orphans: BTreeSet<JobId>,
@@ -54,8 +56,8 @@ pub(super) struct DirtySet {
     records: Vec<PendingRecord>,
 }
 
-/// Describes which rows may exist in RocksDB once the closed windows are written. Any other row was created within the
-/// open window, so removing it needs no deletion.
+/// Describes which rows may exist in RocksDB once the closed windows are written. Any other row was
+/// created within the open window, so removing it needs no deletion.
 #[derive(Default)]
 pub(super) struct PersistedIds {
     /// Only tubes with a lower ID may be stored.
@@ -73,21 +75,23 @@ pub(super) struct PersistedIds {
 struct DirtyJob {
     /// The body, if the job was created in this window.
     body: Option<Bytes>,
-    /// `None` if the row has not been encoded since its last change. Otherwise its range in [`DirtySet::encoded_rows`],
-    /// or `Some(None)` if the job is deleted.
+    /// `None` if the row has not been encoded since its last change. Otherwise its range in
+    /// [`DirtySet::encoded_rows`], or `Some(None)` if the job is deleted.
     row: Option<Option<Range<usize>>>,
     /// Whether the job is in [`DirtySet::unencoded_jobs`].
     is_queued: bool,
 }
 
-/// The number of jobs that may be left to encode when the window is closed, which blocks `apply` for about a
-/// millisecond. Jobs beyond this number are encoded ahead, a few after each entry.
+/// The number of jobs that may be left to encode when the window is closed, which blocks `apply`
+/// for about a millisecond. Jobs beyond this number are encoded ahead, a few after each entry.
 const UNENCODED_JOBS_TARGET: usize = 1_000;
-/// After an entry, at most its number of changes plus this many jobs are encoded ahead, so that the backlog shrinks.
+/// After an entry, at most its number of changes plus this many jobs are encoded ahead, so that the
+/// backlog shrinks.
 const EXTRA_ENCODES_PER_ENTRY: usize = 16;
 
-/// The size that a changed row counts toward the window's limit, without its body. It exceeds the real size in order to
-/// limit the number of rows, because encoding each one blocks `apply` for about 1 µs.
+/// The size that a changed row counts toward the window's limit, without its body. It exceeds the
+/// real size in order to limit the number of rows, because encoding each one blocks `apply` for
+/// about 1 µs.
 const ROW_COST_BYTES: usize = 512;
 
 /// The typical size of an encoded row, for reserving buffer space.
@@ -110,8 +114,8 @@ impl DirtySet {
         }
     }
 
-    /// Records the changes of the entry at `applied`, and moves the bodies and history records out of `changes`.
-    /// `cached_body` looks up the bodies of windows that are already written.
+    /// Records the changes of the entry at `applied`, and moves the bodies and history records out
+    /// of `changes`. `cached_body` looks up the bodies of windows that are already written.
     pub(super) fn record(
         &mut self,
         applied: Position,
@@ -164,11 +168,12 @@ impl DirtySet {
         }
     }
 
-    /// Encodes the rows of some changed jobs before the window is closed, so that a mass put, kick or expiry does not
-    /// block `apply` for all its jobs at once. The jobs that changed first are encoded first, because they are the
-    /// least likely to change again.
+    /// Encodes the rows of some changed jobs before the window is closed, so that a mass put, kick
+    /// or expiry does not block `apply` for all its jobs at once. The jobs that changed first are
+    /// encoded first, because they are the least likely to change again.
     ///
-    /// `changes` is the number of changes in the latest entry, and `machine` must be at [`Self::applied`].
+    /// `changes` is the number of changes in the latest entry, and `machine` must be at
+    /// [`Self::applied`].
     pub(super) fn encode_ahead(&mut self, machine: &Machine, changes: usize) {
         for _ in 0..changes + EXTRA_ENCODES_PER_ENTRY {
             if self.unencoded_jobs.len() <= UNENCODED_JOBS_TARGET {
@@ -202,22 +207,24 @@ impl DirtySet {
         self.dirty_since
     }
 
-    /// Whether any entry was applied after the last window was closed, even one that changed no row.
+    /// Whether any entry was applied after the last window was closed, even one that changed no
+    /// row.
     pub(super) fn has_unclosed_entries(&self) -> bool {
         self.applied != self.last_closed
     }
 
-    /// Returns the body of `job` if the job was created in the open window, or is in [`Self::just_deleted_bodies`].
+    /// Returns the body of `job` if the job was created in the open window, or is in
+    /// [`Self::just_deleted_bodies`].
     pub(super) fn body(&self, job: JobId) -> Option<Bytes> {
         let dirty = self.jobs.get(&job).and_then(|dirty| dirty.body.clone());
         dirty.or_else(|| self.just_deleted_bodies.get(&job).cloned())
     }
 
-    /// Closes the open window. Returns it with the number of jobs that were created and deleted within it, or `None` if
-    /// no entry was ever applied.
+    /// Closes the open window. Returns it with the number of jobs that were created and deleted
+    /// within it, or `None` if no entry was ever applied.
     ///
-    /// `machine` must be at [`Self::applied`]. `latest_changes` are those of the last entry if its replies have yet to
-    /// pin their bodies, and empty otherwise.
+    /// `machine` must be at [`Self::applied`]. `latest_changes` are those of the last entry if its
+    /// replies have yet to pin their bodies, and empty otherwise.
     pub(super) fn close_window(
         &mut self,
         machine: &Machine,
@@ -250,7 +257,8 @@ impl DirtySet {
         encoded_rows.reserve(
             (self.rows.len() + self.jobs.len().min(2 * UNENCODED_JOBS_TARGET)) * ENCODED_ROW_BYTES,
         );
-        // Cluster time and the counters change with almost every entry, so every window simply includes the meta row.
+        // Cluster time and the counters change with almost every entry, so every window simply
+        // includes the meta row.
         self.rows.insert(Key::Meta);
 
         let mut window = WriteWindow {
@@ -339,8 +347,8 @@ impl DirtySet {
 }
 
 impl PersistedIds {
-    /// Whether the window must put or delete the row for `key`, given whether that row `exists` now. Also updates the
-    /// set of stored blocked reserves.
+    /// Whether the window must put or delete the row for `key`, given whether that row `exists`
+    /// now. Also updates the set of stored blocked reserves.
     fn needs_write(&mut self, key: Key, exists: bool) -> bool {
         match key {
             Key::Tube(tube) => exists || tube.0 < self.next_tube,
@@ -367,8 +375,8 @@ impl PersistedIds {
     }
 }
 
-/// A map with a cheap hash function. Job IDs are consecutive numbers that clients cannot choose, so it needs no
-/// protection against crafted keys.
+/// A map with a cheap hash function. Job IDs are consecutive numbers that clients cannot choose, so
+/// it needs no protection against crafted keys.
 type JobMap<V> = HashMap<JobId, V, BuildHasherDefault<JobIdHasher>>;
 
 #[derive(Default)]
@@ -386,7 +394,8 @@ impl Hasher for JobIdHasher {
     }
 
     fn write_u64(&mut self, number: u64) {
-        // This is Fibonacci hashing. The high half is folded into the low bits, which select the bucket.
+        // This is Fibonacci hashing. The high half is folded into the low bits, which select the
+        // bucket.
         let hash = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = hash ^ (hash >> 32);
     }

@@ -1,8 +1,8 @@
 //! One RocksDB database with a stored state: opening it, writing windows to it, and flushing it.
 //!
-//! Writes bypass RocksDB's write-ahead log, because the Raft log already serves that purpose. Each window is one
-//! `WriteBatch`, and flushes are atomic across all column families. Whenever RocksDB flushes, the rows in its files are
-//! therefore those at the end of some window.
+//! Writes bypass RocksDB's write-ahead log, because the Raft log already serves that purpose. Each
+//! window is one `WriteBatch`, and flushes are atomic across all column families. Whenever RocksDB
+//! flushes, the rows in its files are therefore those at the end of some window.
 
 use std::fs;
 use std::io;
@@ -37,18 +37,20 @@ use crate::options::StateOptions;
 use crate::rocks::{self, BackgroundError};
 use crate::rocksdb_manifest;
 
-/// The maximum number of table and blob files that a generation keeps open. Two generations are open during an install,
-/// and both must fit in the 1,024 file descriptors that the node normally sets aside for uses other than client
-/// connections.
+/// The maximum number of table and blob files that a generation keeps open. Two generations are
+/// open during an install, and both must fit in the 1,024 file descriptors that the node normally
+/// sets aside for uses other than client connections.
 const OPEN_FILES_MAX: i32 = 384;
 
-/// One RocksDB database, in `state/<number>/`. Installing a snapshot creates the next generation. Unless the node is
-/// quarantined, the old one is then retired, and its files are deleted when its last reader drops it.
+/// One RocksDB database, in `state/<number>/`. Installing a snapshot creates the next generation.
+/// Unless the node is quarantined, the old one is then retired, and its files are deleted when its
+/// last reader drops it.
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) history_options: Options,
-    /// Held shared during a flush, and exclusively while a family is created. RocksDB chooses the families of a flush
-    /// before it stops writes, so it could otherwise make a window durable without its history.
+    /// Held shared during a flush, and exclusively while a family is created. RocksDB chooses the
+    /// families of a flush before it stops writes, so it could otherwise make a window durable
+    /// without its history.
     pub(super) family_list_lock: RwLock<()>,
     background_error: BackgroundError,
     number: u64,
@@ -76,8 +78,8 @@ impl Drop for DirGuard {
 }
 
 impl Generation {
-    /// Opens the database in `path`, or creates it for generation 1. It deletes orphaned bodies, and history segments
-    /// that are ahead of the state.
+    /// Opens the database in `path`, or creates it for generation 1. It deletes orphaned bodies,
+    /// and history segments that are ahead of the state.
     ///
     /// # Errors
     ///
@@ -94,8 +96,8 @@ impl Generation {
         db_options.create_if_missing(!exists);
         db_options.set_max_background_jobs(3);
         db_options.set_max_open_files(OPEN_FILES_MAX);
-        // Without a write-ahead log, flushing only one family would leave the families at different applied indexes
-        // after a crash.
+        // Without a write-ahead log, flushing only one family would leave the families at different
+        // applied indexes after a crash.
         db_options.set_atomic_flush(true);
         let mut families = family_options(options);
         let history_options = history_options(options);
@@ -130,12 +132,14 @@ impl Generation {
         self.number
     }
 
-    /// Marks the generation as replaced, so that its directory is deleted when the last reference is dropped.
+    /// Marks the generation as replaced, so that its directory is deleted when the last reference
+    /// is dropped.
     pub(crate) fn retire(&self) {
         self.dir_guard.obsolete.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the applied position of the last written window, and the membership at that position.
+    /// Returns the applied position of the last written window, and the membership at that
+    /// position.
     pub(crate) fn position(&self) -> io::Result<(Option<Position>, Membership)> {
         read_position(&self.db)
     }
@@ -173,8 +177,8 @@ impl Generation {
         load_state(&self.db)
     }
 
-    /// Writes a window's history records, and then the rest of the window as one atomic batch. It becomes durable with
-    /// the next flush.
+    /// Writes a window's history records, and then the rest of the window as one atomic batch. It
+    /// becomes durable with the next flush.
     pub(crate) fn write(&self, window: &WriteWindow) -> io::Result<()> {
         self.write_records(&window.records)?;
         let meta = &rocks::family(&self.db, META_CF)?;
@@ -183,7 +187,8 @@ impl Generation {
         // RocksDB inserts keys faster in sorted order.
         let mut rows: Vec<_> = window.rows.iter().collect();
         rows.sort_unstable_by_key(|(key, _)| *key);
-        // Sorting also groups most rows by family, so the handle is looked up only when the family changes.
+        // Sorting also groups most rows by family, so the handle is looked up only when the family
+        // changes.
         let mut family = (META_CF, meta.clone());
         for (key, row) in rows {
             let (family_name, db_key) = locate_row(*key);
@@ -223,7 +228,8 @@ impl Generation {
             .map_err(rocks::io_error)
     }
 
-    /// Makes all written windows durable, and blocks until they are. It also reports an earlier background error.
+    /// Makes all written windows durable, and blocks until they are. It also reports an earlier
+    /// background error.
     pub(crate) fn flush(&self) -> io::Result<()> {
         let _family_list = self.family_list_lock.read();
         let families: Vec<_> = self.families().collect();
@@ -278,15 +284,16 @@ impl Generation {
         ReadView::new(&self.db)
     }
 
-    /// Reads the body of `job`, or returns `None` if it is not stored. Empty bodies are never stored.
+    /// Reads the body of `job`, or returns `None` if it is not stored. Empty bodies are never
+    /// stored.
     pub(crate) fn body(&self, job: JobId) -> io::Result<Option<Bytes>> {
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let found = self.db.get_cf(bodies, job.0.to_be_bytes());
         Ok(found.map_err(rocks::io_error)?.map(Bytes::from))
     }
 
-    /// Creates a RocksDB checkpoint in the new directory `path`. It is durable, includes all windows written so far,
-    /// and hard-links the table and blob files.
+    /// Creates a RocksDB checkpoint in the new directory `path`. It is durable, includes all
+    /// windows written so far, and hard-links the table and blob files.
     pub(crate) fn checkpoint(&self, path: &Path) -> io::Result<()> {
         let _family_list = self.family_list_lock.read();
         Checkpoint::new(&self.db)
@@ -316,7 +323,8 @@ impl Generation {
         self.sum_properties(&["rocksdb.total-sst-files-size"])
     }
 
-    /// Compacts all column families to free the space of deleted rows. This is for a disk that is nearly full.
+    /// Compacts all column families to free the space of deleted rows. This is for a disk that is
+    /// nearly full.
     pub(crate) fn compact(&self) -> io::Result<()> {
         self.update_blob_gc()?;
         let _family_list = self.family_list_lock.read();
@@ -333,8 +341,8 @@ impl Generation {
         self.db.put_opt(name, row, &without_wal()).unwrap();
     }
 
-    /// Deletes the bodies that have an orphan marker, along with the markers. Their jobs are deleted, and their pins
-    /// belonged to an earlier process or another node.
+    /// Deletes the bodies that have an orphan marker, along with the markers. Their jobs are
+    /// deleted, and their pins belonged to an earlier process or another node.
     fn delete_orphaned_bodies(&self) -> io::Result<()> {
         let meta = &rocks::family(&self.db, META_CF)?;
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
@@ -359,7 +367,8 @@ impl Generation {
     }
 }
 
-/// Returns options that bypass RocksDB's write-ahead log, so that a write becomes durable only with the next flush.
+/// Returns options that bypass RocksDB's write-ahead log, so that a write becomes durable only with
+/// the next flush.
 pub(super) fn without_wal() -> WriteOptions {
     let mut options = WriteOptions::default();
     options.disable_wal(true);

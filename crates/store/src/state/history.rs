@@ -1,9 +1,10 @@
 //! Stores and reads message history (ADR 0019).
 //!
-//! `apply` emits history records but never reads them. They travel with their write window, and the writer stores them
-//! in a column family of their own just before that window. Records are grouped into *history segments*, which are
-//! unrelated to the log's segment files; each is a key range and is deleted as a whole. A read first waits until the
-//! records that were applied before it are written.
+//! `apply` emits history records but never reads them. They travel with their write window, and the
+//! writer stores them in a column family of their own just before that window. Records are grouped
+//! into *history segments*, which are unrelated to the log's segment files; each is a key range and
+//! is deleted as a whole. A read first waits until the records that were applied before it are
+//! written.
 
 use std::io;
 use std::ops::Range;
@@ -22,23 +23,23 @@ use super::window::PendingRecord;
 use crate::codec;
 use crate::rocks;
 
-/// Records are written in batches of about this size, so that the bodies that they copy are never all in memory at
-/// once.
+/// Records are written in batches of about this size, so that the bodies that they copy are never
+/// all in memory at once.
 const BATCH_BYTES: usize = 1024 * 1024;
 
-/// How many windows history reads may add to the queue beyond its normal limit. Without a bound, they would defeat the
-/// backpressure on `apply`.
+/// How many windows history reads may add to the queue beyond its normal limit. Without a bound,
+/// they would defeat the backpressure on `apply`.
 const READ_WINDOWS_MAX: usize = 8;
 
 impl Generation {
-    /// Writes history records, before their window is written. If a crash preserves only the records, replaying the log
-    /// writes the same ones again.
+    /// Writes history records, before their window is written. If a crash preserves only the
+    /// records, replaying the log writes the same ones again.
     pub(super) fn write_records(&self, records: &[PendingRecord]) -> io::Result<()> {
         if records.is_empty() {
             return Ok(());
         }
-        // Earlier releases treat an unknown column family as damage. It is therefore created only with the first
-        // record, which requires feature level 3.
+        // Earlier releases treat an unknown column family as damage. It is therefore created only
+        // with the first record, which requires feature level 3.
         if self.db.cf_handle(HISTORY_CF).is_none() {
             let _family_list = self.family_list_lock.write();
             let created = self.db.create_cf(HISTORY_CF, &self.history_options);
@@ -83,8 +84,8 @@ impl Generation {
         }
     }
 
-    /// Deletes the history segments that are newer than the stored state, because their records were flushed without
-    /// their window. Replaying the log recreates those that are still needed.
+    /// Deletes the history segments that are newer than the stored state, because their records
+    /// were flushed without their window. Replaying the log recreates those that are still needed.
     pub(super) fn delete_history_ahead_of_state(&self) -> io::Result<()> {
         let Some(family) = self.db.cf_handle(HISTORY_CF) else {
             return Ok(());
@@ -119,11 +120,11 @@ impl Generation {
 pub(super) struct StoredHistory {
     context: Arc<StateContext>,
     generation: Arc<Generation>,
-    /// The applied index of the last queued window that has records, and the install count. A scan first waits until
-    /// that window is written.
+    /// The applied index of the last queued window that has records, and the install count. A scan
+    /// first waits until that window is written.
     pending_window: Option<(u64, u64)>,
-    /// The open window has records but could not be closed, because the queue is full. A scan would miss them, so it
-    /// fails.
+    /// The open window has records but could not be closed, because the queue is full. A scan would
+    /// miss them, so it fails.
     is_incomplete: bool,
 }
 
@@ -132,7 +133,8 @@ impl StoredHistory {
         let mut dirty = context.dirty.lock();
         let has_capacity = context.queue.lock().windows.len()
             < context.options.queued_windows_max + READ_WINDOWS_MAX;
-        // Only an entry normally closes a window, so on an idle cluster these records would never be written.
+        // Only an entry normally closes a window, so on an idle cluster these records would never
+        // be written.
         if dirty.has_records() && has_capacity {
             context.close_window(&mut dirty, machine, &[]);
         }

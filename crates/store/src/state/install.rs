@@ -1,9 +1,9 @@
 //! Replaces the stored state with a snapshot from the leader.
 //!
-//! An install first creates and loads the new generation, so a bad snapshot leaves the old state intact. It then
-//! increments the *install count*, discards the unwritten windows, stops the old threads, and replaces `CURRENT`
-//! (design 10.5). A build, backup or history read that was waiting for an old window notices the new install count and
-//! stops waiting.
+//! An install first creates and loads the new generation, so a bad snapshot leaves the old state
+//! intact. It then increments the *install count*, discards the unwritten windows, stops the old
+//! threads, and replaces `CURRENT` (design 10.5). A build, backup or history read that was waiting
+//! for an old window notices the new install count and stops waiting.
 //!
 //! Lock order: the mutex of the threads, the snapshot build lock, `dirty`, then `queue`.
 
@@ -26,8 +26,9 @@ use crate::data_dir;
 use crate::snapshot::{IncomingSnapshot, StagedSnapshot};
 
 impl StateContext {
-    /// Replaces the state with a received snapshot, and returns the new state machine (design 10.5). `apply` does not
-    /// run meanwhile. The new generation is opened and loaded before the old one is touched.
+    /// Replaces the state with a received snapshot, and returns the new state machine
+    /// (design 10.5). `apply` does not run meanwhile. The new generation is opened and loaded
+    /// before the old one is touched.
     pub(super) fn install(
         self: &Arc<Self>,
         incoming: IncomingSnapshot,
@@ -70,8 +71,8 @@ impl StateContext {
         Ok(loaded)
     }
 
-    /// Makes `generation` the current state, and `staged`, from which it was created, the current snapshot. After an
-    /// error neither state is usable, so the caller must stop the store.
+    /// Makes `generation` the current state, and `staged`, from which it was created, the current
+    /// snapshot. After an error neither state is usable, so the caller must stop the store.
     fn switch_generation(
         self: &Arc<Self>,
         staged: StagedSnapshot,
@@ -90,10 +91,11 @@ impl StateContext {
             queue.windows.clear();
             self.queue_changed.notify_all();
         }
-        // A build of the old state that is still running sees the new install count and discards its result.
+        // A build of the old state that is still running sees the new install count and discards
+        // its result.
         let _build_guard = self.snapshots.lock_builds();
-        // Dropping the threads waits for a write or flush in progress. After that, nothing writes to the old
-        // generation.
+        // Dropping the threads waits for a write or flush in progress. After that, nothing writes
+        // to the old generation.
         threads.take();
         current.write(&self.state_dir)?;
         *self.generation.write() = generation.clone();

@@ -17,7 +17,8 @@ use crate::rocks;
 /// The maximum number of open files for a database that is only inspected, such as a snapshot.
 const READ_ONLY_OPEN_FILES_MAX: i32 = 64;
 
-/// Checks that the state in the directory `path` can be loaded, without modifying it. Bodies and history are not read.
+/// Checks that the state in the directory `path` can be loaded, without modifying it. Bodies and
+/// history are not read.
 ///
 /// # Errors
 ///
@@ -26,8 +27,8 @@ pub(crate) fn verify_state(path: &Path) -> io::Result<()> {
     load_state(&open_read_only(path)?).map(drop)
 }
 
-/// Reads every value of the state in the directory `path`, including bodies and history, so that RocksDB verifies their
-/// checksums. Unlike [`verify_state`], it needs no memory for the state.
+/// Reads every value of the state in the directory `path`, including bodies and history, so that
+/// RocksDB verifies their checksums. Unlike [`verify_state`], it needs no memory for the state.
 ///
 /// # Errors
 ///
@@ -60,7 +61,8 @@ pub(crate) fn verify_state_and_inspect<T>(
     Ok(inspect())
 }
 
-/// Returns the applied position and the membership of the state in the directory `path`, without modifying it.
+/// Returns the applied position and the membership of the state in the directory `path`, without
+/// modifying it.
 ///
 /// # Errors
 ///
@@ -78,7 +80,8 @@ fn open_read_only(path: &Path) -> io::Result<DB> {
 
 fn read_only_options() -> Options {
     let (mut db_options, _) = rocks::instance_options();
-    // By default RocksDB opens all tables at once, and a large state would exceed the process's limit of open files.
+    // By default RocksDB opens all tables at once, and a large state would exceed the process's
+    // limit of open files.
     db_options.set_max_open_files(READ_ONLY_OPEN_FILES_MAX);
     db_options
 }
@@ -96,7 +99,8 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
     let meta = &rocks::family(db, META_CF)?;
     if let Some(row) = db.get_cf(meta, META_ROW_KEY).map_err(rocks::io_error)? {
         let row = decode_row(&row).map_err(codec::invalid_data)?;
-        // Check the level first, because the digest of a newer level would differ and look like damage.
+        // Check the level first, because the digest of a newer level would differ and look like
+        // damage.
         if let Row::Meta(meta) = &row {
             UnsupportedLevelError::check(meta.feature_level)?;
         }
@@ -115,7 +119,8 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
             let (_, row) = item.map_err(rocks::io_error)?;
             decode_row(&row).map_err(codec::invalid_data)
         }));
-    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is checked afterwards.
+    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is
+    // checked afterwards.
     let mut first_error = None;
     let machine =
         Machine::load(rows.map_while(|row| row.map_err(|error| first_error = Some(error)).ok()));

@@ -1,14 +1,15 @@
 //! Finds job bodies for replies, and keeps them readable until they are sent.
 //!
-//! The state machine holds no bodies. A new body is first in the dirty set, then in a queued window, and finally in
-//! RocksDB and, for a while, in the body cache.
+//! The state machine holds no bodies. A new body is first in the dirty set, then in a queued
+//! window, and finally in RocksDB and, for a while, in the body cache.
 //!
-//! A reply *pins* its body, because the client may read slowly and the job may be deleted meanwhile (design 10.6).
-//! There are two kinds of pin:
+//! A reply *pins* its body, because the client may read slowly and the job may be deleted meanwhile
+//! (design 10.6). There are two kinds of pin:
 //!
-//! - A [`MemoryPin`] holds the bytes. It is used if the body is not written yet, or is small and cached.
-//! - A [`DiskPin`] only increments a count in `PinCounts`, which postpones the deletion of the body from RocksDB. The
-//!   body is read when it is needed.
+//! - A [`MemoryPin`] holds the bytes. It is used if the body is not written yet, or is small and
+//!   cached.
+//! - A [`DiskPin`] only increments a count in `PinCounts`, which postpones the deletion of the body
+//!   from RocksDB. The body is read when it is needed.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use super::context::{StateContext, is_replacing};
 use super::generation::Generation;
 use super::history::StoredHistory;
 
-/// A cached body up to this size is pinned in memory, which is cheaper than postponing its deletion from RocksDB.
+/// A cached body up to this size is pinned in memory, which is cheaper than postponing its deletion
+/// from RocksDB.
 const MEMORY_PIN_BYTES_MAX: usize = 4 * 1024;
 
 /// Gives the node access to the bodies and the message history of the stored state.
@@ -48,7 +50,8 @@ impl BodyStore for RocksBodies {
             bytes,
             gauge: metrics.pinned_bytes.clone(),
         };
-        // Read this before looking for the body, so that an install that starts afterwards is detected.
+        // Read this before looking for the body, so that an install that starts afterwards is
+        // detected.
         let install_phase = self.context.install_phase.load(Ordering::SeqCst);
         let unwritten = self.context.unwritten_body(job);
         let cached = match unwritten {
@@ -58,8 +61,8 @@ impl BodyStore for RocksBodies {
         if unwritten.is_some() || cached.is_some() {
             metrics.body_hits.inc();
         }
-        // A cached body is also in RocksDB. A large one is pinned there, so that a client that does not read cannot
-        // keep it in memory after its eviction.
+        // A cached body is also in RocksDB. A large one is pinned there, so that a client that does
+        // not read cannot keep it in memory after its eviction.
         let cached = cached.filter(|body| body.len() <= MEMORY_PIN_BYTES_MAX);
         match unwritten.or(cached) {
             Some(body) => PinnedBody::from_source(
@@ -119,7 +122,8 @@ impl BodySource for MemoryPin {
 struct DiskPin {
     job: JobId,
     context: Arc<StateContext>,
-    /// The generation that was current when the body was pinned. Holding it keeps its files if a snapshot replaces it.
+    /// The generation that was current when the body was pinned. Holding it keeps its files if a
+    /// snapshot replaces it.
     generation: Arc<Generation>,
     /// The value of [`StateContext::install_phase`] when the body was pinned.
     install_phase: u64,
@@ -128,8 +132,8 @@ struct DiskPin {
 }
 
 impl DiskPin {
-    /// Whether a snapshot was installed while the body was pinned, or just before. The state machine that named the job
-    /// may then not match `generation`, so a missing body is not damage.
+    /// Whether a snapshot was installed while the body was pinned, or just before. The state
+    /// machine that named the job may then not match `generation`, so a missing body is not damage.
     fn was_replaced(&self) -> bool {
         is_replacing(self.install_phase)
             || self.context.install_phase.load(Ordering::SeqCst) != self.install_phase

@@ -13,8 +13,8 @@ use super::schema::{
 use crate::codec;
 use crate::rocks;
 
-/// The stored state at one applied index, backed by a RocksDB snapshot. Later writes are not visible, and data that is
-/// deleted later stays on disk until the view is dropped.
+/// The stored state at one applied index, backed by a RocksDB snapshot. Later writes are not
+/// visible, and data that is deleted later stays on disk until the view is dropped.
 pub(super) struct ReadView<'a> {
     db: &'a DB,
     db_snapshot: Snapshot<'a>,
@@ -56,8 +56,8 @@ impl<'a> ReadView<'a> {
         row.ok_or_else(|| codec::invalid_data("the state has no counters"))
     }
 
-    /// Returns all encoded rows except the meta row, including kinds that this version does not know. The jobs come
-    /// last, and only they have a body.
+    /// Returns all encoded rows except the meta row, including kinds that this version does not
+    /// know. The jobs come last, and only they have a body.
     pub(super) fn rows(
         &self,
     ) -> io::Result<impl Iterator<Item = io::Result<(Bytes, Option<Bytes>)>> + use<'_, 'a>> {
@@ -85,7 +85,8 @@ impl<'a> ReadView<'a> {
     }
 }
 
-/// Joins jobs with their bodies. Both column families use the job ID as the key, so one pass over each is enough.
+/// Joins jobs with their bodies. Both column families use the job ID as the key, so one pass over
+/// each is enough.
 struct JobsWithBodies<'a> {
     jobs: DBIterator<'a>,
     bodies: Peekable<DBIterator<'a>>,

@@ -1,7 +1,8 @@
-//! The RocksDB schema: column families, keys and options. All names and key encodings are part of the disk format.
+//! The RocksDB schema: column families, keys and options. All names and key encodings are part of
+//! the disk format.
 //!
-//! Each row of the state machine is one key with a protobuf value. Bodies are stored separately under their job's ID,
-//! so a change to a job does not rewrite its body.
+//! Each row of the state machine is one key with a protobuf value. Bodies are stored separately
+//! under their job's ID, so a change to a job does not rewrite its body.
 
 use std::ops::Range;
 
@@ -12,18 +13,21 @@ use trellis_types::{JobId, SessionKey};
 
 use crate::options::StateOptions;
 
-/// The applied position, the membership, the digest, the state machine's meta row, and the markers of orphaned bodies.
+/// The applied position, the membership, the digest, the state machine's meta row, and the markers
+/// of orphaned bodies.
 pub(super) const META_CF: &str = "meta";
 pub(super) const TUBES_CF: &str = "tubes";
 pub(super) const JOBS_CF: &str = "jobs";
 pub(super) const BODIES_CF: &str = "bodies";
 pub(super) const INCARNATIONS_CF: &str = "origins";
 pub(super) const BLOCKED_RESERVES_CF: &str = "waits";
-/// The rows of managed queues, and other rows that were added after feature level 1. They use RocksDB's default family,
-/// which every version has. During an upgrade, an older node could not open a snapshot with a new family (design 16.7).
+/// The rows of managed queues, and other rows that were added after feature level 1. They use
+/// RocksDB's default family, which every version has. During an upgrade, an older node could not
+/// open a snapshot with a new family (design 16.7).
 pub(super) const QUEUES_CF: &str = "default";
 
-/// The message history. This family exists only once a record has been written, and is not in [`FAMILIES`].
+/// The message history. This family exists only once a record has been written, and is not in
+/// [`FAMILIES`].
 pub(super) const HISTORY_CF: &str = "archive";
 
 pub(super) const FAMILIES: [&str; 7] = [
@@ -51,8 +55,8 @@ pub(super) const MEMBERSHIP_KEY: &[u8] = b"membership";
 
 pub(super) const META_ROW_KEY: &[u8] = b"machine";
 
-/// The key of the state machine's digest at the applied index, which is verified on loading. Checksums alone cannot
-/// detect a write that the disk lost or misdirected (fault 36).
+/// The key of the state machine's digest at the applied index, which is verified on loading.
+/// Checksums alone cannot detect a write that the disk lost or misdirected (fault 36).
 pub(super) const DIGEST_KEY: &[u8] = b"digest";
 
 /// The key prefix of the markers for bodies whose job is deleted, but which may still be pinned.
@@ -107,7 +111,8 @@ pub(super) fn locate_row(key: Key) -> (&'static str, DbKey) {
             ];
             (BLOCKED_RESERVES_CF, DbKey::numbers(&parts))
         }
-        // In the shared family, the first number identifies the kind of row. These numbers must never change.
+        // In the shared family, the first number identifies the kind of row. These numbers must
+        // never change.
         Key::Queue(tube) => (QUEUES_CF, DbKey::numbers(&[1, tube.0])),
         Key::Counters(tube) => (QUEUES_CF, DbKey::numbers(&[2, tube.0])),
         Key::TimeSeries(tube, resolution) => {
@@ -142,8 +147,9 @@ pub(super) fn orphan_key(job: JobId) -> Vec<u8> {
     [ORPHAN_PREFIX, &job.0.to_be_bytes()].concat()
 }
 
-/// The format of RocksDB's table files. Snapshots send these files to other nodes, and a node reports a format that it
-/// cannot read as damage. Changing it therefore needs a feature level, and must not follow from a RocksDB upgrade.
+/// The format of RocksDB's table files. Snapshots send these files to other nodes, and a node
+/// reports a format that it cannot read as damage. Changing it therefore needs a feature level, and
+/// must not follow from a RocksDB upgrade.
 const TABLE_FORMAT: i32 = 7;
 
 fn table_options() -> BlockBasedOptions {
@@ -176,8 +182,8 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
             family.set_min_blob_size(options.blob_bytes_min);
             family.set_blob_compression_type(DBCompressionType::Lz4);
             family.set_enable_blob_gc(true);
-            // At first, a blob file is deleted only when all its bodies are. `Generation::update_blob_gc` raises this
-            // value when there is much garbage.
+            // At first, a blob file is deleted only when all its bodies are.
+            // `Generation::update_blob_gc` raises this value when there is much garbage.
             family.set_blob_gc_age_cutoff(0.0);
         }
         ColumnFamilyDescriptor::new(name, family)
@@ -185,8 +191,8 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
     FAMILIES.into_iter().map(family).collect()
 }
 
-/// Returns the options of the history family, which is written once and rarely read. Large blocks and the lack of
-/// filters keep its indexes, which stay in memory, small.
+/// Returns the options of the history family, which is written once and rarely read. Large blocks
+/// and the lack of filters keep its indexes, which stay in memory, small.
 pub(super) fn history_options(options: &StateOptions) -> Options {
     let mut table = table_options();
     table.disable_cache();
@@ -202,8 +208,8 @@ pub(super) fn history_options(options: &StateOptions) -> Options {
     family
 }
 
-/// Appends the encoded row for `key` to `buffer`, and returns its range there. Returns `None` if the state machine has
-/// no such row.
+/// Appends the encoded row for `key` to `buffer`, and returns its range there. Returns `None` if
+/// the state machine has no such row.
 pub(super) fn encode_row_into(
     machine: &Machine,
     key: Key,

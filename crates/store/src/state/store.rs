@@ -1,5 +1,5 @@
-//! Opens the stored state, and implements the `StateStore` trait through which consensus records entries and handles
-//! snapshots.
+//! Opens the stored state, and implements the `StateStore` trait through which consensus records
+//! entries and handles snapshots.
 
 use std::any::Any;
 use std::fs;
@@ -37,15 +37,16 @@ use crate::options::StateOptions;
 use crate::snapshot::{IncomingSnapshot, SnapshotDir};
 use crate::watermarks::Watermarks;
 
-/// The space that must remain free after a snapshot is received, because the log keeps growing meanwhile. Small volumes
-/// use 1/64 of their size instead.
+/// The space that must remain free after a snapshot is received, because the log keeps growing
+/// meanwhile. Small volumes use 1/64 of their size instead.
 const SNAPSHOT_HEADROOM_BYTES: u64 = 16 * 1024 * 1024;
 
-/// The nice value of the thread that builds a snapshot, so that it yields the CPU to the threads that serve clients.
+/// The nice value of the thread that builds a snapshot, so that it yields the CPU to the threads
+/// that serve clients.
 const SNAPSHOT_NICE: i32 = 10;
 
-/// The state machine's copy in RocksDB. Changes are collected into windows and written in the background, so `apply`
-/// normally waits for the disk only when too many windows are unwritten.
+/// The state machine's copy in RocksDB. Changes are collected into windows and written in the
+/// background, so `apply` normally waits for the disk only when too many windows are unwritten.
 pub struct RocksStateStore {
     pub(super) context: Arc<StateContext>,
     /// The writer and the flusher of the current generation. An install replaces them.
@@ -53,8 +54,8 @@ pub struct RocksStateStore {
 }
 
 impl RocksStateStore {
-    /// Opens the state in `dir` and the snapshots in `snapshots`, and removes what a crash left unfinished. `purged` is
-    /// the log's purge point.
+    /// Opens the state in `dir` and the snapshots in `snapshots`, and removes what a crash left
+    /// unfinished. `purged` is the log's purge point.
     ///
     /// # Errors
     ///
@@ -71,7 +72,8 @@ impl RocksStateStore {
         fs::create_dir_all(dir)?;
         let current = match CurrentFile::read(dir)? {
             Some(current) => current,
-            // `CURRENT` is written before the first generation is created, so it must exist if anything else does.
+            // `CURRENT` is written before the first generation is created, so it must exist if
+            // anything else does.
             None if !is_uninitialized(dir)? => {
                 return Err(codec::invalid_data("CURRENT is missing"));
             }
@@ -93,8 +95,8 @@ impl RocksStateStore {
             Generation::open(&current.generation_path(dir), current.generation, &options)?;
         let (applied, membership) = generation.position()?;
         let persisted = generation.persisted_ids()?;
-        // The log is purged up to this index, or is about to be, so a follower could not continue from an older
-        // snapshot.
+        // The log is purged up to this index, or is about to be, so a follower could not continue
+        // from an older snapshot.
         let min_snapshot_index = purged.max(current.installed_index);
         let snapshots = SnapshotDir::open(snapshots, min_snapshot_index, failure.clone())?;
         // `CURRENT` is already durable, but the directories that were just created are not.
@@ -155,8 +157,8 @@ impl RocksStateStore {
         })
     }
 
-    /// Returns the applied index up to which the state is known to be flushed. A restart replays the log from there at
-    /// the earliest.
+    /// Returns the applied index up to which the state is known to be flushed. A restart replays
+    /// the log from there at the earliest.
     pub fn durable_index(&self) -> Option<u64> {
         self.context.queue.lock().durable_index
     }
@@ -166,7 +168,8 @@ impl RocksStateStore {
         self.context.queue.lock().written_index
     }
 
-    /// Returns how long ago the oldest unwritten window was closed, or `None` if all closed windows are written.
+    /// Returns how long ago the oldest unwritten window was closed, or `None` if all closed windows
+    /// are written.
     pub fn oldest_window_age(&self) -> Option<Duration> {
         let queue = self.context.queue.lock();
         queue
@@ -185,8 +188,9 @@ impl RocksStateStore {
         self.context.generation().bytes()
     }
 
-    /// Estimates the additional disk space that the data already in the store will need. This covers the unflushed
-    /// windows, and the output that a compaction writes before it deletes its input.
+    /// Estimates the additional disk space that the data already in the store will need. This
+    /// covers the unflushed windows, and the output that a compaction writes before it deletes its
+    /// input.
     pub fn pending_disk_bytes(&self) -> u64 {
         let unflushed = {
             let queue = self.context.queue.lock();
@@ -197,11 +201,12 @@ impl RocksStateStore {
         unflushed + self.context.generation().table_bytes().min(compaction_max)
     }
 
-    /// Returns the space of deleted jobs to the file system, and blocks until that is done. This is for a node that is
-    /// low on disk space.
+    /// Returns the space of deleted jobs to the file system, and blocks until that is done. This is
+    /// for a node that is low on disk space.
     pub fn compact(&self) -> io::Result<()> {
-        // The current snapshot has hard links to files that the state no longer uses. Rebuilding it first frees space
-        // for the compaction, and rebuilding it again releases the files that the compaction replaced.
+        // The current snapshot has hard links to files that the state no longer uses. Rebuilding it
+        // first frees space for the compaction, and rebuilding it again releases the files that the
+        // compaction replaced.
         self.context.rebuild_snapshot()?;
         self.context.generation().compact()?;
         self.context.rebuild_snapshot()
@@ -327,7 +332,8 @@ impl StateStore for RocksStateStore {
         context.failure.check()?;
         let (position, install_count) = context.close_pending_window(machine)?;
         Ok(async move {
-            // The build gets its own thread, because an unprivileged thread cannot raise its priority again.
+            // The build gets its own thread, because an unprivileged thread cannot raise its
+            // priority again.
             let (sender, built) = oneshot::channel();
             std::thread::Builder::new()
                 .name("snapshot".into())
@@ -335,7 +341,8 @@ impl StateStore for RocksStateStore {
                     // If the priority cannot be lowered, the snapshot is built anyway.
                     let _ = rustix::process::nice(SNAPSHOT_NICE);
                     let built = context.build_snapshot(position, install_count);
-                    // Release the database before replying, because the caller may then close and reopen the directory.
+                    // Release the database before replying, because the caller may then close and
+                    // reopen the directory.
                     drop(context);
                     // The caller may have stopped waiting.
                     let _ = sender.send(built);
@@ -389,8 +396,8 @@ impl StateStore for RocksStateStore {
         .boxed()
     }
 
-    /// Does nothing, because the log updates the watermarks directly, including on truncation. An index that arrives
-    /// here may be out of date.
+    /// Does nothing, because the log updates the watermarks directly, including on truncation. An
+    /// index that arrives here may be out of date.
     fn log_flushed(&self, _: u64) {}
 
     fn needs_log_progress(&self) -> bool {
@@ -404,8 +411,8 @@ impl StateStore for RocksStateStore {
     }
 }
 
-/// Whether no state was ever created in `dir`. An interrupted first start may have left a partial `CURRENT.new`, which
-/// is simply overwritten.
+/// Whether no state was ever created in `dir`. An interrupted first start may have left a partial
+/// `CURRENT.new`, which is simply overwritten.
 fn is_uninitialized(dir: &Path) -> io::Result<bool> {
     for item in fs::read_dir(dir)? {
         if item?.file_name() != CurrentFile::TEMP_NAME {
@@ -415,8 +422,8 @@ fn is_uninitialized(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Removes the generations that `CURRENT` does not name. A crash leaves the new one of an unfinished install, or the
-/// old one of a finished install.
+/// Removes the generations that `CURRENT` does not name. A crash leaves the new one of an
+/// unfinished install, or the old one of a finished install.
 fn remove_other_generations(dir: &Path, current: CurrentFile) -> io::Result<()> {
     for item in fs::read_dir(dir)? {
         let item = item?;

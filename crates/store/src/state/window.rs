@@ -8,26 +8,28 @@ use trellis_queue::Key;
 use trellis_queue::managed::SegmentRecord;
 use trellis_types::JobId;
 
-/// All changes between two applied indexes, with the rows as they are at the later one. Apart from its history records,
-/// a window is written as one atomic batch (design 10.1).
+/// All changes between two applied indexes, with the rows as they are at the later one. Apart from
+/// its history records, a window is written as one atomic batch (design 10.1).
 pub(crate) struct WriteWindow {
     /// The position of the stored state once this window is written.
     pub(crate) applied: Position,
     pub(crate) membership: Membership,
     /// The state machine's digest at `applied`.
     pub(crate) digest: u64,
-    /// The changed keys, unsorted, each with the range of its row in `encoded_rows`. `None` deletes the row.
+    /// The changed keys, unsorted, each with the range of its row in `encoded_rows`. `None` deletes
+    /// the row.
     pub(crate) rows: Vec<(Key, Option<Range<usize>>)>,
     pub(crate) encoded_rows: Vec<u8>,
-    /// The non-empty bodies of the jobs that were created in this window, sorted by ID. Readers find them here until
-    /// the window is written.
+    /// The non-empty bodies of the jobs that were created in this window, sorted by ID. Readers
+    /// find them here until the window is written.
     pub(crate) bodies: Vec<(JobId, Bytes)>,
     /// The jobs whose bodies this window deletes.
     pub(crate) deleted_bodies: Vec<JobId>,
-    /// The deleted jobs whose bodies may still be read. Each gets an orphan marker, so that a restart can delete the
-    /// body.
+    /// The deleted jobs whose bodies may still be read. Each gets an orphan marker, so that a
+    /// restart can delete the body.
     pub(crate) new_orphans: Vec<JobId>,
-    /// The orphans of earlier windows whose markers this window deletes. They are also in `deleted_bodies`.
+    /// The orphans of earlier windows whose markers this window deletes. They are also in
+    /// `deleted_bodies`.
     pub(crate) deleted_orphans: Vec<JobId>,
     /// The history records, in the order in which they were emitted.
     pub(crate) records: Vec<PendingRecord>,
@@ -58,7 +60,8 @@ impl WriteWindow {
         Some(&self.bodies[position.ok()?].1)
     }
 
-    /// Returns the number of rows, bodies, markers and history records that the window puts or deletes.
+    /// Returns the number of rows, bodies, markers and history records that the window puts or
+    /// deletes.
     pub(crate) fn operation_count(&self) -> usize {
         self.rows.len()
             + self.bodies.len()
@@ -72,8 +75,8 @@ impl WriteWindow {
 /// A history record that has not been written yet.
 pub(crate) struct PendingRecord {
     pub(super) segment_record: Box<SegmentRecord>,
-    /// The body to store with the record, if it was in memory. Otherwise the writer reads it from RocksDB, where it
-    /// remains at least until this record's window is written.
+    /// The body to store with the record, if it was in memory. Otherwise the writer reads it from
+    /// RocksDB, where it remains at least until this record's window is written.
     pub(super) body: Option<Bytes>,
 }
 

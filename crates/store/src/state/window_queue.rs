@@ -18,8 +18,8 @@ pub(super) struct WindowQueue {
     /// The size of the windows that were written since the last flush started.
     pub(super) unflushed_bytes: u64,
     pub(super) flush_requested: bool,
-    /// The number of snapshots installed since the store was opened. Work that started at a lower count refers to a
-    /// state that no longer exists.
+    /// The number of snapshots installed since the store was opened. Work that started at a lower
+    /// count refers to a state that no longer exists.
     pub(super) install_count: u64,
     /// A snapshot is being installed, and is not the current snapshot yet.
     pub(super) installing: bool,

@@ -1,8 +1,9 @@
 //! The two background threads of a generation.
 //!
-//! The *writer* takes closed windows in order, waits until the log is synced up to each, and writes it to RocksDB's
-//! memtables. The *flusher* makes the written windows durable on request. They are separate so that a flush, which can
-//! take half a second, does not delay the windows. An error in either stops the store.
+//! The *writer* takes closed windows in order, waits until the log is synced up to each, and writes
+//! it to RocksDB's memtables. The *flusher* makes the written windows durable on request. They are
+//! separate so that a flush, which can take half a second, does not delay the windows. An error in
+//! either stops the store.
 
 use std::io;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use std::time::Instant;
 use super::context::StateContext;
 use super::generation::Generation;
 
-/// The nice value of both threads, so that they yield the CPU to the threads that serve clients. `apply` waits for them
-/// only when the window queue and the open window are both full.
+/// The nice value of both threads, so that they yield the CPU to the threads that serve clients.
+/// `apply` waits for them only when the window queue and the open window are both full.
 const WRITER_NICE: i32 = 5;
 
 /// Owns the writer and the flusher of one generation.
@@ -84,7 +85,8 @@ impl ThreadContext {
 fn write_windows(thread: &ThreadContext) {
     let context = &thread.context;
     while let Some(window) = context.next_window(|| thread.should_stop()) {
-        // Wait for the log first. Otherwise a power failure could leave the state ahead of its own log (design 10.2).
+        // Wait for the log first. Otherwise a power failure could leave the state ahead of its own
+        // log (design 10.2).
         if !context
             .watermarks
             .wait_synced(window.applied.index, || thread.should_stop())

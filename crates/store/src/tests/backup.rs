@@ -12,7 +12,8 @@ use crate::{
     load_backup, restore,
 };
 
-/// Returns a node with ready, reserved, delayed and buried jobs, whose bodies range from empty to large.
+/// Returns a node with ready, reserved, delayed and buried jobs, whose bodies range from empty to
+/// large.
 fn populated_replica(dir: &TestDir) -> Replica {
     let mut node = Replica::new(dir);
     for number in 0..40_usize {

@@ -270,8 +270,8 @@ async fn a_node_that_needs_purged_entries_gets_a_snapshot_and_keeps_it() {
     }
 }
 
-/// Fault 39: the leader cannot read the old entries that a lagging follower needs. It must stop instead of skipping
-/// them, and the follower gets them from the next leader.
+/// Fault 39: the leader cannot read the old entries that a lagging follower needs. It must stop
+/// instead of skipping them, and the follower gets them from the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_cannot_read_its_log_stops_and_another_serves_the_lagging_follower() {
     // The default hook would end the test process along with the failed node.
@@ -293,8 +293,8 @@ async fn a_leader_that_cannot_read_its_log_stops_and_another_serves_the_lagging_
         let node = &cluster.nodes[&leader];
         let has_stopped = eventually("stop of the leader", || match &node.dir.failures()[..] {
             [one] if one.contains("cannot read") => Ok(true),
-            // On a busy machine, another node may have become leader, so this disk is never read. The loop then tries
-            // again.
+            // On a busy machine, another node may have become leader, so this disk is never read.
+            // The loop then tries again.
             [] if node.consensus.role().borrow().leader_term().is_none() => Ok(false),
             other => Err(format!("{other:?}")),
         });

@@ -9,8 +9,8 @@ use super::replica::*;
 use super::*;
 use crate::{Quarantine, QuarantineKind, rebuild};
 
-/// Returns the crash image of a node with every kind of file: tables, blob files, a snapshot, and a log that extends
-/// beyond the stored state.
+/// Returns the crash image of a node with every kind of file: tables, blob files, a snapshot, and a
+/// log that extends beyond the stored state.
 fn populated_dir() -> TestDir {
     let dir = TestDir::with(|options| {
         options.state.window_duration = Duration::ZERO;
@@ -127,8 +127,8 @@ fn file_kind(path: &Path) -> String {
     format!("{part}/{kind}")
 }
 
-/// Faults 33 to 35 and 38, for every kind of file. After a bit flip, the node either has exactly the same data, or
-/// fails and cannot be opened again.
+/// Faults 33 to 35 and 38, for every kind of file. After a bit flip, the node either has exactly
+/// the same data, or fails and cannot be opened again.
 #[test]
 fn one_flipped_bit_anywhere_is_harmless_or_detected() {
     let rounds: u64 = std::env::var("TRELLIS_ROUNDS").map_or(3, |text| text.parse().unwrap());
@@ -264,7 +264,8 @@ fn a_diverged_directory_opens_and_reports_the_reason() {
     assert_eq!(dir.open().quarantine_reason.as_deref(), Some(reason));
 }
 
-/// Fault 36: all checksums are valid, but the rows do not match the stored digest, as after a lost write.
+/// Fault 36: all checksums are valid, but the rows do not match the stored digest, as after a lost
+/// write.
 #[test]
 fn a_state_with_a_wrong_digest_is_rejected() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);

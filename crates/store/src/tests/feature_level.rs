@@ -1,5 +1,5 @@
-//! Tests that a directory's format follows the feature level of its state, so that an older binary rejects exactly the
-//! directories that it would misread.
+//! Tests that a directory's format follows the feature level of its state, so that an older binary
+//! rejects exactly the directories that it would misread.
 
 use trellis_consensus::UnsupportedLevelError;
 use trellis_queue::{EntryContent, FEATURE_LEVEL, LeaderCommand, Setting};

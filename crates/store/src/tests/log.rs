@@ -177,8 +177,8 @@ async fn a_truncation_is_on_disk_before_it_returns() {
     assert_eq!(last[0].position(), newer);
 }
 
-/// A majority of other nodes can commit entries before this node has synced them. openraft cannot start from a commit
-/// position beyond its log.
+/// A majority of other nodes can commit entries before this node has synced them. openraft cannot
+/// start from a commit position beyond its log.
 #[tokio::test]
 async fn the_stored_commit_position_never_exceeds_the_synced_log() {
     let dir = TestDir::with(|options| options.log.batch_bytes = 1);
@@ -195,7 +195,8 @@ async fn the_stored_commit_position_never_exceeds_the_synced_log() {
             .unwrap();
     }
     store.log.save_committed(Some(log_id(8))).await.unwrap();
-    // The write of entry 5 may have started before the commit position was saved, so check the write of entry 6.
+    // The write of entry 5 may have started before the commit position was saved, so check the
+    // write of entry 6.
     disk.hang_after(2);
     eventually(
         || store.log.synced_index(),
@@ -301,7 +302,8 @@ async fn a_failed_sync_stops_the_node_once_and_nothing_is_acknowledged_after_it(
     assert!(failures[0].contains("the disk is on fire"), "{failures:?}");
 }
 
-/// Fault 27: the kernel may have dropped the data that it could not write, so a successful retry would prove nothing.
+/// Fault 27: the kernel may have dropped the data that it could not write, so a successful retry
+/// would prove nothing.
 #[tokio::test]
 async fn a_failed_write_is_not_retried() {
     let dir = TestDir::new();
@@ -401,7 +403,8 @@ fn entry_with_marker(index: u64, marker: &str) -> Entry {
     openraft::entry::RaftEntry::new_normal(log_id(index), payload)
 }
 
-/// Fault 33: the entries after the damage were acknowledged, so it must not be treated as a torn write.
+/// Fault 33: the entries after the damage were acknowledged, so it must not be treated as a torn
+/// write.
 #[tokio::test]
 async fn a_flipped_bit_in_the_middle_of_the_log_is_refused() {
     let dir = TestDir::new();
@@ -448,7 +451,8 @@ async fn a_torn_write_loses_only_unacknowledged_entries() {
     }
 }
 
-/// The state is created after the log, so a node with a state but no log has lost data that it acknowledged.
+/// The state is created after the log, so a node with a state but no log has lost data that it
+/// acknowledged.
 #[test]
 fn a_missing_log_is_damage() {
     let dir = TestDir::new();

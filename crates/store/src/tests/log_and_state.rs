@@ -1,4 +1,5 @@
-//! Tests of the rules between the log and the stored state: purging, and the consistency checks at startup.
+//! Tests of the rules between the log and the stored state: purging, and the consistency checks at
+//! startup.
 
 use openraft::storage::RaftLogReader;
 use trellis_consensus::StateStore;
@@ -49,8 +50,8 @@ fn the_log_continues_after_a_purge_up_to_a_snapshot() {
     );
 }
 
-/// A snapshot also includes the windows that were written while it was built. The log must be allowed to purge those
-/// entries too, or a busy node would stop at its first purge.
+/// A snapshot also includes the windows that were written while it was built. The log must be
+/// allowed to purge those entries too, or a busy node would stop at its first purge.
 #[test]
 fn a_snapshot_built_under_load_lets_the_log_be_purged_up_to_it() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);
@@ -96,8 +97,8 @@ fn a_purge_beyond_the_durable_state_stops_the_node() {
     assert_eq!(dir.failures().len(), 1, "{:?}", dir.failures());
 }
 
-/// The state is never ahead of the synced log, so it reveals a log that has lost its end, for example through an old
-/// copy or a lost write.
+/// The state is never ahead of the synced log, so it reveals a log that has lost its end, for
+/// example through an old copy or a lost write.
 #[test]
 fn a_log_that_ends_before_the_state_is_refused() {
     let dir = TestDir::with(|options| options.state.window_duration = Duration::ZERO);
@@ -153,8 +154,8 @@ fn a_log_that_starts_after_the_state_is_rejected() {
     ));
 }
 
-/// An install replaces `CURRENT` before the log is purged, so after a crash between the two, the state is legitimately
-/// ahead of the log.
+/// An install replaces `CURRENT` before the log is purged, so after a crash between the two, the
+/// state is legitimately ahead of the log.
 #[test]
 fn a_crash_right_after_an_install_is_not_reported_as_damage() {
     let dirs =
@@ -201,7 +202,8 @@ fn purging_frees_disk_space() {
     let mut node = Replica::new(&dir);
     let log_entries: Vec<_> = (1..=300)
         .map(|index| {
-            // The log does not compress entries, but random data keeps the test independent of that.
+            // The log does not compress entries, but random data keeps the test independent of
+            // that.
             let noise: Vec<u8> = std::iter::repeat_with(rand::random).take(100_000).collect();
             let payload = Payload {
                 batches: vec![noise.into()],

@@ -34,7 +34,8 @@ use trellis_types::{NodeId, Timestamp};
 
 use crate::{LogEngine, LogOp, OpenError, OpenStore, Store, StoreOptions};
 
-/// A temporary data directory, with the options to open it and the failures that its store has reported.
+/// A temporary data directory, with the options to open it and the failures that its store has
+/// reported.
 struct TestDir {
     dir: tempfile::TempDir,
     options: StoreOptions,
@@ -92,8 +93,8 @@ impl TestDir {
         self.failures.lock().clone()
     }
 
-    /// Copies the directory as a killed process would leave it. Windows that are only in RocksDB's memtables are not in
-    /// the copy.
+    /// Copies the directory as a killed process would leave it. Windows that are only in RocksDB's
+    /// memtables are not in the copy.
     fn crash_image(&self) -> Self {
         let image = Self::with(|options| *options = self.options.clone());
         let image = Self {
@@ -104,8 +105,8 @@ impl TestDir {
             },
             ..image
         };
-        // A kill is instantaneous but a copy is not. Repeat the copy if the files changed meanwhile, for example
-        // through a compaction.
+        // A kill is instantaneous but a copy is not. Repeat the copy if the files changed
+        // meanwhile, for example through a compaction.
         for _ in 0..100 {
             let before = list_files(&self.path());
             let copied = copy_dir(&self.path(), &image.path());
@@ -137,7 +138,8 @@ fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns all files under `dir` with their lengths, sorted by path. Files that vanish meanwhile are skipped.
+/// Returns all files under `dir` with their lengths, sorted by path. Files that vanish meanwhile
+/// are skipped.
 fn list_files(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut files = Vec::new();
     for item in std::fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -200,8 +202,8 @@ fn eventually<T: std::fmt::Debug>(poll: impl Fn() -> T, is_done: impl Fn(&T) -> 
     }
 }
 
-/// Controls a [`FaultyEngine`]. Dropping it ends a hang, so that a failed test does not block while it closes the
-/// store.
+/// Controls a [`FaultyEngine`]. Dropping it ends a hang, so that a failed test does not block while
+/// it closes the store.
 struct FaultyDisk(Arc<FaultyEngine>);
 
 impl std::ops::Deref for FaultyDisk {
@@ -266,7 +268,8 @@ impl LogEngine for FaultyEngine {
     fn write(&self, ops: &[LogOp<'_>]) -> io::Result<()> {
         let mut remaining = self.writes_until_hang.lock();
         while *remaining == 0 {
-            // A failing test may wait for the writer before it ends the hang, so the hang needs a timeout.
+            // A failing test may wait for the writer before it ends the hang, so the hang needs a
+            // timeout.
             if self.changed.wait_for(&mut remaining, HANG_MAX).timed_out() {
                 *remaining = u64::MAX;
             }

@@ -10,8 +10,8 @@ use crate::log::SegmentLog;
 use crate::watermarks::Watermarks;
 use crate::{LogOptions, LogStore, RocksStateStore, StateOptions};
 
-/// Builds a log and a state that do not constrain each other. The suite creates situations that a node never does, such
-/// as a state without a log, or a log that starts at any index.
+/// Builds a log and a state that do not constrain each other. The suite creates situations that a
+/// node never does, such as a state without a log, or a log that starts at any index.
 struct UncoupledStoreBuilder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for UncoupledStoreBuilder {

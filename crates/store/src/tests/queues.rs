@@ -1,4 +1,5 @@
-//! Tests that the rows of managed queues survive a restart, and that those of short-lived messages are not written.
+//! Tests that the rows of managed queues survive a restart, and that those of short-lived messages
+//! are not written.
 
 use trellis_queue::{
     Command, EntryContent, LeaderCommand, Setting,
@@ -149,7 +150,8 @@ fn rows_of_short_lived_messages_are_not_written() {
     }
     node.write_all();
     let rows = node.store.state.metrics().rows.get() - before;
-    // The limit allows for the meta row, the incarnation, the tube and its counters. The deduplication record adds a
-    // deletion, because the store does not track whether it was written.
+    // The limit allows for the meta row, the incarnation, the tube and its counters. The
+    // deduplication record adds a deletion, because the store does not track whether it was
+    // written.
     assert!(rows <= 8, "{rows} rows");
 }

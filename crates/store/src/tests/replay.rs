@@ -1,4 +1,5 @@
-//! A property test that compares a node that crashes and replays its log with a state machine that never stops.
+//! A property test that compares a node that crashes and replays its log with a state machine that
+//! never stops.
 
 use proptest::prelude::*;
 use trellis_queue::{Command, EntryContent, FEATURE_LEVEL, LeaderCommand, Machine, Setting};
@@ -20,7 +21,8 @@ enum Event {
     Snapshot,
     /// Pins this job's body until the next crash, like a client that does not read its reply.
     PinBody(u64),
-    /// Simulates a power failure, which loses the unflushed state. The node then restarts and replays the log.
+    /// Simulates a power failure, which loses the unflushed state. The node then restarts and
+    /// replays the log.
     Crash,
 }
 
@@ -77,8 +79,9 @@ fn check_bodies(node: &Replica, bodies: &[(JobId, Bytes)]) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Design 10.1, 10.2, 10.6 and 10.11: after a power failure at any time, the stored state is that of one applied
-    /// index, and replaying the log from there yields the same state as without the failure.
+    /// Design 10.1, 10.2, 10.6 and 10.11: after a power failure at any time, the stored state is
+    /// that of one applied index, and replaying the log from there yields the same state as without
+    /// the failure.
     #[test]
     fn a_replayed_node_equals_one_that_never_stopped(
         events in proptest::collection::vec(event(), 1..80),
@@ -132,7 +135,8 @@ proptest! {
                     for (pinned, body) in pinned.drain(..) {
                         prop_assert_eq!(pinned.read().unwrap(), body, "pinned bodies stay readable");
                     }
-                    // The crash image contains the whole log, but only the flushed part of the state.
+                    // The crash image contains the whole log, but only the flushed part of the
+                    // state.
                     eventually(|| node.store.log.synced_index(), |synced| *synced == Some(node.next_index - 1));
                     node.store.state.halt();
                     let image = dirs[dirs.len() - 1].crash_image();

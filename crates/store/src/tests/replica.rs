@@ -1,4 +1,5 @@
-//! A test fixture that drives a store and a state machine without Raft, and constructors for commands.
+//! A test fixture that drives a store and a state machine without Raft, and constructors for
+//! commands.
 
 use futures::future::BoxFuture;
 use trellis_consensus::{Membership, PinnedBody, Snapshot, StateStore};
@@ -13,7 +14,8 @@ pub(super) const INCARNATION: IncarnationId = IncarnationId {
     epoch: Epoch(1),
 };
 
-/// A single node that appends entries to its log, applies them, and records their changes in the stored state.
+/// A single node that appends entries to its log, applies them, and records their changes in the
+/// stored state.
 pub(super) struct Replica {
     pub(super) store: OpenStore,
     pub(super) machine: Machine,
@@ -46,8 +48,8 @@ impl Replica {
         }
     }
 
-    /// Applies `entry` and records its changes. If the log has no entry at that index, it first appends a placeholder,
-    /// without waiting for the sync.
+    /// Applies `entry` and records its changes. If the log has no entry at that index, it first
+    /// appends a placeholder, without waiting for the sync.
     pub(super) fn apply(&mut self, entry: &trellis_queue::Entry) -> Outcome {
         if self
             .store

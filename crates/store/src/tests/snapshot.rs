@@ -164,7 +164,8 @@ fn a_snapshot_damaged_on_the_senders_disk_is_refused() {
     assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
 }
 
-/// The transfer's checksums are valid in this case. The sender detects the damage when it builds or sends the snapshot.
+/// The transfer's checksums are valid in this case. The sender detects the damage when it builds or
+/// sends the snapshot.
 #[test]
 fn a_snapshot_damaged_before_checksumming_is_rejected() {
     let target = window_per_entry_dir();
@@ -217,7 +218,8 @@ fn the_receiver_rejects_damaged_rows_that_the_sender_did_not_verify() {
     assert_eq!(file_names(&target.path().join("snapshots")), [""; 0]);
 }
 
-/// The receiver reads no bodies, and the transfer's checksums are valid, so only the sender can detect this.
+/// The receiver reads no bodies, and the transfer's checksums are valid, so only the sender can
+/// detect this.
 #[test]
 fn a_node_with_a_damaged_body_stops_instead_of_sending_it() {
     for is_in_blob_file in [false, true] {
@@ -246,8 +248,8 @@ fn a_node_with_a_damaged_body_stops_instead_of_sending_it() {
     }
 }
 
-/// Flushes the state, and flips a bit in the table file of `family`. File numbers vary between runs, so RocksDB is
-/// asked for the name.
+/// Flushes the state, and flips a bit in the table file of `family`. File numbers vary between
+/// runs, so RocksDB is asked for the name.
 pub(super) fn damage_table_of(node: &Replica, dir: &TestDir, family: &str) {
     node.write_all();
     node.store.state.flush();
@@ -293,8 +295,8 @@ fn unsafe_file_names_are_rejected() {
     }
 }
 
-/// The position is read from the snapshot's own files (design 10.4), and a rejected snapshot changes nothing (design
-/// 10.5).
+/// The position is read from the snapshot's own files (design 10.4), and a rejected snapshot
+/// changes nothing (design 10.5).
 #[test]
 fn a_snapshot_at_an_unexpected_position_leaves_the_state_unchanged() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -362,7 +364,8 @@ fn an_install_supersedes_a_pending_snapshot_build() {
     assert_eq!(file_names(&target.path().join("snapshots")).len(), 1);
 }
 
-/// The build has already started and holds the build lock, and there is no earlier snapshot to return.
+/// The build has already started and holds the build lock, and there is no earlier snapshot to
+/// return.
 #[test]
 fn an_install_supersedes_a_first_snapshot_that_waits_for_the_disk() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -386,8 +389,8 @@ fn an_install_supersedes_a_first_snapshot_that_waits_for_the_disk() {
     disk.set_hanging(false);
 }
 
-/// The install discards the old windows before consensus replaces the state machine. In between, readers can still find
-/// a job whose body is gone.
+/// The install discards the old windows before consensus replaces the state machine. In between,
+/// readers can still find a job whose body is gone.
 #[test]
 fn a_missing_body_pinned_during_an_install_is_not_damage() {
     let (source, target) = (window_per_entry_dir(), TestDir::with(|_| {}));
@@ -405,7 +408,8 @@ fn a_missing_body_pinned_during_an_install_is_not_damage() {
     assert!(pinned.read().is_err());
     assert_eq!(target.failures(), [""; 0]);
 
-    // Once the next entry is recorded, a missing body is damage again, except for pins from before that entry.
+    // Once the next entry is recorded, a missing body is damage again, except for pins from before
+    // that entry.
     other.machine = loaded.machine;
     other.next_index = node.next_index;
     other.block_on(async {
@@ -419,7 +423,8 @@ fn a_missing_body_pinned_during_an_install_is_not_damage() {
     assert_eq!(target.failures().len(), 1, "{:?}", target.failures());
 }
 
-/// A leader would otherwise send that snapshot again and again to a follower that then needs purged entries.
+/// A leader would otherwise send that snapshot again and again to a follower that then needs purged
+/// entries.
 #[test]
 fn a_snapshot_older_than_the_installed_state_is_removed_at_start() {
     let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
@@ -430,7 +435,8 @@ fn a_snapshot_older_than_the_installed_state_is_removed_at_start() {
     let before = target.crash_image();
     let received = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {}).unwrap();
     install(&other, received, snapshot.position()).unwrap();
-    // Simulate a kill after the state was replaced, but before the received snapshot became the current one.
+    // Simulate a kill after the state was replaced, but before the received snapshot became the
+    // current one.
     let image = target.crash_image();
     let snapshots = image.path().join("snapshots");
     fs::remove_dir_all(&snapshots).unwrap();
@@ -490,8 +496,8 @@ fn verifying_a_snapshot_with_many_tables_opens_few_files() {
     }
     node.write_all();
     node.store.state.flush();
-    // These deletions overlap the first table, so the compaction rewrites it as many small tables instead of just
-    // moving it.
+    // These deletions overlap the first table, so the compaction rewrites it as many small tables
+    // instead of just moving it.
     node.apply_commands(vec![
         delete(trellis_types::JobId(1)),
         delete(trellis_types::JobId(500)),

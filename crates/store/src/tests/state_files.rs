@@ -67,7 +67,8 @@ fn compaction_does_not_rewrite_blob_files_with_little_garbage() {
 /// Fault 34.
 #[test]
 fn a_flipped_bit_in_the_rows_is_detected_at_startup() {
-    // Opening reads some tables, such as that of the meta row. Damage to the jobs alone may be found only by loading.
+    // Opening reads some tables, such as that of the meta row. Damage to the jobs alone may be
+    // found only by loading.
     for only_jobs in [false, true] {
         let dir = TestDir::with(window_per_entry);
         let mut node = Replica::new(&dir);

@@ -35,7 +35,8 @@ fn a_restart_loads_the_applied_state() {
     assert_eq!(pinned.read().unwrap(), "letter 6");
 }
 
-/// A window with many changed jobs encodes some rows before it closes. Later changes must replace those encodings.
+/// A window with many changed jobs encodes some rows before it closes. Later changes must replace
+/// those encodings.
 #[test]
 fn a_row_that_changes_after_early_encoding_is_encoded_again() {
     let dir = TestDir::with(long_windows);
@@ -295,8 +296,8 @@ fn a_pinned_body_outlives_its_job() {
     assert_eq!(node.store.state.body_on_disk(job), None);
 }
 
-/// A pipelining client can guess a job's ID, and reserve and delete the job in one entry. The reply to the reserve pins
-/// the body only after that entry, whether or not the entry closed a window.
+/// A pipelining client can guess a job's ID, and reserve and delete the job in one entry. The reply
+/// to the reserve pins the body only after that entry, whether or not the entry closed a window.
 #[test]
 fn a_body_can_be_pinned_after_the_entry_that_deleted_its_job() {
     for configure_windows in [long_windows, window_per_entry] {
@@ -382,13 +383,14 @@ fn a_flush_is_forced_when_a_restart_would_replay_too_much() {
     );
 }
 
-/// Design 10.1: RocksDB also flushes on its own when a memtable is full. If it flushed only that family, its rows would
-/// be ahead of the stored applied index.
+/// Design 10.1: RocksDB also flushes on its own when a memtable is full. If it flushed only that
+/// family, its rows would be ahead of the stored applied index.
 #[test]
 fn an_automatic_flush_is_atomic_across_column_families() {
     let dir = TestDir::with(|options| {
         window_per_entry(options);
-        // This is the smallest size that RocksDB allows. The memtable for jobs fills long before the others.
+        // This is the smallest size that RocksDB allows. The memtable for jobs fills long before
+        // the others.
         options.state.memtable_bytes = 64 * 1024;
         options.state.flush_bytes = u64::MAX;
     });

@@ -9,8 +9,8 @@ use x509_parser::{
 /// The maximum number of a certificate's names that a log message lists.
 const LOGGED_NAMES_MAX: usize = 4;
 
-/// The end of an error message about an old X.509 version. `openssl x509 -req` can issue such a certificate if it is
-/// given no extensions.
+/// The end of an error message about an old X.509 version. `openssl x509 -req` can issue such a
+/// certificate if it is given no extensions.
 pub(crate) const OLD_VERSION_HINT: &str =
     "is not X.509 version 3; issue it again with a subjectAltName extension";
 
@@ -145,8 +145,8 @@ pub(crate) fn rejection_reason(der: &CertificateDer<'_>, error: &Error) -> Strin
     }
 }
 
-/// Explains a failed handshake. The flag is true if the other side appears not to use TLS at all: it sent an invalid
-/// message, or the connection failed without a TLS error.
+/// Explains a failed handshake. The flag is true if the other side appears not to use TLS at all:
+/// it sent an invalid message, or the connection failed without a TLS error.
 ///
 /// [`rejection_reason`] gives more detail if this side rejected a certificate.
 pub(crate) fn handshake_error(error: &std::io::Error) -> (String, bool) {

@@ -1,4 +1,5 @@
-//! Parses and validates the files in a TLS directory: the certificate chain, its private key and the trusted CAs.
+//! Parses and validates the files in a TLS directory: the certificate chain, its private key and
+//! the trusted CAs.
 
 pub(crate) mod describe;
 pub(crate) mod pem;
@@ -51,8 +52,8 @@ pub(crate) struct TrustedCas {
     pub expires_at: i64,
 }
 
-/// Parses the contents of the certificate and key files, and checks that the key matches one of the certificates. `dir`
-/// is used only in error messages.
+/// Parses the contents of the certificate and key files, and checks that the key matches one of the
+/// certificates. `dir` is used only in error messages.
 pub(crate) fn parse_pair(
     dir: &Path,
     certificate: &[u8],
@@ -86,8 +87,8 @@ pub(crate) fn parse_pair(
     };
     let leaf_index = chain.iter().position(matches_key);
     let leaf_index = leaf_index.ok_or_else(|| {
-        // rustls cannot compare the key of a certificate below X.509 version 3. Report that cause instead of a
-        // mismatch.
+        // rustls cannot compare the key of a certificate below X.509 version 3. Report that cause
+        // instead of a mismatch.
         if chain.iter().any(describe::is_old_version) {
             return format!(
                 "the certificate in {} {}",
@@ -146,8 +147,8 @@ pub(crate) fn parse_certificates(
     Ok(parsed)
 }
 
-/// Orders a chain for the handshake: the certificate at `leaf_index`, then each certificate's issuer, then any others.
-/// Some clients cannot handle a chain that is out of order.
+/// Orders a chain for the handshake: the certificate at `leaf_index`, then each certificate's
+/// issuer, then any others. Some clients cannot handle a chain that is out of order.
 fn order_chain(
     mut rest: Vec<CertificateDer<'static>>,
     leaf_index: usize,
@@ -171,8 +172,8 @@ fn order_chain(
 
 /// Verifies that `pair` was issued by one of `cas`, as a peer will when it connects.
 ///
-/// A certificate outside its validity period passes, because that must not prevent a start. `PortMonitor` reports an
-/// expiry separately.
+/// A certificate outside its validity period passes, because that must not prevent a start.
+/// `PortMonitor` reports an expiry separately.
 pub(crate) fn verify_chain(pair: &CertifiedPair, cas: &TrustedCas) -> Result<(), String> {
     let Some((leaf, intermediates)) = pair.key.cert.split_first() else {
         return Err("no certificate found".to_owned());

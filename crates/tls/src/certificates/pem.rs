@@ -1,7 +1,7 @@
 //! Repairs PEM text that an editor, a YAML file or an environment variable has reformatted.
 
-/// Removes a byte order mark, indentation and blank lines, converts UTF-16, replaces a literal `\n` or `\r` with a
-/// line break, and separates files that were joined without one.
+/// Removes a byte order mark, indentation and blank lines, converts UTF-16, replaces a literal `\n`
+/// or `\r` with a line break, and separates files that were joined without one.
 pub fn normalize_pem(file: &[u8]) -> Vec<u8> {
     // PEM is ASCII, so UTF-16 differs only by its zero bytes and its byte order mark.
     let ascii = file.iter().filter(|byte| (1..0x80).contains(*byte));
@@ -21,8 +21,8 @@ pub fn normalize_pem(file: &[u8]) -> Vec<u8> {
         .into_bytes()
 }
 
-/// Ends the line after the closing dashes of an end marker, because the next file may begin with a comment. `part` follows
-/// an `-----END ` unless it is the first.
+/// Ends the line after the closing dashes of an end marker, because the next file may begin with a
+/// comment. `part` follows an `-----END ` unless it is the first.
 fn end_line((index, part): (usize, &str)) -> String {
     match index {
         0 => part.to_owned(),

@@ -18,8 +18,8 @@ use trellis_tls::{ClientCertificates, HandshakePool, ServerTls, TlsSocket};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the client and server ends of a TLS connection. The client sends `early_data` immediately after its last
-/// handshake message.
+/// Returns the client and server ends of a TLS connection. The client sends `early_data`
+/// immediately after its last handshake message.
 async fn connect(early_data: &[u8]) -> (TlsStream<TcpStream>, TlsSocket) {
     let authority = CertificateAuthority::new("ours").expect("a CA");
     let dir = tempfile::tempdir().expect("a directory");
@@ -86,8 +86,8 @@ async fn read(socket: &TlsSocket, capacity: usize) -> BytesMut {
     buffer
 }
 
-/// rustls may have buffered the command during the handshake. No more data arrives over TCP, so a reader that waited
-/// for the socket would never wake.
+/// rustls may have buffered the command during the handshake. No more data arrives over TCP, so a
+/// reader that waited for the socket would never wake.
 #[tokio::test]
 async fn a_command_sent_with_the_handshake_is_read() {
     let (mut client, socket) = connect(b"stats\r\n").await;
@@ -118,7 +118,8 @@ async fn a_command_sent_with_the_handshake_is_read() {
     );
 }
 
-/// A write that returns `WouldBlock` may already have encrypted its bytes. Retrying it must not send them twice.
+/// A write that returns `WouldBlock` may already have encrypted its bytes. Retrying it must not
+/// send them twice.
 #[tokio::test]
 async fn a_slow_client_gets_each_byte_once_and_in_order() {
     let (mut client, socket) = connect(b"").await;
@@ -128,7 +129,8 @@ async fn a_slow_client_gets_each_byte_once_and_in_order() {
     let writing = async {
         let mut remaining = &data[..];
         while !remaining.is_empty() {
-            // Like the frontend, write several slices at once, and retry the same bytes when the socket is full.
+            // Like the frontend, write several slices at once, and retry the same bytes when the
+            // socket is full.
             let (first, rest) = remaining.split_at(remaining.len().min(700));
             let (second, third) = rest.split_at(rest.len().min(40_000));
             let slices = [first, second, third].map(IoSlice::new);

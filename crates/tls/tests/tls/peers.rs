@@ -1,4 +1,5 @@
-//! Tests of handshakes between nodes: which certificates are accepted, and how rejections are explained.
+//! Tests of handshakes between nodes: which certificates are accepted, and how rejections are
+//! explained.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -26,8 +27,8 @@ fn open(dir: &Path, names: &[&str]) -> Result<PeerTls, String> {
     PeerTls::open(dir.to_owned(), &names)
 }
 
-/// Creates a node with a certificate for `names` that `authority` issued. The node trusts both `trusted` and
-/// `authority`.
+/// Creates a node with a certificate for `names` that `authority` issued. The node trusts both
+/// `trusted` and `authority`.
 fn node(
     authority: &CertificateAuthority,
     names: &[&str],
@@ -45,8 +46,8 @@ fn node(
     (dir, node)
 }
 
-/// Connects `client` to `server` under the name `host`, and returns the results of both sides in that order. The server
-/// sends first, as it does in HTTP/2.
+/// Connects `client` to `server` under the name `host`, and returns the results of both sides in
+/// that order. The server sends first, as it does in HTTP/2.
 async fn handshake(
     client: &PeerTls,
     server: &PeerTls,
@@ -105,7 +106,8 @@ async fn a_certificate_for_the_dialed_host_is_accepted() {
     assert_eq!(ann.monitor().metrics().port, "peers");
 }
 
-/// The side that rejects a certificate reports the reason. The other side's error refers to that side's log.
+/// The side that rejects a certificate reports the reason. The other side's error refers to that
+/// side's log.
 #[tokio::test]
 async fn an_untrusted_expired_or_misnamed_certificate_is_refused_with_a_reason() {
     let (ours, theirs) = (
@@ -160,7 +162,8 @@ async fn an_untrusted_expired_or_misnamed_certificate_is_refused_with_a_reason()
     );
 }
 
-/// A worker must not be able to act as a node, even if its certificate has the same CA and the same name.
+/// A worker must not be able to act as a node, even if its certificate has the same CA and the same
+/// name.
 #[tokio::test]
 async fn a_client_certificate_is_not_accepted_for_a_node() {
     let ours = CertificateAuthority::new("ours").expect("a CA");
@@ -241,7 +244,8 @@ async fn a_renewed_certificate_and_another_ca_need_no_restart() {
         write(dir, "ca.crt", &both);
     }
     let deadline = std::time::Instant::now() + TEST_TIMEOUT;
-    // Ann's new key arrives some time after her new certificate. The old pair stays in use until then.
+    // Ann's new key arrives some time after her new certificate. The old pair stays in use until
+    // then.
     let renewed = new
         .issue(&["localhost"], CertificateKind::Server)
         .expect("a certificate");

@@ -1,5 +1,5 @@
-//! Tests that unusable certificates are rejected with their real cause. The certificates are stored as files, because
-//! `rcgen` cannot create them.
+//! Tests that unusable certificates are rejected with their real cause. The certificates are stored
+//! as files, because `rcgen` cannot create them.
 
 use std::fs;
 

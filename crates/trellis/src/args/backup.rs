@@ -28,7 +28,8 @@ pub(crate) enum BackupCommand {
     Copy {
         /// A file, a directory for its latest valid backup, or - for standard input.
         source: PathBuf,
-        /// A new file, a directory in which the copy is named after the backup's time, or - for standard output.
+        /// A new file, a directory in which the copy is named after the backup's time, or - for
+        /// standard output.
         destination: PathBuf,
         /// Use only a backup of this shard. Required if the directory has backups of several.
         #[arg(long, value_name = "N")]
@@ -70,15 +71,15 @@ pub(crate) enum BackupCommand {
 pub(crate) struct SaveArgs {
     /// New file, directory in which to create a timestamped file, or - for standard output.
     pub file: PathBuf,
-    /// Back up every shard through this node, each into a subdirectory group-N of the existing directory FILE. If a
-    /// shard fails, the others are still saved.
+    /// Back up every shard through this node, each into a subdirectory group-N of the existing
+    /// directory FILE. If a shard fails, the others are still saved.
     #[arg(long)]
     pub all_groups: bool,
     /// Replace the file if it exists.
     #[arg(long)]
     pub force: bool,
-    /// Keep only the N newest backups of this cluster in the directory FILE. Older ones that `save` named are deleted
-    /// once the new one is complete.
+    /// Keep only the N newest backups of this cluster in the directory FILE. Older ones that `save`
+    /// named are deleted once the new one is complete.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
     /// Save the node's state even if no majority can confirm that it is current.

@@ -53,8 +53,8 @@ pub(crate) enum MemberCommand {
     ///
     /// With --new-cluster, create a separate cluster from copied data directories instead.
     Unbind {
-        /// Make the stopped node in --data-dir a member of a new cluster, keeping all its jobs. Without ID, a random
-        /// one is printed; pass it for the other copied directories.
+        /// Make the stopped node in --data-dir a member of a new cluster, keeping all its jobs.
+        /// Without ID, a random one is printed; pass it for the other copied directories.
         #[arg(
             long,
             value_name = "ID",
@@ -79,8 +79,8 @@ pub(crate) enum UpgradeCommand {
     Check(CheckArgs),
     /// Enable the features of the new version.
     ///
-    /// All members must run the new version, and none can be downgraded afterwards. Without this command, the cluster
-    /// finishes the upgrade by itself after one day.
+    /// All members must run the new version, and none can be downgraded afterwards. Without this
+    /// command, the cluster finishes the upgrade by itself after one day.
     Finish {
         #[command(flatten)]
         admin: AdminArgs,

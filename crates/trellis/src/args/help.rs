@@ -92,8 +92,8 @@ fn with_examples(command: Command, path: &str) -> Command {
     ))
 }
 
-/// Replaces clap's tip for a command that was given the address flag of the other port. The flags cannot be aliases,
-/// because the ports serve different routes.
+/// Replaces clap's tip for a command that was given the address flag of the other port. The flags
+/// cannot be aliases, because the ports serve different routes.
 pub(crate) fn explain_port(mut error: clap::Error) -> clap::Error {
     let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg) else {
         return error;

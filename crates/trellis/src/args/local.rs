@@ -16,15 +16,16 @@ pub(crate) struct LocalArgs {
     /// Directory for the nodes' data (node-0, node-1, …). An existing cluster in it is restarted.
     #[arg(long, value_name = "DIR", default_value = "trellis-data")]
     pub data_dir: PathBuf,
-    /// First port. Node i uses PORT+10*i for clients, and the next three ports for peers, administration and the HTTP
-    /// API.
+    /// First port. Node i uses PORT+10*i for clients, and the next three ports for peers,
+    /// administration and the HTTP API.
     #[arg(long, value_name = "PORT", default_value_t = 11300)]
     pub base_port: u16,
     /// Do not restart nodes that exit. By default, they are restarted after 3 seconds.
     #[arg(long)]
     pub no_restart: bool,
-    /// Run a throwaway cluster for tests, with free ports, a temporary directory and, by default, one node. Prints its
-    /// addresses as one line of JSON when it is ready, and deletes its data when it stops.
+    /// Run a throwaway cluster for tests, with free ports, a temporary directory and, by default,
+    /// one node. Prints its addresses as one line of JSON when it is ready, and deletes its data
+    /// when it stops.
     #[arg(long, conflicts_with_all = ["data_dir", "base_port"])]
     pub ephemeral: bool,
     /// Apply this project file before the cluster is reported ready, as `trellis apply` does.

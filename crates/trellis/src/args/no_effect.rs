@@ -1,7 +1,7 @@
 //! Tests that a dry run or a refused command changes nothing.
 //!
-//! The tests walk the clap definition. They fail for a new command until it is listed here, and they try new arguments
-//! automatically.
+//! The tests walk the clap definition. They fail for a new command until it is listed here, and
+//! they try new arguments automatically.
 
 use std::{collections::BTreeSet, fs, iter, path::PathBuf, process::Output, time::Duration};
 
@@ -52,8 +52,8 @@ const CHANGES: &[&str] = &[
     "import --from $NODE --to $OTHER",
 ];
 
-/// Command lines that are refused, each with a part of its error message. Where possible, the refusal follows a first
-/// step that could succeed.
+/// Command lines that are refused, each with a part of its error message. Where possible, the
+/// refusal follows a first step that could succeed.
 const REFUSALS: &[(&str, &str)] = &[
     (
         "queues create work --dead-letter-queue other --create-dead-letter-queue",
@@ -165,8 +165,8 @@ fn commands(parent: &Command, prefix: &str) -> Vec<(String, Command)> {
     each.collect()
 }
 
-/// Returns `line`, and `line` with each argument of `command` added, all with and without `--yes --json`. Variants that
-/// do not parse are omitted.
+/// Returns `line`, and `line` with each argument of `command` added, all with and without
+/// `--yes --json`. Variants that do not parse are omitted.
 fn variants(line: &str, command: &Command) -> BTreeSet<String> {
     let added = command
         .get_arguments()
@@ -181,7 +181,8 @@ fn variants(line: &str, command: &Command) -> BTreeSet<String> {
         .collect()
 }
 
-/// A node with queues, messages and a webhook, a second node that is empty, and a working directory with input files.
+/// A node with queues, messages and a webhook, a second node that is empty, and a working directory
+/// with input files.
 struct Fixture {
     binary: PathBuf,
     nodes: [Cluster; 2],
@@ -284,7 +285,8 @@ impl Fixture {
             .expect("it runs")
     }
 
-    /// Captures the state that a command could change. Versions and totals also reveal a change that was undone.
+    /// Captures the state that a command could change. Versions and totals also reveal a change
+    /// that was undone.
     fn state(&self) -> Value {
         let read = |path: &str| -> Value {
             let text = get(self.nodes[0].api_address(0), path).expect("a response");
@@ -349,7 +351,8 @@ fn no_variant_of_a_dry_run_changes_anything() {
             let output = fixture.run(&variant);
             assert_eq!(fixture.state(), before, "{variant}");
             if !output.status.success() {
-                // An added argument may contradict its line. It then has to succeed with another line.
+                // An added argument may contradict its line. It then has to succeed with another
+                // line.
                 assert!(!variant.ends_with("--dry-run"), "{variant}: {output:?}");
                 continue;
             }

@@ -16,8 +16,8 @@ pub(crate) struct ProxyArgs {
         default_value = "127.0.0.1:11300"
     )]
     pub listen: Vec<String>,
-    /// The beanstalkd ports of the nodes, or a load balancer: HOST, HOST:PORT or tls:HOST:PORT, separated by commas. All
-    /// addresses of a DNS name are used.
+    /// The beanstalkd ports of the nodes, or a load balancer: HOST, HOST:PORT or tls:HOST:PORT,
+    /// separated by commas. All addresses of a DNS name are used.
     #[arg(long, value_name = "NODES", required = true, value_delimiter = ',')]
     pub to: Vec<Target>,
     /// Serve /livez, /readyz and /metrics on this address.
@@ -39,7 +39,8 @@ pub(crate) struct ProxyArgs {
     /// The name that the nodes' certificates must contain, instead of the host in --to.
     #[arg(long, value_name = "NAME")]
     pub tls_name: Option<String>,
-    /// Directory with tls.crt and tls.key, for nodes that require a client certificate. It is reloaded on change.
+    /// Directory with tls.crt and tls.key, for nodes that require a client certificate. It is
+    /// reloaded on change.
     #[arg(long, value_name = "DIR")]
     pub tls_dir: Option<PathBuf>,
     /// Write the log as JSON.

@@ -15,7 +15,8 @@ pub(crate) struct ServeArgs {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Listener for beanstalkd clients: ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH. Can be repeated.
+    /// Listener for beanstalkd clients: ADDR, ADDR:PORT, tls:ADDR:PORT or unix:PATH. Can be
+    /// repeated.
     #[arg(short = 'l', long, value_name = "ADDR", value_delimiter = ',')]
     pub listen: Vec<String>,
     /// Default port for --listen.
@@ -105,8 +106,8 @@ impl ServeArgs {
         warnings
     }
 
-    /// Returns the settings that flags override, as (flag, key, value), with lists joined by commas. Dedicated flags
-    /// come after `--set`, so that they take precedence.
+    /// Returns the settings that flags override, as (flag, key, value), with lists joined by
+    /// commas. Dedicated flags come after `--set`, so that they take precedence.
     ///
     /// The error is the first `--set` argument that has no `=`.
     pub(crate) fn overrides(&self) -> Result<Vec<(String, String, String)>, String> {

@@ -14,13 +14,13 @@ pub(crate) enum TokenCommand {
     Create {
         /// Name of the token's owner, which is logged with each change.
         name: String,
-        /// Permissions, separated by commas: admin (everything) or backup; for the HTTP API also read, produce, consume
-        /// or admin with :QUEUE or :PREFIX*.
+        /// Permissions, separated by commas: admin (everything) or backup; for the HTTP API also
+        /// read, produce, consume or admin with :QUEUE or :PREFIX*.
         #[arg(long, value_name = "RIGHT", required = true, value_delimiter = ',')]
         rights: Vec<String>,
-        /// Access file that the nodes read (`admin_access`). Created if missing. With -, the entry is printed
-        /// after the token instead.
-        /// Without this flag, the cluster stores the token, which is then valid only for the HTTP API.
+        /// Access file that the nodes read (`admin_access`). Created if missing. With -, the entry
+        /// is printed after the token instead. Without this flag, the cluster stores the token,
+        /// which is then valid only for the HTTP API.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Days until the token expires.

@@ -36,10 +36,12 @@ pub(crate) enum TubesCommand {
     Place {
         /// Tube name, or a prefix followed by *.
         pattern: String,
-        /// Shard number. With several numbers, separated by commas, each tube is assigned to one of them by its name.
+        /// Shard number. With several numbers, separated by commas, each tube is assigned to one of
+        /// them by its name.
         #[arg(long, value_name = "GROUP", required = true, value_delimiter = ',')]
         group: Vec<u16>,
-        /// Wait up to this long, at most 20s, for the tubes to become empty. Puts to them are held back meanwhile.
+        /// Wait up to this long, at most 20s, for the tubes to become empty. Puts to them are held
+        /// back meanwhile.
         #[arg(long, value_name = "TIME", default_value_t = 0, value_parser = seconds_within::<u32>(0..=20))]
         wait: u32,
         #[command(flatten)]

@@ -80,9 +80,10 @@ fn paths_in(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
     })
 }
 
-/// The backups in `directory` and in its subdirectories for shards, newest first. They are ordered by the time in their
-/// headers, because copying a file can change its name and modification time. Backups with an unreadable header come
-/// first, since they may be the newest. Partial and unrelated files are omitted.
+/// The backups in `directory` and in its subdirectories for shards, newest first. They are ordered
+/// by the time in their headers, because copying a file can change its name and modification time.
+/// Backups with an unreadable header come first, since they may be the newest. Partial and
+/// unrelated files are omitted.
 fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     let mut paths = Vec::new();
     for path in paths_in(directory)? {
@@ -120,11 +121,12 @@ fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
     Ok(entries)
 }
 
-/// Calls `attempt` with `path`. If that is a directory, tries its backups from newest to oldest until one is not
-/// damaged. Any other error ends the search, because falling back to an older backup would lose jobs needlessly.
+/// Calls `attempt` with `path`. If that is a directory, tries its backups from newest to oldest
+/// until one is not damaged. Any other error ends the search, because falling back to an older
+/// backup would lose jobs needlessly.
 ///
-/// It refuses a directory with the backups of several shards or unrelated clusters, unless `group` leaves only one. With
-/// `group`, it also refuses a file of another shard.
+/// It refuses a directory with the backups of several shards or unrelated clusters, unless `group`
+/// leaves only one. With `group`, it also refuses a file of another shard.
 pub(crate) fn with_latest<T>(
     path: &Path,
     group: Option<u16>,
@@ -146,7 +148,8 @@ pub(crate) fn with_latest<T>(
         })?;
         let chosen = owners.iter().find(|owner| owner.lineage == lineage);
         let chosen = chosen.map(|owner| (owner.lineage, owner.group));
-        // If the damaged backups are another shard's only ones, the valid ones must not be taken for them.
+        // If the damaged backups are another shard's only ones, the valid ones must not be taken
+        // for them.
         let has_other_group = |entry: &BackupEntry| {
             let subdirectory = entry.path.parent().filter(|parent| *parent != path);
             subdirectory

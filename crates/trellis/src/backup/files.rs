@@ -1,8 +1,8 @@
 //! Writes backup files atomically, and deletes old ones.
 //!
-//! A backup is written to a locked `.part` file, which is synced and renamed when it is complete. A `.part` file that
-//! is not locked was left by a killed process. Generated file names contain the time, so they sort from oldest to
-//! newest.
+//! A backup is written to a locked `.part` file, which is synced and renamed when it is complete. A
+//! `.part` file that is not locked was left by a killed process. Generated file names contain the
+//! time, so they sort from oldest to newest.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -25,7 +25,8 @@ pub(super) const NAME_AFFIXES: (&str, &str) = ("trellis-", ".trellis");
 /// The suffix of a backup file that is still being written.
 pub(super) const PARTIAL_SUFFIX: &str = ".part";
 
-/// The destination of a backup that is being written. Dropping it before [`Self::finish`] deletes the partial file.
+/// The destination of a backup that is being written. Dropping it before [`Self::finish`] deletes
+/// the partial file.
 pub(crate) enum BackupTarget {
     Stdout,
     File {
@@ -39,10 +40,11 @@ pub(crate) enum BackupTarget {
 }
 
 impl BackupTarget {
-    /// Opens the destination: standard output for `-`, a file with a generated name if `destination` is a directory,
-    /// and otherwise that file.
+    /// Opens the destination: standard output for `-`, a file with a generated name if
+    /// `destination` is a directory, and otherwise that file.
     ///
-    /// An existing file is replaced only with `force`. If `keep` is given, the destination must be a directory.
+    /// An existing file is replaced only with `force`. If `keep` is given, the destination must be
+    /// a directory.
     pub(crate) fn create(
         destination: &Path,
         force: bool,
@@ -114,8 +116,8 @@ impl BackupTarget {
         written.map_err(|error| self.write_failure(&error))
     }
 
-    /// Syncs the complete backup, gives it its final name and syncs the directory. Returns the path, or `None` for
-    /// standard output.
+    /// Syncs the complete backup, gives it its final name and syncs the directory. Returns the
+    /// path, or `None` for standard output.
     pub(crate) fn finish(mut self) -> Result<Option<PathBuf>, Failure> {
         let renamed = match &self {
             Self::Stdout => return Ok(None),
@@ -164,7 +166,8 @@ impl Drop for BackupTarget {
     }
 }
 
-/// Takes an exclusive lock without blocking. A writer holds it, so that its partial file does not look abandoned.
+/// Takes an exclusive lock without blocking. A writer holds it, so that its partial file does not
+/// look abandoned.
 fn lock(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
 }
@@ -176,7 +179,8 @@ fn parent_dir(path: &Path) -> &Path {
     }
 }
 
-/// Returns the file name of a backup that was written at the Unix time `ms`. These names sort by time.
+/// Returns the file name of a backup that was written at the Unix time `ms`. These names sort by
+/// time.
 pub(crate) fn file_name_at(ms: u64) -> String {
     let time: String = utc::format_time(ms)
         .chars()
@@ -199,10 +203,11 @@ fn is_generated_name(name: &str) -> bool {
     })
 }
 
-/// Deletes all but the `keep` latest backups of `cluster` in the directory of `newest`, as well as abandoned partial
-/// files. Returns the names of the deleted files.
+/// Deletes all but the `keep` latest backups of `cluster` in the directory of `newest`, as well as
+/// abandoned partial files. Returns the names of the deleted files.
 ///
-/// It deletes only files with a generated name, and never `newest`. A backup's header must also name `cluster`.
+/// It deletes only files with a generated name, and never `newest`. A backup's header must also
+/// name `cluster`.
 pub(crate) fn remove_oldest(
     newest: &Path,
     cluster: &[u8],

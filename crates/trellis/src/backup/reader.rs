@@ -31,7 +31,8 @@ pub(crate) fn backup_failure(name: &str, error: &BackupError) -> Failure {
     Failure::new(exit, format!("{name} {error}{hint}"))
 }
 
-/// Opens the backup in `file`, or on standard input for `-`, and reads its header. Also returns a name for messages.
+/// Opens the backup in `file`, or on standard input for `-`, and reads its header. Also returns a
+/// name for messages.
 pub(crate) fn open(file: &Path) -> Result<(String, BackupReader<Box<dyn Read>>), Failure> {
     let (name, input): (_, Box<dyn Read>) = match file.to_str() {
         Some("-") => ("standard input".to_owned(), Box::new(io::stdin())),

@@ -1,7 +1,7 @@
 //! Decides which backups in a directory may stand in for each other.
 //!
-//! A restore or recovery gives a cluster a new ID, so the backups of one shard can name several clusters. They share a
-//! *lineage*: the first cluster from which they all descend.
+//! A restore or recovery gives a cluster a new ID, so the backups of one shard can name several
+//! clusters. They share a *lineage*: the first cluster from which they all descend.
 
 use trellis_rpc::ClusterId;
 use trellis_types::GroupId;
@@ -15,8 +15,8 @@ pub(super) struct Owner {
     pub(super) lineage: ClusterId,
 }
 
-/// Returns the lineage to restore. `owners` is ordered from the newest backup to the oldest. The error describes what
-/// the directory contains.
+/// Returns the lineage to restore. `owners` is ordered from the newest backup to the oldest. The
+/// error describes what the directory contains.
 pub(super) fn choose_lineage(
     owners: &[Owner],
     group: Option<GroupId>,
@@ -56,7 +56,8 @@ pub(super) fn choose_lineage(
             return Err(format!("backups of {}: {remedy}", describe(&candidates)));
         }
     };
-    // If two copies have taken turns, both were running, and the newest backup may be that of a test restore.
+    // If two copies have taken turns, both were running, and the newest backup may be that of a
+    // test restore.
     let mut older = (owners.iter())
         .filter(|owner| owner.lineage == chosen.lineage)
         .skip_while(|owner| owner.cluster == chosen.cluster);

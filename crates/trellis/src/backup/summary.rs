@@ -8,8 +8,8 @@ use trellis_types::NodeId;
 
 use crate::utc;
 
-/// Describes a backup from its header and trailer. Without a trailer, the backup is incomplete and the job counts are
-/// omitted.
+/// Describes a backup from its header and trailer. Without a trailer, the backup is incomplete and
+/// the job counts are omitted.
 pub(crate) fn to_json(
     name: &str,
     header: &pb::BackupHeader,

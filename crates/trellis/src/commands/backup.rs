@@ -63,7 +63,8 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs `trellis backup save --all-groups`. A shard that is down must not stop the backups of the others.
+/// Runs `trellis backup save --all-groups`. A shard that is down must not stop the backups of the
+/// others.
 fn save_all_groups(args: &SaveArgs) -> Result<(), Failure> {
     // The directory is not created, because that could hide a volume that is not mounted.
     if !args.file.is_dir() {
@@ -128,7 +129,8 @@ fn save_group(args: &SaveArgs, admin: &Client, group: GroupId) -> Result<Value, 
     download(args, admin, Some(group), target)
 }
 
-/// Stores a backup of `group`, or else of the node's own shard, deletes old ones, and returns the report.
+/// Stores a backup of `group`, or else of the node's own shard, deletes old ones, and returns the
+/// report.
 fn download(
     args: &SaveArgs,
     admin: &Client,
@@ -240,8 +242,8 @@ fn copy_blocks(
     }
 }
 
-/// Runs `trellis backup info`. It reads only the start and the trailer of a file, but all of standard input, which
-/// cannot seek.
+/// Runs `trellis backup info`. It reads only the start and the trailer of a file, but all of
+/// standard input, which cannot seek.
 fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(file)?;
     let (trailer, bytes) = if file.to_str() == Some("-") {

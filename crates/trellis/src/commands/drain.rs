@@ -13,10 +13,12 @@ use crate::exit::{Exit, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining connections.
+/// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining
+/// connections.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
 
-/// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is drained.
+/// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is
+/// drained.
 ///
 /// It fails if the node stops responding or needs more than `seconds` plus [`GRACE_PERIOD`].
 pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failure> {

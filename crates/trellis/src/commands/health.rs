@@ -13,7 +13,8 @@ use crate::exit::{Exit, Failure};
 pub(super) fn run(admin: &NodeArgs, wait_seconds: u64) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(wait_seconds);
     let last_response = loop {
-        // Each attempt uses a new connection, which may reach another node behind the same DNS name.
+        // Each attempt uses a new connection, which may reach another node behind the same DNS
+        // name.
         let response = admin.connect()?.get("/readyz");
         if response.as_ref().is_ok_and(|reply| reply.status == 200) || Instant::now() >= deadline {
             break response?;

@@ -1,9 +1,10 @@
 //! `trellis local`: runs a cluster on this machine, for a quick start and for tests.
 //!
-//! Each node is a child process that runs `trellis serve`. One event loop supervises them. When all nodes are ready for
-//! the first time, it connects the Raft groups, applies the project file and prints the addresses. It restarts a node
-//! that exits, unless `--no-restart` is given or the node fails permanently during the first startup. The kernel sends
-//! SIGTERM to the nodes when this process exits, so none is left behind.
+//! Each node is a child process that runs `trellis serve`. One event loop supervises them. When all
+//! nodes are ready for the first time, it connects the Raft groups, applies the project file and
+//! prints the addresses. It restarts a node that exits, unless `--no-restart` is given or the node
+//! fails permanently during the first startup. The kernel sends SIGTERM to the nodes when this
+//! process exits, so none is left behind.
 
 mod ephemeral;
 mod events;
@@ -47,11 +48,12 @@ const RESTART_DELAY: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 ///
-/// Among others: [`Exit::Usage`] if a port would exceed 65535, [`Exit::DataDir`] if the data directory cannot be
-/// created or the cluster is already running, and [`Exit::System`] if a node's process cannot be spawned.
+/// Among others: [`Exit::Usage`] if a port would exceed 65535, [`Exit::DataDir`] if the data
+/// directory cannot be created or the cluster is already running, and [`Exit::System`] if a node's
+/// process cannot be spawned.
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
-    // The runtime is single-threaded, because the kernel sends a child its parent-death signal when the thread that
-    // spawned it exits.
+    // The runtime is single-threaded, because the kernel sends a child its parent-death signal when
+    // the thread that spawned it exits.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -229,7 +231,8 @@ impl LocalCluster {
                 ClusterEvent::SetupFinished(result) => {
                     if let Err(reason) = result {
                         self.print_progress(&reason);
-                        // Exit if a test is waiting for the addresses, or the requested project file was not applied.
+                        // Exit if a test is waiting for the addresses, or the requested project
+                        // file was not applied.
                         if self.addresses.is_some() || self.project_file.is_some() {
                             stop_all(&mut pids, &mut events).await;
                             return Err(Failure::new(Exit::Failed, "the cluster is incomplete"));
@@ -274,8 +277,8 @@ impl LocalCluster {
                         Ok(status) => status.to_string(),
                         Err(error) => error.to_string(),
                     };
-                    // If a node rejects its configuration or directory during startup, a restart would fail in the same
-                    // way.
+                    // If a node rejects its configuration or directory during startup, a restart
+                    // would fail in the same way.
                     let permanent_exit = status
                         .ok()
                         .and_then(|status| status.code())
@@ -326,8 +329,8 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Spawns a task that connects the Raft groups, if there are several, and applies the project file. It then sends
-    /// [`ClusterEvent::SetupFinished`].
+    /// Spawns a task that connects the Raft groups, if there are several, and applies the project
+    /// file. It then sends [`ClusterEvent::SetupFinished`].
     fn spawn_setup(&self, sender: &mpsc::Sender<ClusterEvent>) {
         let sender = sender.clone();
         let first_nodes = self.nodes.iter().step_by(self.group_size);
@@ -345,7 +348,8 @@ impl LocalCluster {
         });
     }
 
-    /// Spawns a node's process and returns its process ID. Two tasks report when the node is ready and when it exits.
+    /// Spawns a node's process and returns its process ID. Two tasks report when the node is ready
+    /// and when it exits.
     fn start_node(
         &self,
         position: usize,
@@ -367,7 +371,8 @@ impl LocalCluster {
                 format!("cannot start node {}: {error}", node.index),
             )
         };
-        // A cluster that an earlier release created had no API port, so another program may be using it.
+        // A cluster that an earlier release created had no API port, so another program may be
+        // using it.
         let api_setting = match TcpListener::bind((Ipv4Addr::LOCALHOST, node.ports.api)) {
             Ok(_) => format!("api_listen=127.0.0.1:{}", node.ports.api),
             Err(error) => {
@@ -383,7 +388,8 @@ impl LocalCluster {
             .args(&node.arguments)
             .args(["--die-with-parent", &std::process::id().to_string()])
             .stdin(Stdio::null())
-            // A separate process group keeps Ctrl-C from reaching the node. This process stops it instead.
+            // A separate process group keeps Ctrl-C from reaching the node. This process stops it
+            // instead.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -408,8 +414,8 @@ impl LocalCluster {
     }
 }
 
-/// Adapts a `--set` argument to node `index`. The Adf port increases by ten per node, like the other ports, and all
-/// other settings are unchanged.
+/// Adapts a `--set` argument to node `index`. The Adf port increases by ten per node, like the
+/// other ports, and all other settings are unchanged.
 fn setting_for_node(pair: &str, index: u16) -> String {
     let address = pair.strip_prefix("adf_listen=");
     let address = address.and_then(|address| address.trim().parse::<SocketAddr>().ok());

@@ -20,8 +20,8 @@ pub(crate) fn completions(shell: Shell) {
 
 /// Runs `trellis man DIR`, which writes `trellis.1` and a page for each command.
 pub(crate) fn write_man_pages(dir: &Path) -> Result<(), Failure> {
-    // A command with `ServeArgs` has the display name `trellis`, so that `-v` prints the program's name as beanstalkd
-    // does. It gets a man page only under a distinct name.
+    // A command with `ServeArgs` has the display name `trellis`, so that `-v` prints the program's
+    // name as beanstalkd does. It gets a man page only under a distinct name.
     let command = help::command()
         .mut_subcommand("serve", |serve| serve.display_name("trellis-serve"))
         .mut_subcommand("restore", |restore| restore.display_name("trellis-restore"))

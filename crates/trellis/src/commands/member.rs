@@ -64,7 +64,8 @@ pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
     }
 }
 
-/// Binds the node in a copied data directory to the cluster `id`, or to a new random cluster ID if `id` is empty.
+/// Binds the node in a copied data directory to the cluster `id`, or to a new random cluster ID if
+/// `id` is empty.
 fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
     let cluster = match id {
         "" => ClusterId(rand::random::<u128>().max(1)),

@@ -26,7 +26,8 @@ use crate::{
     telemetry,
 };
 
-/// A client needs one file descriptor for itself and one for its node, and more while it moves to another node.
+/// A client needs one file descriptor for itself and one for its node, and more while it moves to
+/// another node.
 const DESCRIPTORS_PER_CLIENT: usize = 4;
 
 /// How long the process may take to exit after the drain.

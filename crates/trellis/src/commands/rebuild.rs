@@ -10,8 +10,8 @@ use crate::{
     serve::{process::restrict_umask, storage},
 };
 
-/// Runs `trellis rebuild`. With `data_dir` it moves the data aside itself, and otherwise it asks the running node to do
-/// so.
+/// Runs `trellis rebuild`. With `data_dir` it moves the data aside itself, and otherwise it asks
+/// the running node to do so.
 pub(super) fn run(admin: &NodeArgs, data_dir: Option<&Path>, force: bool) -> Result<(), Failure> {
     let Some(dir) = data_dir else {
         let response = admin.connect()?.post("/v1/rebuild", &json!({}))?;

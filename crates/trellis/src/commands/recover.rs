@@ -1,9 +1,10 @@
-//! `trellis recover`: turns a surviving node into the first node of a new cluster, after a majority is permanently
-//! lost.
+//! `trellis recover`: turns a surviving node into the first node of a new cluster, after a majority
+//! is permanently lost.
 //!
-//! The command opens the stopped node's data directory and queries the other members. Recovery can lose acknowledged
-//! changes, so it is refused if the responses show a better option, such as a cluster that still has a majority or a
-//! survivor with a newer log. Without `--give-up`, the command only prints a report.
+//! The command opens the stopped node's data directory and queries the other members. Recovery can
+//! lose acknowledged changes, so it is refused if the responses show a better option, such as a
+//! cluster that still has a majority or a survivor with a newer log. Without `--give-up`, the
+//! command only prints a report.
 
 use std::path::Path;
 
@@ -135,7 +136,8 @@ fn responding_members<'a>(
         .filter(move |(member, response)| response.node == member.id && response.cluster == cluster)
 }
 
-/// Returns why this node must not be recovered, with advice on what to do instead, or `None` if it may be.
+/// Returns why this node must not be recovered, with advice on what to do instead, or `None` if it
+/// may be.
 fn refusal_reason(
     survivor: &OfflineReplica,
     responses: &PeerResponses,
@@ -153,8 +155,8 @@ fn refusal_reason(
         ));
     }
     if survivor.is_ahead() {
-        // This node has committed entries that the others lack, so their newer terms do not matter. They only have to
-        // be stopped.
+        // This node has committed entries that the others lack, so their newer terms do not matter.
+        // They only have to be stopped.
         let running = responding.first();
         return running.map(|(member, _)| {
             format!(
@@ -164,8 +166,8 @@ fn refusal_reason(
         });
     }
     let available = responding.iter().map(|(member, _)| member.id).chain([me]);
-    // A quarantined node that is a majority by itself may be recovered with `--force`. An earlier recovery may have
-    // been interrupted before it lifted the quarantine.
+    // A quarantined node that is a majority by itself may be recovered with `--force`. An earlier
+    // recovery may have been interrupted before it lifted the quarantine.
     let is_startable = survivor.quarantine_reason().is_none() || !responding.is_empty();
     if is_startable && survivor.membership().is_majority(&available.collect()) {
         let names: Vec<&str> = responding

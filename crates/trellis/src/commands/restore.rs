@@ -25,8 +25,8 @@ use crate::{
     utc,
 };
 
-/// How long `--if-empty` waits for the other configured nodes to respond. It then fails with [`Exit::Temporary`], so
-/// that its caller can retry.
+/// How long `--if-empty` waits for the other configured nodes to respond. It then fails with
+/// [`Exit::Temporary`], so that its caller can retry.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -115,8 +115,9 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
 ///
 /// # Errors
 ///
-/// Without `if_empty`, it fails if another configured node belongs to a cluster, because both clusters would run the
-/// same jobs. With `if_empty`, it fails if a configured node does not respond within [`MEMBERS_TIMEOUT`].
+/// Without `if_empty`, it fails if another configured node belongs to a cluster, because both
+/// clusters would run the same jobs. With `if_empty`, it fails if a configured node does not
+/// respond within [`MEMBERS_TIMEOUT`].
 fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
     let dir = &settings.data_dir;
     if if_empty && contains_node(dir) {

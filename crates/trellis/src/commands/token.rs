@@ -1,6 +1,7 @@
 //! `trellis token`: creates, lists and revokes access tokens.
 //!
-//! This module creates the tokens that are stored in an access file. `trellis_cli` implements the rest.
+//! This module creates the tokens that are stored in an access file. `trellis_cli` implements the
+//! rest.
 
 use std::{
     fs::OpenOptions,
@@ -54,8 +55,8 @@ pub(crate) fn run(command: TokenCommand) -> Result<(), Failure> {
     }
 }
 
-/// Generates a token, prints it, and appends its entry to the access file. If `file` is `-`, it prints the entry
-/// instead.
+/// Generates a token, prints it, and appends its entry to the access file. If `file` is `-`, it
+/// prints the entry instead.
 fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     let token = GeneratedToken::of_kind(
         new.kind.unwrap_or_default(),
@@ -87,7 +88,8 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     }
     append(file, &token.entry)?;
     print(&if as_json { format!("{fields}\n") } else { text });
-    // The note goes to standard error, so that `TOKEN=$(trellis token create …)` captures only the token.
+    // The note goes to standard error, so that `TOKEN=$(trellis token create …)` captures only the
+    // token.
     print_stderr(&format!(
         "added the token to {}; nodes that read this file accept it within seconds\n",
         file.display()
@@ -95,7 +97,8 @@ fn create(new: &NewToken, file: &Path, as_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Appends `entry` to an access file, if the result is valid. Appending preserves the file's comments, owner and mode.
+/// Appends `entry` to an access file, if the result is valid. Appending preserves the file's
+/// comments, owner and mode.
 fn append(path: &Path, entry: &str) -> Result<(), Failure> {
     let file_name = path.display();
     let to_failure =

@@ -4,13 +4,15 @@ use std::fmt;
 
 use crate::exit::{Exit, Failure};
 
-/// An invalid setting. It is displayed as one line with the key, the value, its source and what was expected.
+/// An invalid setting. It is displayed as one line with the key, the value, its source and what was
+/// expected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConfigError {
     pub key: String,
     /// The invalid value or a description of it, formatted for the message.
     pub found: String,
-    /// The file, environment variable or flag that set the value. Empty if it is unknown or the value is a default.
+    /// The file, environment variable or flag that set the value. Empty if it is unknown or the
+    /// value is a default.
     pub source: String,
     /// A description of the valid values, which follows the word "expected" in the message.
     pub expected: String,

@@ -1,10 +1,11 @@
 //! Loads a node's configuration.
 //!
-//! Four layers are merged, and each overrides the ones before it: the defaults, the TOML file, `TRELLIS_*` environment
-//! variables, and flags. The source of each value is recorded, so that an error can name it.
+//! Four layers are merged, and each overrides the ones before it: the defaults, the TOML file,
+//! `TRELLIS_*` environment variables, and flags. The source of each value is recorded, so that an
+//! error can name it.
 //!
-//! This module checks only keys and types. [`Settings`](crate::config::settings::Settings) checks the values and how
-//! they relate.
+//! This module checks only keys and types. [`Settings`](crate::config::settings::Settings) checks
+//! the values and how they relate.
 
 use std::{env, fs};
 
@@ -18,7 +19,8 @@ use crate::args::ServeArgs;
 #[derive(Clone, Debug)]
 pub(crate) struct LoadedConfig {
     pub config: Config,
-    /// Pairs of key and source, in the order of merging. The last pair of a key is the effective one.
+    /// Pairs of key and source, in the order of merging. The last pair of a key is the effective
+    /// one.
     pub sources: Vec<(String, String)>,
 }
 
@@ -32,8 +34,8 @@ impl LoadedConfig {
     }
 }
 
-/// The `TRELLIS_*` variables that supply command-line arguments. They are not settings, so they are not rejected as
-/// unknown keys.
+/// The `TRELLIS_*` variables that supply command-line arguments. They are not settings, so they are
+/// not rejected as unknown keys.
 const CLI_VARIABLES: [&str; 7] = [
     "TRELLIS_CONFIG",
     "TRELLIS_ADDR",
@@ -46,7 +48,8 @@ const CLI_VARIABLES: [&str; 7] = [
 
 /// Merges the configuration file that `args` names, the environment of this process and the flags.
 ///
-/// It fails if the file is unreadable or invalid TOML, or at the first unknown key or value of the wrong type.
+/// It fails if the file is unreadable or invalid TOML, or at the first unknown key or value of the
+/// wrong type.
 pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
     let file = match &args.config {
         None => None,
@@ -71,7 +74,8 @@ pub(crate) fn load(args: &ServeArgs) -> Result<LoadedConfig, ConfigError> {
 
 /// Merges the layers, which are parameters so that tests can supply them.
 ///
-/// `file` is (path, contents), `environment` holds (variable, value), and `flags` holds (flag, key, value).
+/// `file` is (path, contents), `environment` holds (variable, value), and `flags` holds (flag, key,
+/// value).
 fn merge_layers(
     file: Option<(String, String)>,
     mut environment: Vec<(String, String)>,
@@ -134,7 +138,8 @@ fn merge_layers(
     Ok(loaded)
 }
 
-/// Stores a value in `merged` and records its source. It fails if the key is unknown or the value has the wrong type.
+/// Stores a value in `merged` and records its source. It fails if the key is unknown or the value
+/// has the wrong type.
 fn set_key(
     loaded: &mut LoadedConfig,
     merged: &mut Table,
@@ -170,8 +175,8 @@ fn set_key(
     Ok(())
 }
 
-/// Parses the text of a variable or flag as the type of the setting's `default`. Text that does not parse remains a
-/// string.
+/// Parses the text of a variable or flag as the type of the setting's `default`. Text that does not
+/// parse remains a string.
 fn parse_value(default: Option<&Value>, text: &str) -> Value {
     match default {
         Some(Value::Integer(_)) => text.parse().map_or_else(|_| text.into(), Value::Integer),
@@ -187,8 +192,8 @@ fn parse_value(default: Option<&Value>, text: &str) -> Value {
     }
 }
 
-/// Returns whether Kubernetes generated `variable`. It describes services to pods in environment variables, and those
-/// of a service named `trellis` look like settings.
+/// Returns whether Kubernetes generated `variable`. It describes services to pods in environment
+/// variables, and those of a service named `trellis` look like settings.
 fn is_service_link(variable: &str) -> bool {
     let rest = &variable["TRELLIS_".len()..];
     rest.ends_with("SERVICE_HOST")
@@ -198,8 +203,8 @@ fn is_service_link(variable: &str) -> bool {
             && std::env::var(variable).is_ok_and(|value| value.contains("://"))
 }
 
-/// Describes the valid values of `key` after the serde error `message`. Some settings have a narrower range than their
-/// integer type.
+/// Describes the valid values of `key` after the serde error `message`. Some settings have a
+/// narrower range than their integer type.
 fn expected_for_key(key: &str, message: &str) -> String {
     let range = match key {
         "body_bytes_max" => (0, limits::BODY_BYTES_MAX),
@@ -210,7 +215,8 @@ fn expected_for_key(key: &str, message: &str) -> String {
     format!("an integer from {} to {}", range.0, range.1)
 }
 
-/// Turns a serde error such as `invalid type: string "x", expected u32` into a description of the valid values.
+/// Turns a serde error such as `invalid type: string "x", expected u32` into a description of the
+/// valid values.
 fn expected_from_serde(message: &str) -> String {
     match message.rsplit_once("expected ") {
         Some((_, "u8")) => "an integer from 0 to 255".to_owned(),
@@ -326,8 +332,8 @@ mod tests {
         );
     }
 
-    /// Kubernetes enables service links by default. A service named `trellis` must not prevent its own pods from
-    /// starting.
+    /// Kubernetes enables service links by default. A service named `trellis` must not prevent its
+    /// own pods from starting.
     #[test]
     fn kubernetes_service_links_are_ignored() {
         let links = pairs(&[

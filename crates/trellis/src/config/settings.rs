@@ -47,7 +47,8 @@ pub(crate) struct Settings {
     pub adf: Option<AdfPortSettings>,
     /// The settings of webhooks and schedules.
     pub push: PushSettings,
-    /// The peer addresses of the founding members, by name. It includes this node if `join` is empty.
+    /// The peer addresses of the founding members, by name. It includes this node if `join` is
+    /// empty.
     pub initial_members: BTreeMap<String, String>,
     /// The peer addresses of an existing cluster to join.
     pub join: Vec<String>,
@@ -55,7 +56,8 @@ pub(crate) struct Settings {
     pub rejoin: bool,
     /// The maximum size of a job body.
     pub body_bytes_max: u32,
-    /// The maximum number of beanstalkd connections. `serve` lowers it to fit the memory and file descriptor limits.
+    /// The maximum number of beanstalkd connections. `serve` lowers it to fit the memory and file
+    /// descriptor limits.
     pub connections_max: usize,
     /// The node's memory budget, either configured or detected.
     pub memory_bytes_max: u64,
@@ -73,12 +75,13 @@ pub(crate) struct Settings {
     pub heartbeat: Duration,
     /// The minimum and maximum election timeout.
     pub election: (Duration, Duration),
-    /// The free space below which the disk counts as low, in bytes and as a percentage of the disk. The smaller one
-    /// applies.
+    /// The free space below which the disk counts as low, in bytes and as a percentage of the disk.
+    /// The smaller one applies.
     pub disk_low: (u64, u8),
     /// The maximum advance of cluster time after a restart of all nodes.
     pub downtime_max: Duration,
-    /// TCP keepalive for client sockets: the idle time, the interval between probes, and the number of probes.
+    /// TCP keepalive for client sockets: the idle time, the interval between probes, and the number
+    /// of probes.
     pub keepalive: (Duration, Duration, u32),
     /// The `TCP_USER_TIMEOUT` of client sockets.
     pub user_timeout: Duration,
@@ -90,23 +93,26 @@ pub(crate) struct Settings {
     pub log: String,
     /// Whether log lines are JSON instead of text.
     pub log_json: bool,
-    /// Settings that are likely to cause failures later. `config check` rejects them. `serve` only logs them, because
-    /// earlier releases accepted them and an upgraded node must still start.
+    /// Settings that are likely to cause failures later. `config check` rejects them. `serve` only
+    /// logs them, because earlier releases accepted them and an upgraded node must still start.
     pub warnings: Vec<ConfigError>,
 }
 
-/// The smallest configurable memory budget. It covers a node's overhead and leaves a little for jobs.
+/// The smallest configurable memory budget. It covers a node's overhead and leaves a little for
+/// jobs.
 pub(crate) const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 /// The memory budget if none is configured and the system does not report its memory.
 const MEMORY_BYTES_FALLBACK: u64 = 1024 * 1024 * 1024;
 
 impl Settings {
-    /// Validates the configuration, and returns the first error together with the source of its value.
+    /// Validates the configuration, and returns the first error together with the source of its
+    /// value.
     pub(crate) fn check(loaded: &LoadedConfig) -> Result<Self, ConfigError> {
         Self::check_config(&loaded.config).map_err(|error| loaded.add_source(error))
     }
 
-    /// Returns `config` with the derived values of `name`, `peer_address` and `memory_bytes_max` filled in.
+    /// Returns `config` with the derived values of `name`, `peer_address` and `memory_bytes_max`
+    /// filled in.
     pub(crate) fn effective_config(&self, config: Config) -> Config {
         Config {
             name: self.name.clone(),
@@ -180,8 +186,8 @@ impl Settings {
             check_host_port("join", text)?;
         }
         let mut join = config.join.clone();
-        // With `rejoin`, a node that is not an initial member joins those members. All nodes can then share one
-        // configuration, including those that are added later.
+        // With `rejoin`, a node that is not an initial member joins those members. All nodes can
+        // then share one configuration, including those that are added later.
         if config.rejoin && join.is_empty() && !initial_members.contains_key(&name) {
             join = std::mem::take(&mut initial_members).into_values().collect();
         }

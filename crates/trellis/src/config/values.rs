@@ -1,11 +1,13 @@
-//! Converts the convenient notations in settings: units, `~/`, and a price or an account without quotes.
+//! Converts the convenient notations in settings: units, `~/`, and a price or an account without
+//! quotes.
 
 use std::{env, path::Path, time::Duration};
 
 use toml::Value;
 use trellis_cli::units::{bytes, duration_in};
 
-/// Converts a value to the type of its setting, whose name determines the unit. The error describes the expected form.
+/// Converts a value to the type of its setting, whose name determines the unit. The error describes
+/// the expected form.
 pub(super) fn normalize(key: &str, value: &Value) -> Result<Value, String> {
     let text = match value {
         Value::String(text) => text,

@@ -1,4 +1,5 @@
-//! The command-line reference, from the clap definitions. `clap-markdown` would omit the environment variables.
+//! The command-line reference, from the clap definitions. `clap-markdown` would omit the
+//! environment variables.
 
 use clap::{Arg, ArgAction, Command};
 
@@ -11,7 +12,8 @@ const INTRODUCTION: &str = "# Command-line reference
 
 ";
 
-/// The options that nearly every client command has, with one command to take each description from.
+/// The options that nearly every client command has, with one command to take each description
+/// from.
 const CONNECTION_OPTIONS: [(&str, [&str; 2]); 4] = [
     ("api", ["queues", "list"]),
     ("addr", ["member", "list"]),
@@ -60,7 +62,8 @@ fn connection_rows(root: &Command) -> [Row; 4] {
     })
 }
 
-/// Documents a command and its subcommands. An argument that equals one of the `shared` rows is only named.
+/// Documents a command and its subcommands. An argument that equals one of the `shared` rows is
+/// only named.
 fn section(command: &Command, path: &str, level: &str, shared: &[Row]) -> String {
     let about = command.get_long_about().or(command.get_about());
     let about = sentence(&one_line(&about.expect(path).to_string()));

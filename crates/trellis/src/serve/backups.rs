@@ -1,7 +1,7 @@
 //! Streams backups of a running node to the admin port and to other shards.
 //!
-//! A backup captures the state between two log entries. A low-priority thread then writes it to a bounded channel while
-//! the node keeps serving. A node runs one backup at a time.
+//! A backup captures the state between two log entries. A low-priority thread then writes it to a
+//! bounded channel while the node keeps serving. A node runs one backup at a time.
 
 use std::{
     fs,
@@ -25,15 +25,16 @@ use trellis_rpc::ClusterId;
 use trellis_store::{BackupMetadata, RocksStateStore};
 use trellis_types::NodeId;
 
-/// The capacity of the channel to the client. A chunk is one compressed block of the backup, which holds about 1 MiB of
-/// rows and bodies, or more if its last body is large.
+/// The capacity of the channel to the client. A chunk is one compressed block of the backup, which
+/// holds about 1 MiB of rows and bodies, or more if its last body is large.
 const BUFFERED_CHUNKS_MAX: usize = 8;
 
 /// The nice increment of the backup thread, which gives priority to the threads that serve clients.
 const NICE_INCREMENT: i32 = 10;
 
-/// The file in the data directory with the time of the last backup. Its name starts with a dot, because earlier
-/// releases refuse a new data directory that contains an unknown file, unless it is hidden.
+/// The file in the data directory with the time of the last backup. Its name starts with a dot,
+/// because earlier releases refuse a new data directory that contains an unknown file, unless it is
+/// hidden.
 const TIME_FILE: &str = ".last-backup";
 
 /// Creates backups of this node, and records when a client last saved one.
@@ -48,7 +49,8 @@ pub(crate) struct BackupSource {
 }
 
 impl BackupSource {
-    /// Reads the time of the last backup from `data_dir`. Backups are refused until [`Self::attach`] is called.
+    /// Reads the time of the last backup from `data_dir`. Backups are refused until
+    /// [`Self::attach`] is called.
     pub(super) fn new(data_dir: &Path) -> Self {
         let time_file = data_dir.join(TIME_FILE);
         let last_saved = fs::read_to_string(&time_file)
@@ -74,7 +76,8 @@ impl BackupSource {
         self.last_saved.load(Ordering::Relaxed)
     }
 
-    /// Starts a backup and returns its chunks. Unless `stale` is set, the node first applies all acknowledged writes.
+    /// Starts a backup and returns its chunks. Unless `stale` is set, the node first applies all
+    /// acknowledged writes.
     async fn start_backup(&self, stale: bool) -> Result<BackupChunks, AdminError> {
         let retryable = |reason: String| AdminError {
             reason,
@@ -159,7 +162,8 @@ impl Backups for BackupSource {
         let now = now.map_or(0, |since| since.as_secs());
         self.last_saved.store(now, Ordering::Relaxed);
         let file = self.time_file.clone();
-        // Write in the background, because the caller also serves health probes, which a hanging disk must not block.
+        // Write in the background, because the caller also serves health probes, which a hanging
+        // disk must not block.
         drop(tokio::task::spawn_blocking(move || {
             let temporary = file.with_extension("new");
             let saved = fs::write(&temporary, format!("{now}\n"))

@@ -1,4 +1,5 @@
-//! Drains, stops or rebuilds a running node, in response to a signal, a fatal error or a request to the admin port.
+//! Drains, stops or rebuilds a running node, in response to a signal, a fatal error or a request to
+//! the admin port.
 
 use std::{
     future::Future,
@@ -47,7 +48,8 @@ pub(super) async fn run_until_stopped(
                 }
                 SignalAction::Stop if draining => {
                     tracing::info!("received a second signal; stopping immediately");
-                    // Otherwise the closing sockets would release the reservations of workers that are still running.
+                    // Otherwise the closing sockets would release the reservations of workers that
+                    // are still running.
                     node.data_plane().block_clients(Some("this node is shutting down"));
                     return Ok(());
                 }
@@ -84,14 +86,15 @@ pub(super) async fn run_until_stopped(
     }
 }
 
-/// The time between scheduling a rebuild and stopping the node, in which the admin port can respond.
+/// The time between scheduling a rebuild and stopping the node, in which the admin port can
+/// respond.
 const REBUILD_EXIT_DELAY: Duration = Duration::from_millis(300);
 
 /// How long a drain waits for the WebSocket sessions of workers to close.
 const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node may take to exit after `drain_timeout_s`. The stop timeouts in the shipped deployment files allow
-/// for this.
+/// How long a node may take to exit after `drain_timeout_s`. The stop timeouts in the shipped
+/// deployment files allow for this.
 const AFTER_DRAIN_MAX: Duration = Duration::from_secs(15);
 
 /// Drains or rebuilds the node, in response to a signal or a request to the admin port.
@@ -120,7 +123,8 @@ impl NodeControl {
         self.close(node).await;
     }
 
-    /// Finishes the webhook deliveries in flight, then closes all connections without waiting for running jobs.
+    /// Finishes the webhook deliveries in flight, then closes all connections without waiting for
+    /// running jobs.
     async fn drain_now(&self) {
         let Some(node) = self.node_slot.get() else {
             return;
@@ -147,8 +151,8 @@ impl NodeControl {
 
     /// Rebuilds a quarantined node, and returns a message for the operator.
     ///
-    /// If storage is not open, the data is moved at once. Otherwise the rebuild is scheduled for the next start, and
-    /// the process exits.
+    /// If storage is not open, the data is moved at once. Otherwise the rebuild is scheduled for
+    /// the next start, and the process exits.
     async fn start_rebuild(&self) -> Result<String, String> {
         if !has_configured_peers(&self.settings) {
             return Err(NO_PEERS_ERROR.to_owned());

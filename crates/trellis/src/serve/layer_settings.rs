@@ -12,7 +12,8 @@ use crate::{config::settings::Settings, memory};
 
 pub(super) fn frontend_settings(settings: &Settings) -> FrontendSettings {
     let (idle, interval, probes) = settings.keepalive;
-    // A buffer scales with memory, but holds at least four bodies of the maximum size unless that exceeds `max`.
+    // A buffer scales with memory, but holds at least four bodies of the maximum size unless that
+    // exceeds `max`.
     let buffer = |divisor, max: usize| {
         let bodies = (settings.body_bytes_max as usize).saturating_mul(4);
         memory::share(settings.memory_bytes_max, divisor, max).max(bodies.min(max))

@@ -2,12 +2,12 @@
 
 use trellis_types::limits;
 
-/// The file descriptors that beanstalkd clients must leave for storage, peers and listeners. With a low descriptor
-/// limit, half of it is reserved instead.
+/// The file descriptors that beanstalkd clients must leave for storage, peers and listeners. With a
+/// low descriptor limit, half of it is reserved instead.
 const RESERVED_DESCRIPTORS: usize = 1_024;
 
-/// Tries to raise the soft limit on file descriptors to the hard limit. Returns the resulting limit, or `None` if it is
-/// unlimited.
+/// Tries to raise the soft limit on file descriptors to the hard limit. Returns the resulting
+/// limit, or `None` if it is unlimited.
 pub(crate) fn raise_descriptor_limit() -> Option<usize> {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
@@ -22,8 +22,8 @@ pub(crate) fn raise_descriptor_limit() -> Option<usize> {
     available.and_then(|available| usize::try_from(available).ok())
 }
 
-/// Lowers `connections_max` so that clients cannot use up the file descriptors. Storage would treat a failure to open a
-/// file as a disk failure.
+/// Lowers `connections_max` so that clients cannot use up the file descriptors. Storage would treat
+/// a failure to open a file as a disk failure.
 pub(super) fn fit_to_descriptors(descriptors: Option<usize>, connections_max: usize) -> usize {
     let Some(available) = descriptors else {
         return connections_max;
@@ -41,8 +41,8 @@ pub(super) fn fit_to_descriptors(descriptors: Option<usize>, connections_max: us
 
 /// Lowers `connections_max` to one connection per 64 KiB of memory.
 ///
-/// An idle connection takes about 8 KiB including its socket, and a busy one three times as much outside the shared
-/// budgets. Most of the memory must remain available for jobs.
+/// An idle connection takes about 8 KiB including its socket, and a busy one three times as much
+/// outside the shared budgets. Most of the memory must remain available for jobs.
 pub(super) fn fit_to_memory(bytes: u64, connections_max: usize) -> usize {
     let allowed = crate::memory::share(bytes, 64 * 1024, connections_max);
     if allowed < connections_max {
@@ -55,13 +55,14 @@ pub(super) fn fit_to_memory(bytes: u64, connections_max: usize) -> usize {
     allowed
 }
 
-/// Returns how many beanstalkd connections fit into `descriptors` after [`RESERVED_DESCRIPTORS`] are set aside.
+/// Returns how many beanstalkd connections fit into `descriptors` after [`RESERVED_DESCRIPTORS`]
+/// are set aside.
 fn client_connections(descriptors: usize) -> usize {
     descriptors.saturating_sub(RESERVED_DESCRIPTORS.min(descriptors / 2))
 }
 
-/// Returns the connection limit of the HTTP API: a quarter of the descriptors that beanstalkd clients leave, up to
-/// [`limits::API_CONNECTIONS_MAX`].
+/// Returns the connection limit of the HTTP API: a quarter of the descriptors that beanstalkd
+/// clients leave, up to [`limits::API_CONNECTIONS_MAX`].
 pub(super) fn api_connections(descriptors: Option<usize>, clients: usize) -> usize {
     let remaining = descriptors.map_or(usize::MAX, |available| available.saturating_sub(clients));
     (remaining / 4).min(limits::API_CONNECTIONS_MAX)

@@ -1,4 +1,5 @@
-//! Collects the metrics that are computed at scrape time, from the node's status and its state machine.
+//! Collects the metrics that are computed at scrape time, from the node's status and its state
+//! machine.
 
 use std::{
     fs,
@@ -19,8 +20,8 @@ use super::backups::BackupSource;
 /// The number of tubes that get their own labeled metrics. Each adds up to seven time series.
 const LABELED_TUBES_MAX: usize = 200;
 
-/// The number of tubes that a scrape inspects, in order of creation. The state machine is locked meanwhile, which takes
-/// a fraction of a millisecond at this limit.
+/// The number of tubes that a scrape inspects, in order of creation. The state machine is locked
+/// meanwhile, which takes a fraction of a millisecond at this limit.
 const SCANNED_TUBES_MAX: usize = 1_000;
 
 /// The number of managed queues that get their own labeled metrics. Each adds about 50 time series.
@@ -36,7 +37,8 @@ pub(crate) struct MetricsCollector {
 }
 
 impl MetricsCollector {
-    /// `errors` counts the error replies of the beanstalkd frontend, and `connections_max` is its connection limit.
+    /// `errors` counts the error replies of the beanstalkd frontend, and `connections_max` is its
+    /// connection limit.
     pub(crate) fn new(
         node: Arc<OnceLock<Node>>,
         push: Arc<OnceLock<Push>>,
@@ -58,8 +60,8 @@ impl MetricsCollector {
         let node = self.node.get()?;
         let status = node.cluster().status();
         let counters = node.data_plane().counters();
-        // The state machine's time advances only with log entries, so an idle cluster needs the node's estimate of
-        // cluster time.
+        // The state machine's time advances only with log entries, so an idle cluster needs the
+        // node's estimate of cluster time.
         let cluster_time = node.data_plane().cluster_time().unwrap_or_default();
         let (server, tubes, queues) = node.data_plane().with_machine(|machine| {
             let now = cluster_time.max(machine.now());
@@ -118,7 +120,8 @@ impl MetricsCollector {
             peers: peer_metrics(&status),
             other_tubes_jobs: tubes.unlabeled_jobs(&server),
             tubes: tubes.labeled,
-            // The caller adds the TLS metrics, because the certificates are loaded before the node exists.
+            // The caller adds the TLS metrics, because the certificates are loaded before the node
+            // exists.
             tls: Vec::new(),
             queues,
             all_queues: Some(node.data_plane().queue_metrics(|all| QueueMetrics {
@@ -139,8 +142,8 @@ impl MetricsCollector {
     }
 }
 
-/// Returns the metrics of a process that has no node, because it is starting or quarantined. The gauges for readiness
-/// and quarantine are included, since a missing series triggers no alert.
+/// Returns the metrics of a process that has no node, because it is starting or quarantined. The
+/// gauges for readiness and quarantine are included, since a missing series triggers no alert.
 pub(crate) fn without_node(name: &str, is_quarantined: bool) -> Metrics {
     Metrics {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -197,7 +200,8 @@ fn health_gauges(health: &QueueHealth) -> [(&'static str, &'static str, i64); 4]
     ]
 }
 
-/// Returns the metrics of the managed queues with the most operations, among the first [`SCANNED_TUBES_MAX`] tubes.
+/// Returns the metrics of the managed queues with the most operations, among the first
+/// [`SCANNED_TUBES_MAX`] tubes.
 fn busiest_queues(machine: &Machine, data_plane: &DataPlane, now: Timestamp) -> Vec<QueueMetrics> {
     let queues = machine.tubes().take(SCANNED_TUBES_MAX);
     let queues = queues.filter(|name| machine.is_queue(name));
@@ -297,7 +301,8 @@ impl TubeScan {
         ]
     }
 
-    /// Counts the ready, reserved, delayed and buried jobs of the tubes that have no time series of their own.
+    /// Counts the ready, reserved, delayed and buried jobs of the tubes that have no time series of
+    /// their own.
     fn unlabeled_jobs(&self, server: &ServerView) -> [u64; 4] {
         let mut remaining = [server.ready, server.reserved, server.delayed, server.buried];
         for tube in &self.labeled {

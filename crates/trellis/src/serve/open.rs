@@ -1,7 +1,8 @@
 //! Opens the data directory, and checks that a rebuilt node can find its cluster.
 //!
-//! If the data directory is quarantined and cannot be opened, the process runs without a node until the directory is
-//! rebuilt. A *rebuild* moves the data to `evidence/`, so that the node joins its cluster as a new member.
+//! If the data directory is quarantined and cannot be opened, the process runs without a node until
+//! the directory is rebuilt. A *rebuild* moves the data to `evidence/`, so that the node joins its
+//! cluster as a new member.
 
 use std::{
     path::Path,
@@ -30,14 +31,14 @@ use crate::{
 /// How often a quarantined process checks whether its data directory has been rebuilt.
 const REBUILD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long to wait for a running rebuild to unlock the data directory. A rebuild only renames a few files and syncs
-/// directories.
+/// How long to wait for a running rebuild to unlock the data directory. A rebuild only renames a
+/// few files and syncs directories.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens the data directory. Returns `None` if a stop signal arrives first.
 ///
-/// If a quarantine prevents opening it, the process keeps running so that the admin port can report the reason. It
-/// tries again once the directory is rebuilt.
+/// If a quarantine prevents opening it, the process keeps running so that the admin port can report
+/// the reason. It tries again once the directory is rebuilt.
 pub(super) async fn open_store(
     settings: &Settings,
     signals: &mut Signals,
@@ -65,8 +66,8 @@ pub(super) async fn open_store(
                 quarantine_sender.send_replace(None);
                 return Ok(Some(opened));
             }
-            // A rebuild, by this process or by `trellis rebuild`, still holds the directory's lock. Exiting now could
-            // drop the response to the rebuild request.
+            // A rebuild, by this process or by `trellis rebuild`, still holds the directory's lock.
+            // Exiting now could drop the response to the rebuild request.
             Err(OpenError::InUse { .. })
                 if rebuild_started_at
                     .is_some_and(|since: Instant| since.elapsed() < REBUILD_TIMEOUT) =>
@@ -97,7 +98,8 @@ pub(super) async fn open_store(
     }
 }
 
-/// Waits until the quarantine no longer prevents opening `dir`, which means that a rebuild has started or finished.
+/// Waits until the quarantine no longer prevents opening `dir`, which means that a rebuild has
+/// started or finished.
 async fn wait_for_rebuild(dir: &Path) {
     let is_quarantined = || match Quarantine::read(dir) {
         Ok(marker) => marker.is_some_and(|marker| {
@@ -110,8 +112,8 @@ async fn wait_for_rebuild(dir: &Path) {
     }
 }
 
-/// Fails if a rebuilt node is about to start empty with no other node in its configuration. It would bootstrap a new
-/// cluster without its jobs, instead of rejoining the old one.
+/// Fails if a rebuilt node is about to start empty with no other node in its configuration. It
+/// would bootstrap a new cluster without its jobs, instead of rejoining the old one.
 pub(super) fn check_can_rejoin(settings: &Settings, is_new: bool) -> Result<(), Failure> {
     let dir = &settings.data_dir;
     if is_new && has_evidence(dir) && !has_configured_peers(settings) {
@@ -127,7 +129,8 @@ pub(super) fn check_can_rejoin(settings: &Settings, is_new: bool) -> Result<(), 
     Ok(())
 }
 
-/// Returns whether opening `dir` would yield an empty node, because it has no log or a rebuild is pending.
+/// Returns whether opening `dir` would yield an empty node, because it has no log or a rebuild is
+/// pending.
 pub(super) fn will_open_empty(dir: &Path) -> bool {
     !dir.join("log").exists() || is_being_rebuilt(dir)
 }
@@ -135,7 +138,8 @@ pub(super) fn will_open_empty(dir: &Path) -> bool {
 pub(super) const NO_PEERS_ERROR: &str = "configuration: initial_members and join list no other node; a rebuilt node needs the members of the cluster \
      that it should rejoin";
 
-/// Returns whether `initial_members` or `join` lists another node, through which an empty node can find its cluster.
+/// Returns whether `initial_members` or `join` lists another node, through which an empty node can
+/// find its cluster.
 pub(super) fn has_configured_peers(settings: &Settings) -> bool {
     let has_other_members = settings
         .initial_members

@@ -9,7 +9,8 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// Makes the files that this process creates from now on accessible only to its user, because jobs are private data.
+/// Makes the files that this process creates from now on accessible only to its user, because jobs
+/// are private data.
 pub(crate) fn restrict_umask() {
     use rustix::fs::Mode;
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
@@ -49,8 +50,8 @@ pub(super) fn become_user(name: &str) -> Result<(), Failure> {
         .map_err(|error| to_failure(error.to_string()))
 }
 
-/// The `pid` file in the data directory, which holds the ID of the process that uses the directory. Dropping this value
-/// removes the file.
+/// The `pid` file in the data directory, which holds the ID of the process that uses the directory.
+/// Dropping this value removes the file.
 pub(super) struct PidFile(std::path::PathBuf);
 
 impl PidFile {

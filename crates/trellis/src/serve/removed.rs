@@ -11,9 +11,10 @@ use crate::{
 
 /// Idles or schedules a rebuild, depending on when the node was removed.
 ///
-/// A node that was removed while it participated idles until it gets a stop signal. The operator is about to stop it,
-/// and exiting would let its supervisor restart it and bring it back. Otherwise the node was started after its removal.
-/// It then schedules a rebuild and exits, so that its next start joins as a new member.
+/// A node that was removed while it participated idles until it gets a stop signal. The operator is
+/// about to stop it, and exiting would let its supervisor restart it and bring it back. Otherwise
+/// the node was started after its removal. It then schedules a rebuild and exits, so that its next
+/// start joins as a new member.
 pub(super) async fn rejoin(
     node: &Node,
     settings: &Settings,

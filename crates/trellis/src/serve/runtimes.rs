@@ -1,11 +1,12 @@
 //! The server's two Tokio runtimes.
 //!
-//! A log entry passes through a dozen tasks in sequence. Moving them between threads costs more than most of them do,
-//! so Raft, the peer connections and plain beanstalkd connections share one thread, whatever the number of cores. The
-//! log, the state store and RocksDB have their own threads.
+//! A log entry passes through a dozen tasks in sequence. Moving them between threads costs more
+//! than most of them do, so Raft, the peer connections and plain beanstalkd connections share one
+//! thread, whatever the number of cores. The log, the state store and RocksDB have their own
+//! threads.
 //!
-//! Work that can run in parallel gets a second runtime if there are spare cores: the HTTP API, SQS, Adf, webhooks and
-//! beanstalkd connections with TLS.
+//! Work that can run in parallel gets a second runtime if there are spare cores: the HTTP API, SQS,
+//! Adf, webhooks and beanstalkd connections with TLS.
 
 use std::{env, io, num::NonZero, panic::resume_unwind, sync::Arc, thread};
 
@@ -40,7 +41,8 @@ impl Runtimes {
         })
     }
 
-    /// Returns the runtime for work that can run in parallel. Without spare cores, that is the one of consensus.
+    /// Returns the runtime for work that can run in parallel. Without spare cores, that is the one
+    /// of consensus.
     pub(super) fn requests(&self) -> Handle {
         let runtime = self.requests.as_ref().unwrap_or(&self.consensus);
         runtime.handle().clone()
@@ -54,7 +56,8 @@ impl Runtimes {
     }
 }
 
-/// Returns the size of the second runtime, where 0 means that there is none. An empty variable counts as unset.
+/// Returns the size of the second runtime, where 0 means that there is none. An empty variable
+/// counts as unset.
 pub(crate) fn configured_threads() -> Result<usize, Failure> {
     let Some(value) = env::var_os(THREADS_VARIABLE).filter(|value| !value.is_empty()) else {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
@@ -66,7 +69,8 @@ pub(crate) fn configured_threads() -> Result<usize, Failure> {
     })
 }
 
-/// Even one worker uses the multi-thread scheduler, which can move its tasks to another thread during a long `apply`.
+/// Even one worker uses the multi-thread scheduler, which can move its tasks to another thread
+/// during a long `apply`.
 fn build(name: &str, threads: usize) -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .enable_all()
@@ -75,7 +79,8 @@ fn build(name: &str, threads: usize) -> io::Result<Runtime> {
         .build()
 }
 
-/// Two cores are fully used by consensus, the log and the state store. Larger machines give half to requests.
+/// Two cores are fully used by consensus, the log and the state store. Larger machines give half to
+/// requests.
 fn request_threads(cores: usize) -> usize {
     match cores {
         0..=2 => 0,
@@ -83,8 +88,8 @@ fn request_threads(cores: usize) -> usize {
     }
 }
 
-/// Makes `api` run on `runtime`. Requests from other groups arrive on peer connections, and would otherwise be parsed
-/// and executed on the thread of consensus.
+/// Makes `api` run on `runtime`. Requests from other groups arrive on peer connections, and would
+/// otherwise be parsed and executed on the thread of consensus.
 pub(super) fn run_on(runtime: Handle, api: Arc<dyn PeerApi>) -> Arc<dyn PeerApi> {
     Arc::new(SpawningApi { runtime, api })
 }

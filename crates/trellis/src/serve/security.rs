@@ -1,4 +1,5 @@
-//! Loads the certificates and tokens that protect a node's ports, so that errors in them are reported at startup.
+//! Loads the certificates and tokens that protect a node's ports, so that errors in them are
+//! reported at startup.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -32,8 +33,8 @@ pub(crate) struct PortSecurity {
 }
 
 impl PortSecurity {
-    /// Reads the certificates and the token file. An invalid file yields [`Exit::Config`], with the name of its
-    /// setting.
+    /// Reads the certificates and the token file. An invalid file yields [`Exit::Config`], with the
+    /// name of its setting.
     pub(crate) fn open(settings: &Settings) -> Result<Self, Failure> {
         let config_failure = |key: &'static str| {
             move |reason: String| {

@@ -1,9 +1,9 @@
 //! Makes the process exit in bounded time, with one reason and the matching exit code.
 //!
-//! A disk failure, damaged data or a panic ends the process from the thread that detects it. The first such thread
-//! mutes the log and prints its reason, and any later ones block, because their failures are probably consequences. A
-//! hanging disk or a full standard error can block the exit, so a watchdog thread enforces a deadline. It also covers a
-//! normal shutdown.
+//! A disk failure, damaged data or a panic ends the process from the thread that detects it. The
+//! first such thread mutes the log and prints its reason, and any later ones block, because their
+//! failures are probably consequences. A hanging disk or a full standard error can block the exit,
+//! so a watchdog thread enforces a deadline. It also covers a normal shutdown.
 
 use std::{
     fmt::Display,
@@ -18,17 +18,20 @@ use crate::{
     telemetry,
 };
 
-/// How long a normal exit may take. It closes files and joins threads, which can hang on a failed disk.
+/// How long a normal exit may take. It closes files and joins threads, which can hang on a failed
+/// disk.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the process may take to exit after a fatal error.
 const FAILURE_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the process may take to exit after a panic if `RUST_BACKTRACE` is enabled. Resolving the symbols of a
-/// backtrace takes seconds on a busy machine. The panicking thread keeps its locks meanwhile.
+/// How long the process may take to exit after a panic if `RUST_BACKTRACE` is enabled. Resolving
+/// the symbols of a backtrace takes seconds on a busy machine. The panicking thread keeps its locks
+/// meanwhile.
 const BACKTRACE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Installs the hooks that end the process with [`Exit::Disk`] on a disk failure and with [`Exit::Defect`] on a panic.
+/// Installs the hooks that end the process with [`Exit::Disk`] on a disk failure and with
+/// [`Exit::Defect`] on a panic.
 pub(super) fn install_failure_hooks() {
     trellis_consensus::set_fail_stop_hook(|reason| {
         begin_failure(Exit::Disk, FAILURE_EXIT_TIMEOUT);
@@ -51,7 +54,8 @@ pub(super) fn install_failure_hooks() {
         } else {
             default_hook(info);
         }
-        // A panic may leave state half updated, so the whole process exits. The other nodes continue without it.
+        // A panic may leave state half updated, so the whole process exits. The other nodes
+        // continue without it.
         exit_with(
             Exit::Defect,
             "this is a bug in Trellis; the node is stopping",
@@ -68,8 +72,8 @@ pub(super) fn on_damage(reason: &str) {
     );
 }
 
-/// Starts the exit watchdog and mutes the log, if this is the first fatal error. Any later caller blocks forever, so
-/// that the last line of the log gives a single reason.
+/// Starts the exit watchdog and mutes the log, if this is the first fatal error. Any later caller
+/// blocks forever, so that the last line of the log gives a single reason.
 fn begin_failure(exit: Exit, timeout: Duration) {
     static FAILED: AtomicBool = AtomicBool::new(false);
     if FAILED.swap(true, Ordering::SeqCst) {
@@ -77,7 +81,8 @@ fn begin_failure(exit: Exit, timeout: Duration) {
             thread::park();
         }
     }
-    // Start the watchdog before printing anything, because standard error may be a full pipe that blocks.
+    // Start the watchdog before printing anything, because standard error may be a full pipe that
+    // blocks.
     spawn_exit_watchdog(timeout, exit);
     telemetry::mute_logging();
 }
@@ -95,8 +100,8 @@ pub(super) fn limit_exit_time(exit: Exit) {
 
 /// Spawns a thread that exits the process after `timeout`.
 ///
-/// `process::exit` runs exit handlers, which a hanging disk can block, so the thread aborts the process after a second
-/// `timeout`.
+/// `process::exit` runs exit handlers, which a hanging disk can block, so the thread aborts the
+/// process after a second `timeout`.
 fn spawn_exit_watchdog(timeout: Duration, exit: Exit) {
     let watchdog = thread::Builder::new()
         .name("trellis-end".to_owned())
@@ -126,7 +131,8 @@ mod tests {
     use super::*;
     use crate::config::{Config, LoadedConfig, settings::Settings};
 
-    /// The environment variable that marks a child process, which runs the same test again in order to fail.
+    /// The environment variable that marks a child process, which runs the same test again in order
+    /// to fail.
     const CHILD_VARIABLE: &str = "TRELLIS_TEST_FAILS";
 
     fn is_child() -> bool {
@@ -166,7 +172,8 @@ mod tests {
         );
     }
 
-    /// The log, the state store and snapshots have their own threads, which can all hit a broken disk at the same time.
+    /// The log, the state store and snapshots have their own threads, which can all hit a broken
+    /// disk at the same time.
     #[test]
     fn concurrent_disk_failures_print_one_reason_as_the_last_line() {
         const THREADS: usize = 8;
@@ -204,7 +211,8 @@ mod tests {
         }
     }
 
-    /// A hung supervisor or a closed pipe, as after `| head`, must not keep a node with a failed disk alive.
+    /// A hung supervisor or a closed pipe, as after `| head`, must not keep a node with a failed
+    /// disk alive.
     #[test]
     fn a_failed_node_exits_even_if_stderr_is_closed_or_full() {
         if is_child() {

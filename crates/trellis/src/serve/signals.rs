@@ -7,7 +7,8 @@ use crate::exit::{Exit, Failure};
 /// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SignalAction {
-    /// SIGTERM, SIGINT or SIGHUP. The first one starts a graceful shutdown, and the second stops the node immediately.
+    /// SIGTERM, SIGINT or SIGHUP. The first one starts a graceful shutdown, and the second stops
+    /// the node immediately.
     Stop,
     /// SIGUSR1, which starts beanstalkd's drain mode: the node refuses puts from its own clients.
     RefusePuts,
@@ -24,7 +25,8 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Installs the signal handlers. A signal that arrives from now on is kept until [`Self::next`] is called.
+    /// Installs the signal handlers. A signal that arrives from now on is kept until [`Self::next`]
+    /// is called.
     pub(crate) fn new() -> Result<Self, Failure> {
         let listen =
             |kind| signal(kind).map_err(|error| Failure::new(Exit::System, error.to_string()));

@@ -1,4 +1,5 @@
-//! Socket activation: a service manager such as systemd listens for clients, and passes its sockets to the node.
+//! Socket activation: a service manager such as systemd listens for clients, and passes its sockets
+//! to the node.
 
 use std::{env, os::fd::OwnedFd, process};
 
@@ -6,8 +7,8 @@ use listenfd::ListenFd;
 
 use crate::exit::{Exit, Failure};
 
-/// Returns the sockets in `LISTEN_FDS`, if `LISTEN_PID` names this process (sd_listen_fds(3)). Unlike beanstalkd,
-/// Trellis uses all of them.
+/// Returns the sockets in `LISTEN_FDS`, if `LISTEN_PID` names this process (sd_listen_fds(3)).
+/// Unlike beanstalkd, Trellis uses all of them.
 ///
 /// It fails if one of them is neither a TCP nor a Unix stream socket.
 pub(super) fn inherited_sockets() -> Result<Vec<OwnedFd>, Failure> {

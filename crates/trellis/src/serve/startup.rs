@@ -1,8 +1,8 @@
 //! Assembles a node from its parts and runs it until it stops.
 //!
-//! The admin port and the HTTP listeners start first, so that probes get a response while storage is opened, which can
-//! take minutes. They reach the node through `OnceLock` slots, which are filled once it has booted. The beanstalkd
-//! frontend starts last.
+//! The admin port and the HTTP listeners start first, so that probes get a response while storage
+//! is opened, which can take minutes. They reach the node through `OnceLock` slots, which are
+//! filled once it has booted. The beanstalkd frontend starts last.
 
 use std::sync::{Arc, OnceLock};
 
@@ -35,8 +35,8 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// Opens storage, starts the node and its frontends, and returns when the node has stopped. `requests` is the runtime
-/// for work that can run in parallel.
+/// Opens storage, starts the node and its frontends, and returns when the node has stopped.
+/// `requests` is the runtime for work that can run in parallel.
 pub(super) async fn run(
     settings: Arc<Settings>,
     frontend: Frontend,
@@ -68,7 +68,8 @@ pub(super) async fn run(
         settings.connections_max,
         backups.clone(),
     ));
-    // The registry is filled only after the node has booted, but the admin port must respond before that.
+    // The registry is filled only after the node has booted, but the admin port must respond before
+    // that.
     let registry_slot = Arc::new(OnceLock::new());
     let metrics = {
         let (quarantine, name) = (quarantine.clone(), settings.name.clone());
@@ -123,8 +124,8 @@ pub(super) async fn run(
     else {
         return Ok(());
     };
-    // The check before opening looked only at the directory. An interrupted start may have left a log there that is
-    // still empty.
+    // The check before opening looked only at the directory. An interrupted start may have left a
+    // log there that is still empty.
     let is_new = opened.log.last_index().is_none() && opened.state.durable_index().is_none();
     check_can_rejoin(&settings, is_new)?;
     let OpenStore {
@@ -164,7 +165,8 @@ pub(super) async fn run(
         node = boot_with(environment, parts) => node.map_err(boot_failure)?,
         () = wait_for_stop_signal(&mut signals) => return Ok(()),
     };
-    // A single-node cluster can serve at once, but must not report readiness before the client port is open.
+    // A single-node cluster can serve at once, but must not report readiness before the client port
+    // is open.
     node.set_listening(false);
     node.data_plane().metrics().register(&mut registry);
     let push_metrics = PushMetrics::default();

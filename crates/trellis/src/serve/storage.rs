@@ -1,4 +1,5 @@
-//! Implements the node's storage traits with `trellis_store`, and maps the store's errors to exit codes.
+//! Implements the node's storage traits with `trellis_store`, and maps the store's errors to exit
+//! codes.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 

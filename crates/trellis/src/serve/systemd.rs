@@ -1,4 +1,5 @@
-//! Sends readiness, shutdown and watchdog notifications to systemd, for a service of `Type=notify` (sd_notify(3)).
+//! Sends readiness, shutdown and watchdog notifications to systemd, for a service of `Type=notify`
+//! (sd_notify(3)).
 
 use std::{
     env,
@@ -41,8 +42,8 @@ impl SystemdNotifier {
 
     /// Reports that startup is complete. The first call also starts the watchdog pings.
     ///
-    /// This does not mean that the node serves clients. It may still be waiting for its cluster, or be quarantined, and
-    /// neither wait has a time limit.
+    /// This does not mean that the node serves clients. It may still be waiting for its cluster, or
+    /// be quarantined, and neither wait has a time limit.
     pub(crate) fn notify_ready(&self) {
         static WATCHDOG: Once = Once::new();
         self.send("READY=1");
@@ -59,8 +60,8 @@ impl SystemdNotifier {
         self.send("STOPPING=1");
     }
 
-    /// Pings systemd's watchdog twice per period, if it is enabled. The pings show that the async runtime is still
-    /// running tasks.
+    /// Pings systemd's watchdog twice per period, if it is enabled. The pings show that the async
+    /// runtime is still running tasks.
     async fn ping_watchdog(self) {
         let period = env::var("WATCHDOG_USEC")
             .ok()

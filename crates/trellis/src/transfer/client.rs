@@ -17,8 +17,8 @@ use trellis_wire::beanstalk::{
 
 use super::endpoint::{Connection, Endpoint, Stream};
 
-/// How long to wait for a reply. This is well above the 5 s after which, by default, a node without a majority reports
-/// an error.
+/// How long to wait for a reply. This is well above the 5 s after which, by default, a node without
+/// a majority reports an error.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long to wait for the server to close the connection after `quit`.
@@ -34,7 +34,8 @@ pub(crate) struct BeanstalkClient {
     send_error: Option<io::Error>,
 }
 
-/// A connection failed, or the server sent an unexpected reply. Requests without a reply may have been executed.
+/// A connection failed, or the server sent an unexpected reply. Requests without a reply may have
+/// been executed.
 #[derive(Debug)]
 pub(crate) struct ServerError(pub String);
 
@@ -96,8 +97,8 @@ impl BeanstalkClient {
         })
     }
 
-    /// Sends `quit` and waits for the connection to close. A managed queue would count a plain disconnect as a failure
-    /// of each reserved message.
+    /// Sends `quit` and waits for the connection to close. A managed queue would count a plain
+    /// disconnect as a failure of each reserved message.
     pub(crate) fn quit(&mut self) {
         self.send(&[Request::Quit]);
         // Errors and timeouts do not matter here, because the connection is no longer needed.
@@ -105,8 +106,8 @@ impl BeanstalkClient {
         let _ = io::copy(&mut self.stream, &mut io::sink());
     }
 
-    /// Sends all requests, then appends their replies to `replies`. After an error, `replies` has those that arrived
-    /// before it.
+    /// Sends all requests, then appends their replies to `replies`. After an error, `replies` has
+    /// those that arrived before it.
     ///
     /// Nothing is read while sending, so either the requests or the replies must be small.
     pub(crate) fn pipeline_into(
@@ -118,8 +119,8 @@ impl BeanstalkClient {
         self.receive(requests.len(), replies)
     }
 
-    /// Sends requests without reading. An error is deferred to [`Self::receive`], because the server may have answered
-    /// some requests before it closed the connection.
+    /// Sends requests without reading. An error is deferred to [`Self::receive`], because the
+    /// server may have answered some requests before it closed the connection.
     pub(crate) fn send(&mut self, requests: &[Request]) {
         let mut bytes = BytesMut::new();
         for request in requests {
@@ -216,7 +217,8 @@ impl BeanstalkClient {
         stats.collect()
     }
 
-    /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches its original.
+    /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches
+    /// its original.
     pub(crate) fn tube_and_body(
         &mut self,
         job: JobId,

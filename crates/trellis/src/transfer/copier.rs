@@ -1,5 +1,5 @@
-//! Copies batches of jobs to the target, for imports from any source. It also handles reconnects, progress and the
-//! final report.
+//! Copies batches of jobs to the target, for imports from any source. It also handles reconnects,
+//! progress and the final report.
 
 use std::{
     fmt, mem,
@@ -80,11 +80,11 @@ impl Copier {
         })
     }
 
-    /// Puts jobs into the target, and buries those that were buried. The copied jobs become pending moves in the
-    /// progress file.
+    /// Puts jobs into the target, and buries those that were buried. The copied jobs become pending
+    /// moves in the progress file.
     ///
-    /// If some jobs were not copied, the error is returned as `Ok(Some(_))`, so that the caller can first complete the
-    /// others.
+    /// If some jobs were not copied, the error is returned as `Ok(Some(_))`, so that the caller can
+    /// first complete the others.
     pub(crate) fn copy(
         &mut self,
         target: &mut Target,
@@ -126,7 +126,8 @@ impl Copier {
         Ok(error)
     }
 
-    /// Copies the messages of one queue through the HTTP import route. `messages[i]` is the request form of `jobs[i]`.
+    /// Copies the messages of one queue through the HTTP import route. `messages[i]` is the request
+    /// form of `jobs[i]`.
     ///
     /// Retries use the same idempotency key, so they create no duplicates.
     pub(crate) fn import_messages(
@@ -187,7 +188,8 @@ impl Copier {
         rejection.map_or(Ok(()), |reason| Err(Failure::new(Exit::Failed, reason)))
     }
 
-    /// Records that `jobs` more jobs were moved and about `remaining` are left, and updates the progress line.
+    /// Records that `jobs` more jobs were moved and about `remaining` are left, and updates the
+    /// progress line.
     pub(crate) fn record_moved(&mut self, jobs: u64, remaining: u64) {
         self.report.moved += jobs;
         if jobs > 0 {
@@ -210,8 +212,8 @@ impl Copier {
         });
     }
 
-    /// Retries `connect` until it succeeds. Fails on an interrupt, or if no job has been moved for [`OUTAGE_MAX`] since
-    /// the first error.
+    /// Retries `connect` until it succeeds. Fails on an interrupt, or if no job has been moved for
+    /// [`OUTAGE_MAX`] since the first error.
     pub(crate) fn reconnect<T>(
         &mut self,
         mut last_error: ServerError,

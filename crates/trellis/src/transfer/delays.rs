@@ -1,8 +1,9 @@
-//! Converts due times into the relative delays of the import route, so that the messages of a key become due in order.
+//! Converts due times into the relative delays of the import route, so that the messages of a key
+//! become due in order.
 //!
-//! The cluster starts a delay when it applies the request, at some time between the request and its response. A faster
-//! request could therefore overtake an earlier one. To prevent that, each request postpones all later messages of its
-//! ordered keys by its own duration.
+//! The cluster starts a delay when it applies the request, at some time between the request and its
+//! response. A faster request could therefore overtake an earlier one. To prevent that, each
+//! request postpones all later messages of its ordered keys by its own duration.
 
 use std::collections::BTreeMap;
 

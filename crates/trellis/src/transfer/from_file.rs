@@ -1,8 +1,8 @@
 //! Imports the jobs of a backup or a binlog directory into a running server or a new backup.
 //!
-//! Messages of managed queues go through the HTTP import route where possible, which preserves their keys and
-//! attributes. All other jobs are put through the beanstalkd protocol. The source is not modified, so only a progress
-//! file keeps a second run from importing the same jobs again.
+//! Messages of managed queues go through the HTTP import route where possible, which preserves
+//! their keys and attributes. All other jobs are put through the beanstalkd protocol. The source is
+//! not modified, so only a progress file keeps a second run from importing the same jobs again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,8 +39,8 @@ use crate::{
     utc,
 };
 
-/// Checks the import against the target, asks the user to accept any losses, and then runs it. A dry run only prints a
-/// summary.
+/// Checks the import against the target, asks the user to accept any losses, and then runs it. A
+/// dry run only prints a summary.
 pub(crate) fn import(
     args: &ImportArgs,
     path: &Path,
@@ -121,8 +121,8 @@ pub(crate) fn import(
     } = source;
     // Another run may have copied more jobs before the progress file was locked.
     all_jobs.retain(|job| !progress_file.is_copied(job.header.job));
-    // The target orders jobs by their new IDs, so messages must be imported in arrival order. The sort is stable, so
-    // plain tubes keep their order.
+    // The target orders jobs by their new IDs, so messages must be imported in arrival order. The
+    // sort is stable, so plain tubes keep their order.
     all_jobs.sort_by_key(|job| {
         let id = job.header.job;
         managed.queue(&job.tube).map(|queue| {
@@ -162,15 +162,17 @@ pub(crate) fn import(
     copier.print_report(result.and_then(|()| damage_result()), args.json)
 }
 
-/// Plans the restore of the managed queues, and lists what will be lost. If the target has no usable HTTP API, there is
-/// no plan; that is an error with `--api`, or if an earlier run has partly restored a queue.
+/// Plans the restore of the managed queues, and lists what will be lost. If the target has no
+/// usable HTTP API, there is no plan; that is an error with `--api`, or if an earlier run has
+/// partly restored a queue.
 fn plan_restore(
     args: &ImportArgs,
     source: &FileSource,
     target: &mut Target,
     earlier_runs: &ProgressFile,
 ) -> Result<(Option<RestorePlan>, Vec<String>), Failure> {
-    // Falling back to plain jobs would lose the keys of a queue that an earlier run has partly restored.
+    // Falling back to plain jobs would lose the keys of a queue that an earlier run has partly
+    // restored.
     let must_restore = source
         .managed
         .selected(&args.tubes)
@@ -201,7 +203,8 @@ fn plan_restore(
     Ok((Some(restore), losses))
 }
 
-/// Checks, before the first put, that the target accepts the size of every job and can bury those that need it.
+/// Checks, before the first put, that the target accepts the size of every job and can bury those
+/// that need it.
 fn check_plain_jobs(
     plain_jobs: &[&LoggedJob<BodyPosition>],
     target: &Target,
@@ -251,7 +254,8 @@ struct FileImport<'a> {
 
 impl FileImport<'_> {
     fn run(&mut self, all_jobs: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
-        // Jobs that an earlier run sent without getting a reply are put again, so they may be duplicated.
+        // Jobs that an earlier run sent without getting a reply are put again, so they may be
+        // duplicated.
         for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
             self.copier
                 .progress_file
@@ -285,7 +289,8 @@ impl FileImport<'_> {
         })
     }
 
-    /// Returns the length of the next batch, which has either plain jobs or the messages of one queue.
+    /// Returns the length of the next batch, which has either plain jobs or the messages of one
+    /// queue.
     fn batch_length(&self, jobs: &[LoggedJob<BodyPosition>]) -> usize {
         let queue_of = |job: &LoggedJob<BodyPosition>| {
             self.restore
@@ -359,7 +364,8 @@ impl FileImport<'_> {
         Ok(())
     }
 
-    /// Puts the jobs of `batch` that are not copied yet. The caller retries after a transient error.
+    /// Puts the jobs of `batch` that are not copied yet. The caller retries after a transient
+    /// error.
     fn put(&mut self, batch: &mut Vec<Job>) -> Result<(), CopyError> {
         // An earlier attempt or run may have put jobs without burying them.
         for pending_move in self.copier.progress_file.pending_moves().to_vec() {

@@ -1,9 +1,10 @@
 //! Moves jobs from a running server to another, while its workers may still be active.
 //!
-//! Each job is copied to the target, and deleted from the source once the copy is acknowledged. Ready jobs are reserved
-//! first, to keep workers away. Delayed and buried jobs, and those of paused tubes, are only peeked, because a reserved
-//! job would become ready if this process died. If the delete finds that someone else has taken the original, the copy
-//! is deleted instead. If that fails too, the job is reported as a possible duplicate.
+//! Each job is copied to the target, and deleted from the source once the copy is acknowledged.
+//! Ready jobs are reserved first, to keep workers away. Delayed and buried jobs, and those of
+//! paused tubes, are only peeked, because a reserved job would become ready if this process died.
+//! If the delete finds that someone else has taken the original, the copy is deleted instead. If
+//! that fails too, the job is reported as a possible duplicate.
 
 use std::{
     collections::BTreeSet,
@@ -67,8 +68,8 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     import.copier.print_report(result, args.json)
 }
 
-/// Returns whether both connections lead to the same server or cluster. It creates a tube with a random name on the
-/// target, and looks for that tube on the source.
+/// Returns whether both connections lead to the same server or cluster. It creates a tube with a
+/// random name on the target, and looks for that tube on the source.
 fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
     let name = target.use_marker_tube()?;
     Ok(!source.tubes(&[name])?.is_empty())
@@ -78,8 +79,8 @@ struct LiveImport<'a> {
     args: &'a ImportArgs,
     from: Endpoint<'a>,
     copier: Copier,
-    /// The tubes whose pause was copied to the target. This is done once per tube, so that an operator can resume it
-    /// there.
+    /// The tubes whose pause was copied to the target. This is done once per tube, so that an
+    /// operator can resume it there.
     paused: BTreeSet<TubeName>,
 }
 
@@ -99,7 +100,8 @@ impl LiveImport<'_> {
         }
     }
 
-    /// Makes passes over the tubes until all are empty, or until no job could be moved for `--wait` seconds.
+    /// Makes passes over the tubes until all are empty, or until no job could be moved for `--wait`
+    /// seconds.
     fn move_all(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
         self.recover(source, target)?;
         let mut waiting_since = None;
@@ -160,7 +162,8 @@ impl LiveImport<'_> {
         }
     }
 
-    /// Moves about as many jobs as the tube had when it was counted, so that a busy tube does not starve the others.
+    /// Moves about as many jobs as the tube had when it was counted, so that a busy tube does not
+    /// starve the others.
     fn move_tube(
         &mut self,
         tube: &SourceTube,
@@ -237,8 +240,8 @@ impl LiveImport<'_> {
         Ok(())
     }
 
-    /// Deletes the copy of a job whose original was reserved or deleted by someone else. If that fails, the job is
-    /// recorded as a possible duplicate.
+    /// Deletes the copy of a job whose original was reserved or deleted by someone else. If that
+    /// fails, the job is recorded as a possible duplicate.
     fn delete_copy(
         &mut self,
         pending_move: &PendingMove,
@@ -277,8 +280,8 @@ impl LiveImport<'_> {
 
     /// Completes or reverts one interrupted move.
     ///
-    /// A server that has lost its data reuses job IDs, so the original is deleted only if its tube and body match those
-    /// of the copy.
+    /// A server that has lost its data reuses job IDs, so the original is deleted only if its tube
+    /// and body match those of the copy.
     fn recover_move(
         &mut self,
         pending_move: &PendingMove,
@@ -307,7 +310,8 @@ impl LiveImport<'_> {
         if original.is_none() {
             self.copier.record_moved(1, 0);
         }
-        // One of the two jobs is gone or differs, so it is unknown whether the job is processed only once.
+        // One of the two jobs is gone or differs, so it is unknown whether the job is processed
+        // only once.
         self.copier.progress_file.record_duplicate(
             pending_move.source_id,
             &pending_move.tube,

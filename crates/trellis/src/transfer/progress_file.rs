@@ -1,9 +1,11 @@
 //! Tracks the jobs that an import has in flight, so that a later run can recover after a crash.
 //!
-//! With `--progress`, the state is also appended to a text file. Its first line names the source and the target. In the
-//! other lines, `OLD` is a job's ID in the source and `NEW` its ID in the target:
+//! With `--progress`, the state is also appended to a text file. Its first line names the source
+//! and the target. In the other lines, `OLD` is a job's ID in the source and `NEW` its ID in the
+//! target:
 //!
-//! - `try OLD@TUBE …`: these jobs are about to be put. The line is synced first, so no copy can exist without a record.
+//! - `try OLD@TUBE …`: these jobs are about to be put. The line is synced first, so no copy can
+//!   exist without a record.
 //! - `put OLD=NEW …`: the target has acknowledged these jobs.
 //! - `back OLD`: the copy was deleted again.
 //! - `twice OLD@TUBE` or `twice OLD@TUBE=NEW`: the job may be processed twice.
@@ -23,14 +25,16 @@ use trellis_types::{JobId, TubeName};
 use super::job::{Job, PendingMove};
 use crate::exit::{Exit, Failure};
 
-/// The jobs that may be processed twice. Maps each source ID to the tube and, if known, the target ID.
+/// The jobs that may be processed twice. Maps each source ID to the tube and, if known, the target
+/// ID.
 pub(crate) type PossibleDuplicates = BTreeMap<JobId, (TubeName, Option<JobId>)>;
 
 /// The state of an import. Without `--progress` it has no file and exists only in memory.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressFile {
     file: Option<(File, PathBuf)>,
-    /// The jobs of the current batch that the target has not acknowledged. They may or may not have been inserted.
+    /// The jobs of the current batch that the target has not acknowledged. They may or may not have
+    /// been inserted.
     unconfirmed: Vec<(JobId, TubeName)>,
     /// The jobs of the current batch that were copied, and may still be in the source.
     pending_moves: Vec<PendingMove>,
@@ -44,7 +48,8 @@ pub(crate) struct ProgressFile {
 }
 
 impl ProgressFile {
-    /// Opens or creates the file, locks it and replays its records. Its first line must equal `description`.
+    /// Opens or creates the file, locks it and replays its records. Its first line must equal
+    /// `description`.
     ///
     /// `track_copied` enables [`Self::is_copied`], for sources from which jobs are not deleted.
     pub(crate) fn open(
@@ -243,14 +248,16 @@ impl ProgressFile {
         &self.pending_moves
     }
 
-    /// Returns whether this run or an earlier one has copied the job. This is always false without `track_copied`.
+    /// Returns whether this run or an earlier one has copied the job. This is always false without
+    /// `track_copied`.
     pub(crate) fn is_copied(&self, source_id: JobId) -> bool {
         self.copied
             .as_ref()
             .is_some_and(|copied| copied.contains(&source_id))
     }
 
-    /// Records that these jobs are about to be put. The record is synced, so that it survives a power failure.
+    /// Records that these jobs are about to be put. The record is synced, so that it survives a
+    /// power failure.
     pub(crate) fn begin_batch(&mut self, jobs: &[Job]) -> Result<(), Failure> {
         self.batch_open = true;
         let mut line = "try".to_owned();
@@ -305,7 +312,8 @@ impl ProgressFile {
             .retain(|pending_move| pending_move.source_id != source_id);
     }
 
-    /// Forgets the unconfirmed jobs, each of which was either rejected or recorded as a possible duplicate.
+    /// Forgets the unconfirmed jobs, each of which was either rejected or recorded as a possible
+    /// duplicate.
     pub(crate) fn clear_unconfirmed(&mut self) {
         self.unconfirmed.clear();
     }

@@ -1,4 +1,5 @@
-//! Converts between the job rows of the state machine and the record headers of beanstalkd's binlog.
+//! Converts between the job rows of the state machine and the record headers of beanstalkd's
+//! binlog.
 
 use trellis_queue::{JobRow, JobState, TubeId};
 use trellis_types::{JobId, Seconds, Timestamp};
@@ -28,7 +29,8 @@ impl ClockPair {
     }
 }
 
-/// Converts a job row to a binlog header. A reserved job becomes ready, as it does when beanstalkd restarts.
+/// Converts a job row to a binlog header. A reserved job becomes ready, as it does when beanstalkd
+/// restarts.
 pub(crate) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
     let (state, deadline_ns) = match job.state {
         JobState::Ready | JobState::Reserved { .. } => (State::Ready, 0),
@@ -62,7 +64,8 @@ pub(crate) struct JobRowExtras {
     pub body_crc: u32,
 }
 
-/// Converts a binlog header to a job row, for a cluster whose time equals Unix time and is currently `now`.
+/// Converts a binlog header to a job row, for a cluster whose time equals Unix time and is
+/// currently `now`.
 pub(crate) fn to_job_row(header: &Header, extras: &JobRowExtras, now: Timestamp) -> JobRow {
     let seconds = |ns: u64| Seconds(u32::try_from(ns / NANOS_PER_SECOND).unwrap_or(u32::MAX));
     let until = Timestamp(header.deadline_ns.div_ceil(NANOS_PER_MS));
@@ -136,7 +139,8 @@ mod tests {
                 wall: now.0,
             };
             assert_eq!(to_binlog_header(&row, same), header);
-            // If the wall clock is ahead of cluster time, the header's times shift by the difference.
+            // If the wall clock is ahead of cluster time, the header's times shift by the
+            // difference.
             let ahead = ClockPair {
                 cluster: now,
                 wall: now.0 + 500,

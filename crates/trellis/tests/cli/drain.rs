@@ -88,8 +88,8 @@ fn drain_with_wait_lets_a_worker_finish_its_job() {
     assert!(stdout(&drained).ends_with("drained\n"), "{drained:?}");
 }
 
-/// This mimics a Kubernetes StatefulSet: nodes are numbered, and a removed node gets its old data directory when it
-/// returns.
+/// This mimics a Kubernetes StatefulSet: nodes are numbered, and a removed node gets its old data
+/// directory when it returns.
 #[test]
 fn a_cluster_scales_up_down_and_up_again_with_the_same_dirs() {
     let cluster = Cluster::start(Path::new(TRELLIS), 1).expect("a cluster of one");

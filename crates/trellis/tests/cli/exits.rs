@@ -1,5 +1,5 @@
-//! Tests how the binary exits: the code and message for each cause, and the handling of signals, for both `serve` and
-//! `local`. `docs/reference/signals-and-exit-codes.md` lists the exit codes.
+//! Tests how the binary exits: the code and message for each cause, and the handling of signals,
+//! for both `serve` and `local`. `docs/reference/signals-and-exit-codes.md` lists the exit codes.
 
 use std::{
     fs,
@@ -114,7 +114,8 @@ fn a_locked_dir_exits_with_73_a_used_address_with_71_and_a_newer_format_with_76(
         "{output}"
     );
 
-    // A conflict on the client, peer or admin port produces the same message, and creates no data directory.
+    // A conflict on the client, peer or admin port produces the same message, and creates no data
+    // directory.
     let new_dir = dir.path().join("begun");
     for (index, key) in [(0, "listen"), (1, "peer_listen"), (2, "admin_listen")] {
         let mut ports = [other, other + 1, other + 2];
@@ -281,7 +282,8 @@ fn admin_commands_print_their_result_first() {
     });
 }
 
-/// After SIGTERM, a node closes its connections and exits promptly. The jobs that it acknowledged survive the restart.
+/// After SIGTERM, a node closes its connections and exits promptly. The jobs that it acknowledged
+/// survive the restart.
 #[test]
 fn sigterm_closes_connections_and_loses_no_jobs() {
     let dir = temporary_dir().expect("a directory");
@@ -367,7 +369,8 @@ fn after_sigusr1_a_node_refuses_puts_but_serves_reserves() {
 
 fn wait_until_puts_are_refused(client: &mut TcpStream) {
     wait_until("puts are refused", || {
-        // A put that arrives before the signal succeeds. The delay keeps its job from a later reserve.
+        // A put that arrives before the signal succeeds. The delay keeps its job from a later
+        // reserve.
         send(client, "put 0 3600 60 1\r\nb\r\n");
         let mut reply = [0; 10];
         client.read_exact(&mut reply).expect("a reply");

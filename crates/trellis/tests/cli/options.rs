@@ -1,5 +1,5 @@
-//! Tests of the binary's flags, usage errors, Unix sockets and socket activation. They cover edge cases 133 and 134 of
-//! `docs/internals/beanstalkd-protocol.md`.
+//! Tests of the binary's flags, usage errors, Unix sockets and socket activation. They cover edge
+//! cases 133 and 134 of `docs/internals/beanstalkd-protocol.md`.
 
 use std::{
     fs,
@@ -133,8 +133,8 @@ fn edge_134_a_unix_socket_serves_and_its_stale_file_is_replaced() {
     );
 }
 
-/// systemd listens and starts the node at the first connection, which waits until the node serves it
-/// (sd_listen_fds(3)).
+/// systemd listens and starts the node at the first connection, which waits until the node serves
+/// it (sd_listen_fds(3)).
 #[test]
 fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
     let dir = temporary_dir().expect("a directory");
@@ -171,7 +171,8 @@ fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
         "`listen` and `port` are ignored, as in beanstalkd"
     );
 
-    // The service manager keeps listening, so a drained node cannot refuse connections. It closes them instead.
+    // The service manager keeps listening, so a drained node cannot refuse connections. It closes
+    // them instead.
     let addr = format!("127.0.0.1:{}", port + 2);
     assert!(trellis(&["drain", "--addr", &addr]).status.success());
     let mut late = TcpStream::connect(address).expect("the manager listens");

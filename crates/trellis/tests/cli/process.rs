@@ -31,8 +31,8 @@ pub(crate) fn run(arguments: &[&str]) -> (i32, String) {
     )
 }
 
-/// Returns a `trellis serve` command with the data directory `dir`. It uses `port` for clients, and the next two ports
-/// for peers and administration.
+/// Returns a `trellis serve` command with the data directory `dir`. It uses `port` for clients, and
+/// the next two ports for peers and administration.
 pub(crate) fn serve_command(dir: &Path, port: u16) -> Command {
     let mut command = Command::new(TRELLIS);
     command
@@ -70,7 +70,8 @@ impl Process {
         Self { child, port }
     }
 
-    /// Runs `command` against this node's admin port, and returns its exit code and standard output.
+    /// Runs `command` against this node's admin port, and returns its exit code and standard
+    /// output.
     pub(crate) fn run_admin(&self, command: &[&str]) -> (i32, String) {
         let output = Command::new(TRELLIS)
             .args(command)
@@ -123,7 +124,8 @@ impl Drop for Process {
     }
 }
 
-/// Calls `poll` until it returns a value, and panics after [`TIMEOUT`]. `condition` describes the wait in that message.
+/// Calls `poll` until it returns a value, and panics after [`TIMEOUT`]. `condition` describes the
+/// wait in that message.
 pub(crate) fn wait_until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -22,8 +22,8 @@ impl Shell {
         Self(cluster.start().expect("a node"))
     }
 
-    /// Runs `trellis` with the space-separated arguments in `line`, and `input` as its standard input. Returns the exit
-    /// code, standard output and standard error.
+    /// Runs `trellis` with the space-separated arguments in `line`, and `input` as its standard
+    /// input. Returns the exit code, standard output and standard error.
     fn run(&self, line: &str, input: &str) -> (i32, String, String) {
         let mut child = Command::new(TRELLIS)
             .args(line.split(' '))
@@ -78,7 +78,8 @@ impl Shell {
         serde_json::from_str(&output).unwrap_or_else(|error| panic!("{line}: {error}: {output}"))
     }
 
-    /// Asserts that the command exits with 1 and has no standard output, and returns its standard error.
+    /// Asserts that the command exits with 1 and has no standard output, and returns its standard
+    /// error.
     fn fails(&self, line: &str) -> String {
         let (code, out, err) = self.run(line, "");
         assert_eq!((code, &*out), (1, ""), "{line}: {err}");
@@ -130,8 +131,8 @@ fn queue_commands_describe_what_happens_to_failed_jobs() {
         .collect();
     assert_eq!(names, ["emails", "failed"]);
 
-    // A pattern matches only existing tubes. A tube with jobs that becomes a queue buries failed jobs, so that none is
-    // lost.
+    // A pattern matches only existing tubes. A tube with jobs that becomes a queue buries failed
+    // jobs, so that none is lost.
     shell.beanstalk("use mail.eu\r\nput 0 0 60 2\r\nhi\r\nuse mail.us\r\nput 0 0 60 2\r\nhi\r\n");
     let refused = shell.fails("queues set mail.* --max-retries 0");
     assert!(

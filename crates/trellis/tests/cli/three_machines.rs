@@ -1,4 +1,5 @@
-//! Starts a cluster from the example configuration in `docs/operations/three-machines.md`, adapted to run on one machine.
+//! Starts a cluster from the example configuration in `docs/operations/three-machines.md`, adapted
+//! to run on one machine.
 
 use std::{
     fs,

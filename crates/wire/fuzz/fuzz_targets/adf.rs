@@ -1,5 +1,5 @@
-//! Fuzzes the Adf codec with arbitrary frames. It must not panic, and an independent client must be able to parse its
-//! responses.
+//! Fuzzes the Adf codec with arbitrary frames. It must not panic, and an independent client must be
+//! able to parse its responses.
 
 #![no_main]
 

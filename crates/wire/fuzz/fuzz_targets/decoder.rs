@@ -1,5 +1,5 @@
-//! Fuzzes the beanstalkd request decoder. It must not panic, its buffer must stay bounded, and its output must not
-//! depend on how the input is split.
+//! Fuzzes the beanstalkd request decoder. It must not panic, its buffer must stay bounded, and its
+//! output must not depend on how the input is split.
 
 #![no_main]
 

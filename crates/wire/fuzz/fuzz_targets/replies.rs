@@ -1,4 +1,5 @@
-//! Fuzzes the beanstalkd reply decoder. It must not panic, and its output must not depend on how the input is split.
+//! Fuzzes the beanstalkd reply decoder. It must not panic, and its output must not depend on how
+//! the input is split.
 
 #![no_main]
 

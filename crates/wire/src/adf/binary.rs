@@ -1,5 +1,5 @@
-//! Adf's binary encoding. A frame starts with a one-byte action code. Strings and bodies have a two-byte length prefix,
-//! and all integers are big-endian.
+//! Adf's binary encoding. A frame starts with a one-byte action code. Strings and bodies have a
+//! two-byte length prefix, and all integers are big-endian.
 
 use bytes::Bytes;
 
@@ -95,8 +95,8 @@ pub(super) fn encode(
     Ok(frame)
 }
 
-/// Appends a length-prefixed field, truncated to 65,535 bytes. A message body is never truncated, because [`encode`]
-/// rejects one that is too long.
+/// Appends a length-prefixed field, truncated to 65,535 bytes. A message body is never truncated,
+/// because [`encode`] rejects one that is too long.
 fn put_field(frame: &mut Vec<u8>, field: &[u8]) {
     let length = u16::try_from(field.len()).unwrap_or(u16::MAX);
     frame.extend(length.to_be_bytes());

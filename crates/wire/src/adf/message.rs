@@ -77,7 +77,8 @@ impl Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub action: Action,
-    /// The client's ID for this request. For `delete`, `lcancel` and `rcancel`, it is the ID of the earlier pull.
+    /// The client's ID for this request. For `delete`, `lcancel` and `rcancel`, it is the ID of the
+    /// earlier pull.
     pub id: String,
     pub queue: TubeName,
     /// The message body of a push; empty for other actions.

@@ -1,6 +1,8 @@
-//! The protocol of Adf.QueueServer, whose queues are double-ended: clients push at either end and pull from the left.
+//! The protocol of Adf.QueueServer, whose queues are double-ended: clients push at either end and
+//! pull from the left.
 //!
-//! A request is one frame in JSON or in a binary format, and its response uses the same [`Encoding`].
+//! A request is one frame in JSON or in a binary format, and its response uses the same
+//! [`Encoding`].
 
 mod binary;
 mod json;
@@ -26,8 +28,8 @@ pub enum Encoding {
 pub enum RequestError {
     /// The request ID was readable. Contains the encoded error response for the client.
     Invalid(Vec<u8>),
-    /// The request ID was not readable, so no response is possible and the connection must be closed. Contains the
-    /// reason.
+    /// The request ID was not readable, so no response is possible and the connection must be
+    /// closed. Contains the reason.
     Unreadable(&'static str),
 }
 

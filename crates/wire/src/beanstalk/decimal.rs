@@ -2,7 +2,8 @@
 
 use bytes::BytesMut;
 
-/// Appends `value` in decimal. This avoids `format!`, which would allocate for each reply that contains a number.
+/// Appends `value` in decimal. This avoids `format!`, which would allocate for each reply that
+/// contains a number.
 pub(crate) fn put_decimal(out: &mut BytesMut, mut value: u64) {
     // `u64::MAX` has 20 digits.
     let mut digits = [0u8; 20];

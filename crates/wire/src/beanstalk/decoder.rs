@@ -1,8 +1,8 @@
 //! The incremental decoder for the requests of a beanstalkd client.
 //!
-//! The caller appends received bytes, then calls [`Decoder::step`] until it needs more. The result does not depend on
-//! how the input is split. After a malformed request, the decoder reports an error and continues with the remaining
-//! input.
+//! The caller appends received bytes, then calls [`Decoder::step`] until it needs more. The result
+//! does not depend on how the input is split. After a malformed request, the decoder reports an
+//! error and continues with the remaining input.
 
 use bytes::{Buf, Bytes, BytesMut};
 use trellis_types::limits::LINE_BYTES_MAX;
@@ -13,22 +13,23 @@ use super::{
     proxy::ProxyMessage,
 };
 
-/// A body of at least this size is returned as a slice of the read buffer. A smaller one is copied, because that is
-/// cheaper than keeping the whole buffer allocated.
+/// A body of at least this size is returned as a slice of the read buffer. A smaller one is copied,
+/// because that is cheaper than keeping the whole buffer allocated.
 pub const SHARED_BODY_BYTES_MIN: usize = 2_048;
 
 /// Decodes the bytes of one connection into requests, without doing I/O (protocol 1 and 2).
 ///
-/// Once [`Self::step`] needs more input, the buffer holds at most one partial command line or body. Overlong lines and
-/// oversized bodies are discarded as they arrive, and an announced length allocates nothing. The caller must limit how
-/// much it feeds between steps.
+/// Once [`Self::step`] needs more input, the buffer holds at most one partial command line or body.
+/// Overlong lines and oversized bodies are discarded as they arrive, and an announced length
+/// allocates nothing. The caller must limit how much it feeds between steps.
 #[derive(Debug)]
 pub struct Decoder {
     buffer: BytesMut,
     state: State,
     body_bytes_max: u32,
-    /// The number of consecutive empty lines so far, or `None` once a line has parsed as a command. Other protocols are
-    /// detected only until then, because the body of a later, malformed put may contain anything.
+    /// The number of consecutive empty lines so far, or `None` once a line has parsed as a command.
+    /// Other protocols are detected only until then, because the body of a later, malformed put may
+    /// contain anything.
     leading_empty_lines: Option<u8>,
     proxy_lines: ProxyLines,
 }
@@ -66,7 +67,8 @@ pub enum DecodeStep {
 enum State {
     /// Reading a command line. The first `scanned` bytes of the buffer contain no complete CRLF.
     Line { scanned: usize },
-    /// Discarding the rest of an overlong line. `after_cr` is set if the last discarded byte was a CR.
+    /// Discarding the rest of an overlong line. `after_cr` is set if the last discarded byte was a
+    /// CR.
     LongLine { after_cr: bool },
     /// Waiting for the body of a put and its CRLF.
     Body(PutHeader),
@@ -103,7 +105,8 @@ impl Decoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The input buffer, so that a socket can be read directly into it. The caller must only append.
+    /// The input buffer, so that a socket can be read directly into it. The caller must only
+    /// append.
     pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
@@ -113,11 +116,11 @@ impl Decoder {
         self.buffer.len()
     }
 
-    /// Returns the number of bytes still missing from the current put's body, including its CRLF, for admission
-    /// control.
+    /// Returns the number of bytes still missing from the current put's body, including its CRLF,
+    /// for admission control.
     ///
-    /// Returns `None` if no body is expected, or if an oversized one is being discarded. The value is valid after a
-    /// step that returned [`DecodeStep::NeedMore`].
+    /// Returns `None` if no body is expected, or if an oversized one is being discarded. The value
+    /// is valid after a step that returned [`DecodeStep::NeedMore`].
     pub fn pending_body_bytes(&self) -> Option<usize> {
         match self.state {
             State::Body(header) => {
@@ -127,7 +130,8 @@ impl Decoder {
         }
     }
 
-    /// Returns the body length from the current put's command line, or `None` if the decoder is not collecting a body.
+    /// Returns the body length from the current put's command line, or `None` if the decoder is not
+    /// collecting a body.
     pub fn announced_body_bytes(&self) -> Option<u32> {
         match self.state {
             State::Body(header) => Some(header.body_bytes),
@@ -135,7 +139,8 @@ impl Decoder {
         }
     }
 
-    /// Decodes the next request or error from the buffer. Call this until it returns [`DecodeStep::NeedMore`].
+    /// Decodes the next request or error from the buffer. Call this until it returns
+    /// [`DecodeStep::NeedMore`].
     pub fn step(&mut self) -> DecodeStep {
         loop {
             match self.state {
@@ -287,8 +292,8 @@ impl Decoder {
     }
 }
 
-/// Returns the offset of the first CRLF in `bytes`. The first `scanned` bytes are known to contain none, although the
-/// last of them may be its CR.
+/// Returns the offset of the first CRLF in `bytes`. The first `scanned` bytes are known to contain
+/// none, although the last of them may be its CR.
 fn find_crlf(bytes: &[u8], scanned: usize) -> Option<usize> {
     let mut from = scanned;
     while let Some(found) = memchr::memchr(b'\n', &bytes[from..]) {
@@ -301,8 +306,8 @@ fn find_crlf(bytes: &[u8], scanned: usize) -> Option<usize> {
     None
 }
 
-/// Returns the number of bytes up to and including the CRLF that ends an overlong line. `after_cr` means that a CR
-/// preceded `bytes`.
+/// Returns the number of bytes up to and including the CRLF that ends an overlong line. `after_cr`
+/// means that a CR preceded `bytes`.
 fn find_long_line_end(bytes: &[u8], after_cr: bool) -> Option<usize> {
     if after_cr && bytes.first() == Some(&b'\n') {
         return Some(1);

@@ -16,8 +16,8 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// Whether the connection counts toward `current-producers` despite the error. It does if the put line was valid
-    /// and only the CRLF after the body was wrong (protocol 4.6).
+    /// Whether the connection counts toward `current-producers` despite the error. It does if the
+    /// put line was valid and only the CRLF after the body was wrong (protocol 4.6).
     pub const fn marks_as_producer(self) -> bool {
         matches!(self, Self::ExpectedCrlf)
     }

@@ -3,7 +3,8 @@
 /// A protocol other than beanstalkd's. The server must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForeignProtocol {
-    /// An HTTP request. Any web page can make a browser send one, and its body would otherwise run as commands.
+    /// An HTTP request. Any web page can make a browser send one, and its body would otherwise run
+    /// as commands.
     Http,
     /// A PROXY protocol header. Replying to it would shift every later reply by one command.
     Proxy,
@@ -31,7 +32,8 @@ impl ForeignProtocol {
                 b'0'..=b'9'
             ]
         );
-        // A long URL makes the decoder discard the request line unread, but a browser also sends a Host header.
+        // A long URL makes the decoder discard the request line unread, but a browser also sends a
+        // Host header.
         let is_host = line
             .get(..5)
             .is_some_and(|name| name.eq_ignore_ascii_case(b"host:"));

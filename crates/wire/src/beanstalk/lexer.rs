@@ -2,8 +2,8 @@
 
 /// A cursor over the arguments of one line.
 ///
-/// The methods consume their token from the front. `None` means that the line is malformed, which for a command is
-/// `BAD_FORMAT`.
+/// The methods consume their token from the front. `None` means that the line is malformed, which
+/// for a command is `BAD_FORMAT`.
 #[derive(Clone, Copy)]
 pub(crate) struct Lexer<'a> {
     rest: &'a [u8],
@@ -25,8 +25,8 @@ impl<'a> Lexer<'a> {
         self.u64().and_then(|value| u32::try_from(value).ok())
     }
 
-    /// Parses the bound of `kick` as beanstalkd does: with the rules of C's `strtoul`, truncated to 32 bits (protocol
-    /// 2.4).
+    /// Parses the bound of `kick` as beanstalkd does: with the rules of C's `strtoul`, truncated to
+    /// 32 bits (protocol 2.4).
     pub(crate) fn lenient_u32(&mut self) -> Option<u32> {
         // A line can contain an LF, because only CRLF ends it.
         while let [b' ' | b'\t' | b'\n' | 0x0B | 0x0C, rest @ ..] = self.rest {
@@ -47,8 +47,8 @@ impl<'a> Lexer<'a> {
         } as u32)
     }
 
-    /// Skips spaces and consumes the longest run of characters that a tube name allows. Only `pause-tube` parses names
-    /// this way.
+    /// Skips spaces and consumes the longest run of characters that a tube name allows. Only
+    /// `pause-tube` parses names this way.
     pub(crate) fn tube_name(&mut self) -> &'a [u8] {
         self.skip_spaces();
         let end = self

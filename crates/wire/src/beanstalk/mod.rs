@@ -1,7 +1,7 @@
 //! The beanstalkd protocol, for both servers and clients.
 //!
-//! A server feeds a [`Decoder`] and encodes each [`Reply`]. A client encodes each [`Request`] and feeds a
-//! [`client::ReplyDecoder`]. See protocol 1 to 3, 5 and 7.1.
+//! A server feeds a [`Decoder`] and encodes each [`Reply`]. A client encodes each [`Request`] and
+//! feeds a [`client::ReplyDecoder`]. See protocol 1 to 3, 5 and 7.1.
 
 pub mod client;
 pub mod proxy;

@@ -10,8 +10,9 @@ pub(crate) enum ParsedLine {
     Request(Request),
     /// A put, whose body follows the line.
     Put(PutHeader),
-    /// A put with four valid numbers and extra bytes after them. It is `JOB_TOO_BIG` if the announced body is too large
-    /// and `BAD_FORMAT` otherwise, because beanstalkd checks the size first (edge 41).
+    /// A put with four valid numbers and extra bytes after them. It is `JOB_TOO_BIG` if the
+    /// announced body is too large and `BAD_FORMAT` otherwise, because beanstalkd checks the size
+    /// first (edge 41).
     PutWithTrailingBytes(PutHeader),
 }
 
@@ -24,7 +25,8 @@ pub(crate) struct PutHeader {
     pub(crate) body_bytes: u32,
 }
 
-/// The error for an invalid command line, and the `stats` counter that the line increments nonetheless.
+/// The error for an invalid command line, and the `stats` counter that the line increments
+/// nonetheless.
 pub(crate) struct LineError {
     pub(crate) error: ProtocolError,
     pub(crate) counter: Option<StatsCounter>,
@@ -37,9 +39,10 @@ const BAD_FORMAT: LineError = LineError {
 
 /// Parses a line of at most 222 bytes, without its CRLF.
 ///
-/// The checks run in the order of protocol 3.2. Command names match by prefix, longest first, and those that take
-/// arguments include a trailing space, except `pause-tube` (protocol 2.1). A bare `reserve-job` is therefore a
-/// `reserve` with trailing bytes, and a bare `put` is an unknown command.
+/// The checks run in the order of protocol 3.2. Command names match by prefix, longest first, and
+/// those that take arguments include a trailing space, except `pause-tube` (protocol 2.1). A bare
+/// `reserve-job` is therefore a `reserve` with trailing bytes, and a bare `put` is an unknown
+/// command.
 pub(crate) fn parse(line: &[u8]) -> Result<ParsedLine, LineError> {
     if memchr::memchr(0, line).is_some() {
         return Err(BAD_FORMAT);
@@ -54,7 +57,8 @@ pub(crate) fn parse(line: &[u8]) -> Result<ParsedLine, LineError> {
 
 /// Parses any command other than `put` and `use`.
 fn parse_other_command(line: &[u8]) -> Result<ParsedLine, LineError> {
-    // Dispatch on the first byte. Where one name is a prefix of another, the longer name must be tried first.
+    // Dispatch on the first byte. Where one name is a prefix of another, the longer name must be
+    // tried first.
     let request = match line.first() {
         Some(b'r') => {
             if let Some(args) = line.strip_prefix(b"reserve-with-timeout ") {
@@ -210,8 +214,8 @@ fn parse_bury(args: &[u8]) -> Option<Request> {
     Some(Request::Bury { job, priority })
 }
 
-/// A name that is too long or starts with a hyphen is an error, but still increments the counter, because beanstalkd
-/// validates it after counting (protocol 2.5, 3.2).
+/// A name that is too long or starts with a hyphen is an error, but still increments the counter,
+/// because beanstalkd validates it after counting (protocol 2.5, 3.2).
 fn parse_pause_tube(args: &[u8]) -> Result<ParsedLine, LineError> {
     let mut lexer = Lexer::new(args);
     let name = lexer.tube_name();

@@ -1,4 +1,5 @@
-//! The lines that `trellis proxy` and a node add to the beanstalkd protocol. ADR 0022 specifies them.
+//! The lines that `trellis proxy` and a node add to the beanstalkd protocol. ADR 0022 specifies
+//! them.
 
 use std::{fmt, fmt::Write as _, net::IpAddr, str::FromStr, str::SplitAsciiWhitespace};
 
@@ -32,7 +33,8 @@ pub enum ProxyMessage {
     /// Numbers the request that follows. It has no reply.
     Write {
         write: WriteNumber,
-        /// The latest version of the routing table that the proxy knew when a router first received the write.
+        /// The latest version of the routing table that the proxy knew when a router first received
+        /// the write.
         routing_version: u64,
         /// A node with a routing table may have received this write before.
         is_repeated: bool,
@@ -138,7 +140,8 @@ impl ProxyMessage {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Parses a line without its CRLF. Further words are ignored, so that a later release can add some.
+    /// Parses a line without its CRLF. Further words are ignored, so that a later release can add
+    /// some.
     pub(super) fn parse(line: &[u8]) -> Option<Self> {
         let mut words = Words::new(line.strip_prefix(b"trellis-")?)?;
         Some(match words.word()? {

@@ -10,8 +10,8 @@ use super::{ProtocolError, decimal::put_decimal};
 pub enum Reply {
     /// `INSERTED <id>`
     Inserted(JobId),
-    /// `BURIED <id>`: beanstalkd's reply to a put when it lacks the memory to make the job ready. Trellis never sends
-    /// it.
+    /// `BURIED <id>`: beanstalkd's reply to a put when it lacks the memory to make the job ready.
+    /// Trellis never sends it.
     InsertedBuried(JobId),
     /// `BURIED`, the reply to `bury`. beanstalkd can also send it in reply to `release`.
     Buried,
@@ -86,8 +86,8 @@ impl Reply {
 
     /// Returns the body that follows the reply line, if there is one.
     ///
-    /// With [`Self::encode_line`], this lets the caller write a large body to the socket without copying it. The caller
-    /// must then write the final CRLF.
+    /// With [`Self::encode_line`], this lets the caller write a large body to the socket without
+    /// copying it. The caller must then write the final CRLF.
     pub fn body(&self) -> Option<&Bytes> {
         match self {
             Self::Reserved { body, .. } | Self::Found { body, .. } | Self::Ok(body) => Some(body),

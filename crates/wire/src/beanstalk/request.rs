@@ -14,8 +14,8 @@ pub enum Request {
         priority: Priority,
         /// The time until the job becomes ready; 0 makes it ready at once.
         delay: Seconds,
-        /// Time to run: how long a worker may keep the job reserved. A value of 0 stays 0 here; the state machine
-        /// changes it to 1.
+        /// Time to run: how long a worker may keep the job reserved. A value of 0 stays 0 here; the
+        /// state machine changes it to 1.
         ttr: Seconds,
         body: Bytes,
     },
@@ -49,7 +49,8 @@ pub enum Request {
     },
     /// `touch <id>` (protocol 5.8).
     Touch(JobId),
-    /// `kick <bound>` (protocol 5.11). The bound is parsed as leniently as in beanstalkd (protocol 2.4).
+    /// `kick <bound>` (protocol 5.11). The bound is parsed as leniently as in beanstalkd (protocol
+    /// 2.4).
     Kick {
         /// The maximum number of jobs to kick.
         bound: u32,
@@ -87,8 +88,8 @@ pub enum Request {
 }
 
 impl Request {
-    /// Returns the `stats` counter that this request increments, whatever its outcome. `reserve-job`, `kick-job` and
-    /// `quit` have none (protocol 4.5).
+    /// Returns the `stats` counter that this request increments, whatever its outcome.
+    /// `reserve-job`, `kick-job` and `quit` have none (protocol 4.5).
     pub const fn stats_counter(&self) -> Option<StatsCounter> {
         Some(match self {
             Self::Put { .. } => StatsCounter::Put,

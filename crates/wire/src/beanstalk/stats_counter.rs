@@ -1,7 +1,7 @@
 //! The per-command counters of `stats`.
 
-/// A `cmd-…` counter of `stats`. The variants are in the order of the `stats` output, which is also part of the peer
-/// protocol.
+/// A `cmd-…` counter of `stats`. The variants are in the order of the `stats` output, which is also
+/// part of the peer protocol.
 ///
 /// `kick-job`, `reserve-job` and `quit` have no counter. See protocol 4.5 and 7.2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,6 +1,7 @@
 //! Writes the YAML documents of `stats`, `stats-tube`, `stats-job` and the tube lists.
 //!
-//! The format must match beanstalkd's byte for byte, because many clients parse it line by line (protocol 7.1).
+//! The format must match beanstalkd's byte for byte, because many clients parse it line by line
+//! (protocol 7.1).
 
 use bytes::{Bytes, BytesMut};
 use trellis_types::TubeName;
@@ -45,10 +46,11 @@ impl Dict {
         self
     }
 
-    /// Adds an entry with a double-quoted string, as used for `version`, `hostname`, `os`, `platform`, `name` and
-    /// `tube`.
+    /// Adds an entry with a double-quoted string, as used for `version`, `hostname`, `os`,
+    /// `platform`, `name` and `tube`.
     ///
-    /// The format has no escapes, so double quotes and control characters such as newlines are written as `?`.
+    /// The format has no escapes, so double quotes and control characters such as newlines are
+    /// written as `?`.
     pub fn quoted(&mut self, key: &str, value: &str) -> &mut Self {
         self.key(key);
         self.0.extend_from_slice(b"\"");
@@ -57,7 +59,8 @@ impl Dict {
         self
     }
 
-    /// Adds a duration, given in microseconds, as seconds with six decimals. This is the format of `rusage-utime`.
+    /// Adds a duration, given in microseconds, as seconds with six decimals. This is the format of
+    /// `rusage-utime`.
     pub fn seconds(&mut self, key: &str, micros: u64) -> &mut Self {
         self.key(key);
         put_decimal(&mut self.0, micros / 1_000_000);

@@ -1,9 +1,9 @@
 //! The incremental decoder for one binlog file.
 //!
-//! Decoding stops at the zero padding or at the first invalid record. The decoder still scans the rest of the file for
-//! nonzero bytes, so that [`Decoder::finish`] can distinguish three cases: a complete file, a last record that was only
-//! partly written over the padding, and corruption. The format has no checksums, so a changed body or counter goes
-//! undetected.
+//! Decoding stops at the zero padding or at the first invalid record. The decoder still scans the
+//! rest of the file for nonzero bytes, so that [`Decoder::finish`] can distinguish three cases: a
+//! complete file, a last record that was only partly written over the padding, and corruption. The
+//! format has no checksums, so a changed body or counter goes undetected.
 
 use std::fmt;
 
@@ -21,7 +21,8 @@ use super::{
 /// The number of bytes kept from the start of the file, to recognize a file from a 32-bit machine.
 const PREFIX_BYTES: usize = 512;
 
-/// A record that announces a larger body is treated as corrupt, so that it cannot make the decoder buffer gigabytes.
+/// A record that announces a larger body is treated as corrupt, so that it cannot make the decoder
+/// buffer gigabytes.
 const BODY_BYTES_READ_MAX: u32 = 2 * BODY_BYTES_MAX;
 
 /// Decodes the bytes of one binlog file into records, up to the first invalid one.
@@ -51,8 +52,9 @@ pub struct Record {
 pub enum FileEnd {
     /// All records were read.
     Complete,
-    /// The last record was only partly written. If the server was killed while writing it, no client received a reply
-    /// for it. After a power failure one may have, because by default beanstalkd replies before it syncs.
+    /// The last record was only partly written. If the server was killed while writing it, no
+    /// client received a reply for it. After a power failure one may have, because by default
+    /// beanstalkd replies before it syncs.
     TornRecord {
         /// The file offset of the record.
         offset: u64,
@@ -123,7 +125,8 @@ struct FileTail {
     error: Option<BinlogError>,
     job: Option<JobId>,
     offset: u64,
-    /// If the nonzero data ends before this file offset, the invalid record is torn rather than corrupt.
+    /// If the nonzero data ends before this file offset, the invalid record is torn rather than
+    /// corrupt.
     min_complete_end: u64,
     /// The file offset after the last nonzero byte that has been scanned.
     nonzero_end: u64,
@@ -202,7 +205,8 @@ impl Decoder {
         }
     }
 
-    /// Classifies the end of the file. Call this once all bytes have been fed and [`Self::step`] has returned `None`.
+    /// Classifies the end of the file. Call this once all bytes have been fed and [`Self::step`]
+    /// has returned `None`.
     pub fn finish(self) -> FileEnd {
         let (offset, job, error) = match self.phase {
             Phase::Stopped(FileTail {
@@ -359,7 +363,8 @@ impl Decoder {
         (job > 0).then_some(JobId(job))
     }
 
-    /// Whether no record could be decoded, but the first one looks valid in the layout of a 32-bit machine.
+    /// Whether no record could be decoded, but the first one looks valid in the layout of a 32-bit
+    /// machine.
     fn is_32_bit_file(&self) -> bool {
         let version = u32_at(&self.prefix, 0);
         let layout = match version {
@@ -369,8 +374,8 @@ impl Decoder {
         };
         let name_bytes = u32_at(&self.prefix, 4).unwrap_or(0) as usize;
         let header = self.prefix.get(8usize.saturating_add(name_bytes)..);
-        // Some 32-bit machines align headers as 64-bit ones do. Then only version 5 differs, in the width of the name
-        // length.
+        // Some 32-bit machines align headers as 64-bit ones do. Then only version 5 differs, in the
+        // width of the name length.
         let fits = |header| {
             layout.is_32_bit_header(header)
                 || (version == Some(5) && layout.parse_header(header).is_some())

@@ -2,8 +2,8 @@
 
 use trellis_types::{JobId, Priority};
 
-/// The job metadata in a binlog record. Durations are in nanoseconds, and timestamps in nanoseconds since the Unix
-/// epoch.
+/// The job metadata in a binlog record. Durations are in nanoseconds, and timestamps in nanoseconds
+/// since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub job: JobId,
@@ -65,7 +65,8 @@ pub(super) const VERSION_5: Layout = Layout {
 pub(super) const STATE_OFFSET: usize = 76;
 
 impl Layout {
-    /// Parses a header. Returns `None` if it is truncated or has values that beanstalkd would not write.
+    /// Parses a header. Returns `None` if it is truncated or has values that beanstalkd would not
+    /// write.
     pub(super) fn parse_header(self, bytes: &[u8]) -> Option<Header> {
         let time = |offset| u64_at(bytes, offset)?.checked_mul(self.time_unit_ns);
         let state = match bytes.get(STATE_OFFSET)? {
@@ -95,7 +96,8 @@ impl Layout {
         is_valid.then_some(header)
     }
 
-    /// Whether `bytes` look like a header from a 32-bit machine, on which 8-byte fields need not be aligned to 8 bytes.
+    /// Whether `bytes` look like a header from a 32-bit machine, on which 8-byte fields need not be
+    /// aligned to 8 bytes.
     pub(super) fn is_32_bit_header(self, bytes: &[u8]) -> bool {
         let ttr = u64_at(bytes, 20).and_then(|ttr| ttr.checked_mul(self.time_unit_ns));
         let state = bytes.get(68);

@@ -1,9 +1,11 @@
-//! Reads and writes beanstalkd's binlog, the files `binlog.N` in the directory given by its `-b` flag.
+//! Reads and writes beanstalkd's binlog, the files `binlog.N` in the directory given by its `-b`
+//! flag.
 //!
-//! The files must be read in numerical order. Each starts with a format version, 7 (since beanstalkd 1.5) or 5 (1.4.6),
-//! followed by records up to the end of the file or its zero padding. A *full* record includes the job's tube and body;
-//! a *short* record has only an updated header. A job's last record determines its state. Only little-endian files are
-//! supported, since nearly all beanstalkd servers run on such machines.
+//! The files must be read in numerical order. Each starts with a format version, 7 (since
+//! beanstalkd 1.5) or 5 (1.4.6), followed by records up to the end of the file or its zero padding.
+//! A *full* record includes the job's tube and body; a *short* record has only an updated header. A
+//! job's last record determines its state. Only little-endian files are supported, since nearly all
+//! beanstalkd servers run on such machines.
 //!
 //! | Part of a record | Version 7 | Version 5 |
 //! | --- | --- | --- |

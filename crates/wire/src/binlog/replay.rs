@@ -6,8 +6,8 @@ use trellis_types::{JobId, TubeName};
 
 use super::{Header, State};
 
-/// The jobs that result from the binlog records applied so far. `P` is the caller's reference to a body, such as a file
-/// position.
+/// The jobs that result from the binlog records applied so far. `P` is the caller's reference to a
+/// body, such as a file position.
 #[derive(Clone, Debug)]
 pub struct Replay<P> {
     jobs: BTreeMap<JobId, LoggedJob<P>>,
@@ -39,7 +39,8 @@ impl<P> Default for Replay<P> {
 }
 
 impl<P> Replay<P> {
-    /// Applies the next record. For a full record, `full` holds the tube and the location of the body.
+    /// Applies the next record. For a full record, `full` holds the tube and the location of the
+    /// body.
     pub fn apply(&mut self, header: Header, full: Option<(TubeName, P)>) {
         self.records += 1;
         let (job, order) = (header.job, self.records);
@@ -68,7 +69,8 @@ impl<P> Replay<P> {
                 };
                 logged_job.order = order;
             }
-            // The full record was in a file that no longer exists. Normally a later record deletes or rewrites the job.
+            // The full record was in a file that no longer exists. Normally a later record deletes
+            // or rewrites the job.
             None => {
                 self.without_body.insert(job);
             }
@@ -80,7 +82,8 @@ impl<P> Replay<P> {
         self.jobs.into_values()
     }
 
-    /// The number of jobs that cannot be recovered, because no record deletes them and none has their body.
+    /// The number of jobs that cannot be recovered, because no record deletes them and none has
+    /// their body.
     pub fn missing_jobs(&self) -> usize {
         self.without_body.len()
     }
@@ -122,7 +125,8 @@ mod tests {
         replay.apply(header(1, State::Buried), None);
         // beanstalkd rewrites job 3 into a later file.
         replay.apply(header(3, State::Buried), full('d'));
-        // The file with the full record of job 4 is gone, but the job is deleted later, so nothing is missing.
+        // The file with the full record of job 4 is gone, but the job is deleted later, so nothing
+        // is missing.
         replay.apply(header(4, State::Ready), None);
         replay.apply(header(4, State::Deleted), None);
         assert_eq!(replay.missing_jobs(), 0);

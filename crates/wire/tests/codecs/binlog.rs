@@ -1,5 +1,5 @@
-//! Randomized tests of the binlog codec: records round-trip however the file is split, structural corruption is
-//! reported, and no input causes a panic.
+//! Randomized tests of the binlog codec: records round-trip however the file is split, structural
+//! corruption is reported, and no input causes a panic.
 
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -40,7 +40,8 @@ fn random_jobs(random: &mut StdRng) -> Vec<Job> {
     .collect()
 }
 
-/// Encodes a file that ends in `zeros` bytes of padding, like the preallocated files of a running beanstalkd 1.12.
+/// Encodes a file that ends in `zeros` bytes of padding, like the preallocated files of a running
+/// beanstalkd 1.12.
 fn encode_file(jobs: &[Job], zeros: usize) -> Vec<u8> {
     let mut file = BytesMut::new();
     encode_version(&mut file);
@@ -67,7 +68,8 @@ fn matches_job(record: &Record, (header, tube, body): &Job) -> bool {
     record.header == *header && record.content == Some((tube.clone(), body.clone()))
 }
 
-/// Runs `test` with 400 seeds, or only with `TRELLIS_SEED` if that is set, and reports the seed that fails.
+/// Runs `test` with 400 seeds, or only with `TRELLIS_SEED` if that is set, and reports the seed
+/// that fails.
 fn for_each_seed(test: impl Fn(&mut StdRng) + std::panic::RefUnwindSafe) {
     let requested_seed = std::env::var("TRELLIS_SEED").ok();
     let requested_seed = requested_seed.and_then(|text| text.parse().ok());
@@ -96,7 +98,8 @@ fn records_round_trip_at_any_chunk_size() {
     });
 }
 
-/// After a kill or power failure in the middle of a record, the rest of the preallocated file is still zeros.
+/// After a kill or power failure in the middle of a record, the rest of the preallocated file is
+/// still zeros.
 #[test]
 fn a_torn_last_record_is_not_corruption() {
     for_each_seed(|random| {
@@ -147,7 +150,8 @@ fn a_truncated_file_is_reported_as_corrupt_at_its_last_record() {
     });
 }
 
-/// The format has no checksums, so a changed body or counter cannot be detected. It must not affect other jobs, though.
+/// The format has no checksums, so a changed body or counter cannot be detected. It must not affect
+/// other jobs, though.
 #[test]
 fn a_flipped_bit_changes_at_most_one_job_or_is_reported() {
     for_each_seed(|random| {
@@ -185,8 +189,8 @@ fn a_corrupt_file_decodes_the_same_at_any_chunk_size() {
     });
 }
 
-/// Builds a record with a custom header layout and the body `hello`. `name` includes its length prefix, and each of
-/// `fields` is (offset, width, value).
+/// Builds a record with a custom header layout and the body `hello`. `name` includes its length
+/// prefix, and each of `fields` is (offset, width, value).
 fn raw_record(name: &[u8], header: usize, fields: &[(usize, usize, u64)]) -> Vec<u8> {
     let mut record = name.to_vec();
     let start = record.len();

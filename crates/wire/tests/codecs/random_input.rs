@@ -1,5 +1,5 @@
-//! Feeds random input to the beanstalkd decoders. They must not panic or depend on how the input is split, and the
-//! request decoder's buffer must stay bounded.
+//! Feeds random input to the beanstalkd decoders. They must not panic or depend on how the input is
+//! split, and the request decoder's buffer must stay bounded.
 //!
 //! The targets in `fuzz/` check the same properties, but this test needs no special tools.
 
@@ -7,7 +7,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::support::chunked::{decode_replies, decode_requests};
 
-/// Pieces of the protocol from which the input is built, because purely random bytes would rarely form a command.
+/// Pieces of the protocol from which the input is built, because purely random bytes would rarely
+/// form a command.
 const FRAGMENTS: &[&[u8]] = &[
     b"put ",
     b"put 0 0 1 ",

@@ -18,7 +18,8 @@ fn body() -> impl Strategy<Value = Bytes> {
         vec(any::<u8>(), 0..40),
         // A body that looks like protocol text.
         Just(b"\r\n\r\nquit\r\n".to_vec()),
-        // Sizes around the threshold above which a body is a slice of the buffer rather than a copy.
+        // Sizes around the threshold above which a body is a slice of the buffer rather than a
+        // copy.
         vec(any::<u8>(), 2_040..2_060),
     ]
     .prop_map(Bytes::from)
@@ -95,7 +96,8 @@ fn reply() -> impl Strategy<Value = Reply> {
     ]
 }
 
-/// Returns a mix of valid, invalid and overlong lines, and of bodies with and without a correct CRLF.
+/// Returns a mix of valid, invalid and overlong lines, and of bodies with and without a correct
+/// CRLF.
 fn mixed_input() -> Vec<u8> {
     let mut input = Vec::new();
     input.extend_from_slice(b"list-tube-used\r\n\r\nuse a\rb\r\nuse a\nb\r\nquit\0\r\n");

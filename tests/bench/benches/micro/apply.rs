@@ -30,8 +30,9 @@ impl Fixture {
         }
     }
 
-    /// Applies `items`, each a connection number and its command, in entries of up to [`BATCH_COMMANDS`]. Returns the
-    /// cost of `Machine::apply`, without that of building the entries.
+    /// Applies `items`, each a connection number and its command, in entries of up to
+    /// [`BATCH_COMMANDS`]. Returns the cost of `Machine::apply`, without that of building the
+    /// entries.
     fn apply(&mut self, items: &[(u64, Command)]) -> Cost {
         let entries: Vec<Entry> = items
             .chunks(BATCH_COMMANDS)
@@ -111,7 +112,8 @@ pub(crate) fn commands(c: &mut Criterion) {
     };
     per_command(c, "apply put, each into another of 30,000 tubes", |count| {
         let items: Vec<_> = (0..count)
-            // The prime stride scatters consecutive puts across the tubes, as many independent clients would.
+            // The prime stride scatters consecutive puts across the tubes, as many independent
+            // clients would.
             .map(|number| (1, put_into(&tube_name(number * 7_919 % MANY_TUBES), 0)))
             .collect();
         with_tubes.clone().apply(&items)

@@ -1,4 +1,5 @@
-//! Measures decoding beanstalkd requests, encoding replies, and encoding and decoding batches, per command.
+//! Measures decoding beanstalkd requests, encoding replies, and encoding and decoding batches, per
+//! command.
 
 use bytes::{Bytes, BytesMut};
 use criterion::Criterion;

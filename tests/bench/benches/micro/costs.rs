@@ -1,7 +1,7 @@
 //! Measurement code and command builders that the microbenchmarks share.
 //!
-//! A benchmark runs many commands and divides the total cost by their number. A global allocator counts the allocations
-//! of the whole process.
+//! A benchmark runs many commands and divides the total cost by their number. A global allocator
+//! counts the allocations of the whole process.
 
 use std::alloc::System;
 use std::time::{Duration, Instant};
@@ -17,9 +17,11 @@ use trellis_types::{
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The number of commands in a batch of these benchmarks. A node's batches have up to `limits::BATCH_COMMANDS_MAX`.
+/// The number of commands in a batch of these benchmarks. A node's batches have up to
+/// `limits::BATCH_COMMANDS_MAX`.
 pub(crate) const BATCH_COMMANDS: usize = 256;
-/// The most commands in one measured run. This bounds the state that a benchmark must prepare for a run.
+/// The most commands in one measured run. This bounds the state that a benchmark must prepare for a
+/// run.
 const RUN_COMMANDS_MAX: u64 = 8_192;
 pub(crate) const BODY_BYTES: usize = 256;
 
@@ -59,8 +61,8 @@ impl Cost {
 
 /// Registers a benchmark. `run(count)` must execute `count` commands and return their total cost.
 ///
-/// Criterion reports the time per command. The allocations per command come from one extra run, and are printed on a
-/// separate line.
+/// Criterion reports the time per command. The allocations per command come from one extra run, and
+/// are printed on a separate line.
 pub(crate) fn per_command(criterion: &mut Criterion, name: &str, mut run: impl FnMut(u64) -> Cost) {
     let first_run = run(RUN_COMMANDS_MAX);
     println!(

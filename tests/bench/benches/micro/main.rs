@@ -1,5 +1,5 @@
-//! Microbenchmarks of the state machine, the codecs and the store. They report time and allocations per command, in
-//! process and without sockets or a cluster.
+//! Microbenchmarks of the state machine, the codecs and the store. They report time and allocations
+//! per command, in process and without sockets or a cluster.
 
 mod apply;
 mod codec;

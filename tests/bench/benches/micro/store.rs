@@ -1,7 +1,8 @@
-//! Measures appending an entry to the log, with and without a sync, and applying commands while the state store records
-//! their changes.
+//! Measures appending an entry to the log, with and without a sync, and applying commands while the
+//! state store records their changes.
 //!
-//! Allocations are counted for the whole process, so they include those of the store's background threads.
+//! Allocations are counted for the whole process, so they include those of the store's background
+//! threads.
 
 use std::sync::Arc;
 
@@ -104,7 +105,8 @@ pub(crate) fn log(c: &mut Criterion) {
         let frame = encode_batch(&batch(1, &vec![(1, put(0)); commands]));
         per_command(c, name, |count| {
             let mut total = Cost::default();
-            // Entries are large and syncs are slow, so measure at most 200 entries and extrapolate to `count`.
+            // Entries are large and syncs are slow, so measure at most 200 entries and extrapolate
+            // to `count`.
             let entries = count.min(200);
             for _ in 0..entries {
                 let entry = fixture.next_entry(&frame);
@@ -134,10 +136,11 @@ pub(crate) fn state_store(c: &mut Criterion) {
     });
 }
 
-/// Measures applying `count` puts, and then the commands of `after_puts`, while the state store records the changes.
+/// Measures applying `count` puts, and then the commands of `after_puts`, while the state store
+/// records the changes.
 ///
-/// The cost includes waiting when the write-behind buffers are full, as on a real node (design 10.9). It excludes the
-/// log appends.
+/// The cost includes waiting when the write-behind buffers are full, as on a real node
+/// (design 10.9). It excludes the log appends.
 fn apply_and_store(
     count: u64,
     after_puts: impl Fn(&mut dyn FnMut(&[(u64, Command)]), u64),
@@ -155,8 +158,8 @@ fn apply_and_store(
                 timestamp: Timestamp(seq),
                 content: EntryContent::Batches(vec![batch(seq, items)]),
             };
-            // The state store writes a window only once the log is synced up to it (design 10.2), so append a
-            // placeholder entry.
+            // The state store writes a window only once the log is synced up to it (design 10.2),
+            // so append a placeholder entry.
             let log_entry = fixture.next_entry(&frame);
             let position = Position {
                 term: 1,

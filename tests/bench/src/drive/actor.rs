@@ -1,7 +1,8 @@
-//! The behavior of one simulated client: which request it sends next, and which latencies it records.
+//! The behavior of one simulated client: which request it sends next, and which latencies it
+//! records.
 //!
-//! An [`Actor`] does no I/O. It queues requests on its connections, and its thread writes them and passes the replies
-//! back. All times are nanoseconds since the thread started.
+//! An [`Actor`] does no I/O. It queues requests on its connections, and its thread writes them and
+//! passes the replies back. All times are nanoseconds since the thread started.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ const RESERVE_TIMEOUT: Seconds = Seconds(600);
 #[derive(Debug)]
 pub(super) struct Actor {
     mix: Mix,
-    /// The index of the connection that puts jobs. With [`Mix::Cycle`] it also reserves and deletes them.
+    /// The index of the connection that puts jobs. With [`Mix::Cycle`] it also reserves and deletes
+    /// them.
     pub(super) producer: usize,
     /// The index of the connection that reserves and deletes jobs with [`Mix::Delivery`].
     pub(super) worker: Option<usize>,
@@ -34,10 +36,11 @@ pub(super) struct Actor {
     body: Bytes,
     rotation: Option<TubeRotation>,
     in_flight: usize,
-    /// In an open loop, the due times of the operations that wait because `depth` operations are in flight.
+    /// In an open loop, the due times of the operations that wait because `depth` operations are in
+    /// flight.
     backlog: VecDeque<u64>,
-    /// The start times of the puts whose jobs have not reached the worker, oldest first. Jobs are delivered in this
-    /// order.
+    /// The start times of the puts whose jobs have not reached the worker, oldest first. Jobs are
+    /// delivered in this order.
     undelivered_puts: VecDeque<u64>,
     /// Counted only with [`Mix::Delivery`], as is `jobs_deleted`.
     puts_acknowledged: u64,
@@ -59,7 +62,8 @@ impl TubeRotation {
     }
 
     fn next(&mut self) -> TubeName {
-        // The stride is prime, so the rotation visits every tube unless their number is a multiple of it.
+        // The stride is prime, so the rotation visits every tube unless their number is a multiple
+        // of it.
         self.position = (self.position + 7_919) % self.tubes.len();
         self.tubes[self.position].clone()
     }
@@ -73,8 +77,8 @@ pub(super) struct ActorContext<'a> {
     pub(super) now: u64,
     pub(super) measure_start: u64,
     pub(super) measure_end: u64,
-    /// In an open loop, a latency is recorded if its operation was due in the measured period. In a closed loop, it is
-    /// recorded if its step ends in that period.
+    /// In an open loop, a latency is recorded if its operation was due in the measured period. In a
+    /// closed loop, it is recorded if its step ends in that period.
     pub(super) open_loop: bool,
 }
 
@@ -126,7 +130,8 @@ impl Actor {
         }
     }
 
-    /// Sends the worker's first reserve, if the actor has a worker, so that the first job finds it waiting.
+    /// Sends the worker's first reserve, if the actor has a worker, so that the first job finds it
+    /// waiting.
     pub(super) fn start_worker(&mut self, context: &mut ActorContext<'_>) {
         if let Some(worker) = self.worker {
             let pending = PendingRequest {
@@ -145,8 +150,8 @@ impl Actor {
         }
     }
 
-    /// Starts an open-loop operation that became due at `due`, or adds it to the backlog if `depth` operations are in
-    /// flight.
+    /// Starts an open-loop operation that became due at `due`, or adds it to the backlog if `depth`
+    /// operations are in flight.
     pub(super) fn on_due(&mut self, due: u64, context: &mut ActorContext<'_>) {
         if self.in_flight < self.depth {
             self.start_operation(due, context);
@@ -195,8 +200,8 @@ impl Actor {
         }
     }
 
-    /// Ends an operation, whether it succeeded or failed. An open loop then starts the oldest one in the backlog, and a
-    /// closed loop starts a new one unless the measured period is over.
+    /// Ends an operation, whether it succeeded or failed. An open loop then starts the oldest one
+    /// in the backlog, and a closed loop starts a new one unless the measured period is over.
     fn finish_operation(&mut self, context: &mut ActorContext<'_>) {
         self.in_flight -= 1;
         if context.open_loop {
@@ -265,7 +270,8 @@ impl Actor {
                     });
                 };
                 context.record(Step::Delivery, put_start, put_start);
-                // Pipeline the next reserve after the delete, so that the next put finds the worker waiting.
+                // Pipeline the next reserve after the delete, so that the next put finds the worker
+                // waiting.
                 let pending = |step| PendingRequest {
                     step,
                     step_start: context.now,
@@ -294,8 +300,8 @@ impl Actor {
                 if step == Step::Use {
                     return;
                 }
-                // Only an actor without a worker continues. After a failure, a producer and its worker could no longer
-                // match deliveries to puts.
+                // Only an actor without a worker continues. After a failure, a producer and its
+                // worker could no longer match deliveries to puts.
                 if self.worker.is_none() {
                     self.finish_operation(context);
                 }
@@ -303,8 +309,8 @@ impl Actor {
         }
     }
 
-    /// Finishes a delivery operation once both the producer's put and the worker's delete are acknowledged. The two
-    /// replies can arrive in either order.
+    /// Finishes a delivery operation once both the producer's put and the worker's delete are
+    /// acknowledged. The two replies can arrive in either order.
     fn finish_if_delivered(&mut self, context: &mut ActorContext<'_>) {
         if self.puts_acknowledged.min(self.jobs_deleted) + self.in_flight as u64
             > self.operations_started

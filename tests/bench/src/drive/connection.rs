@@ -1,5 +1,5 @@
-//! A client connection of the load driver. It is blocking during setup, and its thread makes it nonblocking for the
-//! run.
+//! A client connection of the load driver. It is blocking during setup, and its thread makes it
+//! nonblocking for the run.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -17,8 +17,8 @@ use super::tally::Step;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingRequest {
     pub(super) step: Step,
-    /// When the step started, in nanoseconds. For the first step of an open-loop operation, this is when the operation
-    /// was due.
+    /// When the step started, in nanoseconds. For the first step of an open-loop operation, this is
+    /// when the operation was due.
     pub(super) step_start: u64,
     /// When the operation started or, in an open loop, was due, in nanoseconds.
     pub(super) operation_start: u64,
@@ -33,14 +33,16 @@ pub(super) struct Connection {
     pub(super) out: BytesMut,
     /// The requests that await a reply, oldest first.
     pub(super) pending: VecDeque<PendingRequest>,
-    /// The latest write found the socket's buffer full, so the thread must wait for epoll to report it writable.
+    /// The latest write found the socket's buffer full, so the thread must wait for epoll to report
+    /// it writable.
     pub(super) write_blocked: bool,
     /// An I/O or protocol error has ended the connection.
     pub(super) failed: bool,
 }
 
 impl Connection {
-    /// Connects, and sends the `setup` requests one at a time. Each must be answered with `USING` or `WATCHING`.
+    /// Connects, and sends the `setup` requests one at a time. Each must be answered with `USING`
+    /// or `WATCHING`.
     pub(super) fn open(
         target: SocketAddr,
         codec: Box<dyn Codec>,
@@ -96,7 +98,8 @@ impl Connection {
         self.pending.push_back(pending);
     }
 
-    /// Decodes the next reply from the bytes read so far. The codec may queue further output while doing so.
+    /// Decodes the next reply from the bytes read so far. The codec may queue further output while
+    /// doing so.
     pub(super) fn next_reply(&mut self) -> anyhow::Result<Option<Reply>> {
         self.codec.decode(&mut self.out)
     }
@@ -118,8 +121,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads once and passes the bytes to the codec. Epoll is level-triggered, so it reports the socket again if more
-    /// remain.
+    /// Reads once and passes the bytes to the codec. Epoll is level-triggered, so it reports the
+    /// socket again if more remain.
     pub(super) fn read(&mut self, scratch: &mut [u8]) -> std::io::Result<()> {
         match self.stream.read(scratch) {
             Ok(0) => Err(std::io::Error::new(

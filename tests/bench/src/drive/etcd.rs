@@ -1,6 +1,7 @@
 //! The driver for etcd. gRPC needs HTTP/2, so this uses tonic instead of a codec on a plain socket.
 //!
-//! A put writes a new key, and a cycle writes a key and deletes it. Only closed loops are supported.
+//! A put writes a new key, and a cycle writes a key and deletes it. Only closed loops are
+//! supported.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -85,7 +86,8 @@ impl EtcdThread {
         })
     }
 
-    /// Runs `depth` clients on each channel, until the measured period is over and every client has finished.
+    /// Runs `depth` clients on each channel, until the measured period is over and every client has
+    /// finished.
     pub(super) fn run(self) -> anyhow::Result<Tally> {
         let start = Instant::now();
         let tally = Rc::new(RefCell::new(Tally::new()));
@@ -218,7 +220,8 @@ impl EtcdClient {
         (self.timing.measure_start..self.timing.measure_end).contains(&time)
     }
 
-    /// Records the latency of a step that ends now, if now is in the measured period. Returns the current time.
+    /// Records the latency of a step that ends now, if now is in the measured period. Returns the
+    /// current time.
     fn record(&self, step: Step, step_start: u64) -> u64 {
         let now = nanos(self.start.elapsed());
         if self.is_measured(now) {

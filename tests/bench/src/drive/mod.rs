@@ -1,14 +1,15 @@
 //! The load driver, which runs one load and measures it.
 //!
-//! The connections are divided among a few threads. Each thread runs its own epoll loop and keeps its own [`Tally`],
-//! and the tallies are merged at the end. An `Actor` decides which beanstalkd requests a client sends, and a `Codec`
-//! translates them into the server's protocol. etcd needs gRPC, so it has a separate driver, [`EtcdThread`].
+//! The connections are divided among a few threads. Each thread runs its own epoll loop and keeps
+//! its own [`Tally`], and the tallies are merged at the end. An `Actor` decides which beanstalkd
+//! requests a client sends, and a `Codec` translates them into the server's protocol. etcd needs
+//! gRPC, so it has a separate driver, [`EtcdThread`].
 //!
-//! In a *closed loop*, a client starts an operation when an earlier one finishes. In an *open loop*, operations are due
-//! at a fixed rate, however slowly the server replies.
+//! In a *closed loop*, a client starts an operation when an earlier one finishes. In an *open
+//! loop*, operations are due at a fixed rate, however slowly the server replies.
 //!
-//! A run has three phases: a warm-up, the measured period, and a wait for the operations that are still in flight.
-//! Failures count in all three.
+//! A run has three phases: a warm-up, the measured period, and a wait for the operations that are
+//! still in flight. Failures count in all three.
 
 mod actor;
 mod codec;
@@ -54,7 +55,8 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
         timeout: nanos(Duration::from_secs_f64(load.timeout)),
     };
 
-    // The ID makes the generated tube and key names unique, so that jobs left by an earlier run do not interfere.
+    // The ID makes the generated tube and key names unique, so that jobs left by an earlier run do
+    // not interfere.
     let since_epoch = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -67,7 +69,8 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
         });
     }
 
-    // All connections are open. The threads start together, and this thread samples the servers' CPU and memory usage.
+    // All connections are open. The threads start together, and this thread samples the servers'
+    // CPU and memory usage.
     let barrier = Arc::new(Barrier::new(load.threads + 1));
     let join_handles: Vec<_> = threads
         .into_iter()
@@ -143,8 +146,8 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
     })
 }
 
-/// Checks that a server accepts a put. `timeout` applies to connecting and to each read, or for etcd to the put and
-/// delete together.
+/// Checks that a server accepts a put. `timeout` applies to connecting and to each read, or for
+/// etcd to the put and delete together.
 ///
 /// The test job is deleted again only with the beanstalkd protocol and etcd.
 pub(crate) fn check_serving(
@@ -187,7 +190,8 @@ fn sleep_until(deadline: Instant) {
     std::thread::sleep(deadline.saturating_duration_since(Instant::now()));
 }
 
-/// Returns the CPU time that each process has used, or `None` if `pids` is empty or a process no longer exists.
+/// Returns the CPU time that each process has used, or `None` if `pids` is empty or a process no
+/// longer exists.
 fn server_cpu_seconds(pids: &[u32]) -> Option<Vec<f64>> {
     if pids.is_empty() {
         return None;

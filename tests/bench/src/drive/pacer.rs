@@ -2,22 +2,23 @@
 
 /// Generates evenly spaced due times for one thread's operations.
 ///
-/// An operation's latency is measured from its due time, however late it is sent. This avoids *coordinated omission*: a
-/// server that stalls for a second delays every operation that was due in that second, whereas a closed loop would
-/// record only the few that were in flight.
+/// An operation's latency is measured from its due time, however late it is sent. This avoids
+/// *coordinated omission*: a server that stalls for a second delays every operation that was due in
+/// that second, whereas a closed loop would record only the few that were in flight.
 #[derive(Debug)]
 pub(super) struct Pacer {
     /// The nanoseconds between two operations of this thread.
     interval: f64,
     /// The number of operations issued so far.
     issued: u64,
-    /// The due time of the first operation, in nanoseconds. It differs between threads, so that they do not send at the
-    /// same instants.
+    /// The due time of the first operation, in nanoseconds. It differs between threads, so that
+    /// they do not send at the same instants.
     offset: f64,
 }
 
 impl Pacer {
-    /// Creates the pacer of thread number `index`, out of `threads` that together issue `rate` operations per second.
+    /// Creates the pacer of thread number `index`, out of `threads` that together issue `rate`
+    /// operations per second.
     pub(super) fn new(rate: f64, index: usize, threads: usize) -> Self {
         let global_interval = 1e9 / rate;
         Self {

@@ -8,11 +8,13 @@ use hdrhistogram::Histogram;
 /// A part of an operation, or a whole one, whose latency is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// From `use` to `USING`. With `--rotate-tubes` it precedes each put, but does not count as an operation.
+    /// From `use` to `USING`. With `--rotate-tubes` it precedes each put, but does not count as an
+    /// operation.
     Use,
     /// From `put` to `INSERTED`.
     Put,
-    /// From the reserve to `RESERVED`, in a cycle. The client has just put a job, so one is normally ready.
+    /// From the reserve to `RESERVED`, in a cycle. The client has just put a job, so one is
+    /// normally ready.
     Reserve,
     /// From `delete` to `DELETED`.
     Delete,
@@ -90,8 +92,8 @@ impl Tally {
     }
 }
 
-/// Creates a histogram of nanoseconds from 1 µs to 2 minutes, with three significant digits. [`Tally::record`] clamps
-/// larger values.
+/// Creates a histogram of nanoseconds from 1 µs to 2 minutes, with three significant digits.
+/// [`Tally::record`] clamps larger values.
 fn empty_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1_000, 120_000_000_000, 3)
         .unwrap_or_else(|_| unreachable!("constant bounds"))

@@ -1,7 +1,8 @@
 //! The event loop of a driver thread, for all protocols that use a plain socket.
 //!
-//! Each iteration starts the open-loop operations that are due, writes the queued requests, waits for epoll, and passes
-//! the replies to the actors. The actors queue their next requests for the following iteration.
+//! Each iteration starts the open-loop operations that are due, writes the queued requests, waits
+//! for epoll, and passes the replies to the actors. The actors queue their next requests for the
+//! following iteration.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -47,8 +48,8 @@ pub(super) struct DriverThread {
 }
 
 impl DriverThread {
-    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless `--tube` or
-    /// `--rotate-tubes` chooses them.
+    /// Opens the connections of thread number `index`. The tube names include `run_id`, unless
+    /// `--tube` or `--rotate-tubes` chooses them.
     pub(super) fn connect(
         plan: &Plan,
         run_id: &str,
@@ -142,8 +143,8 @@ impl DriverThread {
         let connection = Connection::open(target, codec, setup, SETUP_TIMEOUT)?;
         connection.stream.set_nonblocking(true)?;
         if options.creates_tube && protocol == Protocol::Nats {
-            // The other NATS servers learn of a new stream a little later. Until then, requests to them get no
-            // responder.
+            // The other NATS servers learn of a new stream a little later. Until then, requests to
+            // them get no responder.
             std::thread::sleep(NATS_PROPAGATION_DELAY);
         }
         let index = self.connections.len();
@@ -154,8 +155,9 @@ impl DriverThread {
         Ok(index)
     }
 
-    /// Runs the load until the measured period is over and all operations have finished. It stops early after too many
-    /// failures, when all connections have failed, or when no reply arrives within the timeout.
+    /// Runs the load until the measured period is over and all operations have finished. It stops
+    /// early after too many failures, when all connections have failed, or when no reply arrives
+    /// within the timeout.
     pub(super) fn run(mut self) -> anyhow::Result<Tally> {
         let start = Instant::now();
         let mut scratch = vec![0; SCRATCH_BYTES];
@@ -280,8 +282,8 @@ impl DriverThread {
         actor.is_idle() || has_failed(actor.producer) || actor.worker.is_some_and(has_failed)
     }
 
-    /// Returns how long epoll may wait: until the next operation is due or the measured period ends, and at most 100
-    /// ms.
+    /// Returns how long epoll may wait: until the next operation is due or the measured period
+    /// ends, and at most 100 ms.
     fn poll_timeout(&self, now: u64) -> Timespec {
         let mut wake_at = now + 100_000_000;
         if now < self.timing.measure_end {
@@ -297,7 +299,8 @@ impl DriverThread {
         }
     }
 
-    /// Reads from a connection once, and passes each complete reply to its actor. Returns true if there was a reply.
+    /// Reads from a connection once, and passes each complete reply to its actor. Returns true if
+    /// there was a reply.
     fn read_replies(&mut self, index: usize, now: u64, scratch: &mut [u8]) -> bool {
         let actor = &mut self.actors[self.actor_by_connection[index]];
         if self.connections[index].failed {
@@ -354,7 +357,8 @@ impl DriverThread {
         Ok(())
     }
 
-    /// Marks a connection as failed. It records a failure for each pending request, or one if there is none.
+    /// Marks a connection as failed. It records a failure for each pending request, or one if there
+    /// is none.
     fn fail_connection(&mut self, index: usize, reason: &str) {
         let connection = &mut self.connections[index];
         connection.failed = true;
@@ -388,7 +392,8 @@ pub(super) fn thread_cpu() -> Duration {
     )
 }
 
-/// Returns pseudorandom, and therefore incompressible, bytes. The seed is fixed, so every run gets the same body.
+/// Returns pseudorandom, and therefore incompressible, bytes. The seed is fixed, so every run gets
+/// the same body.
 pub(crate) fn random_body(bytes: usize) -> Bytes {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut body = Vec::with_capacity(bytes + 8);

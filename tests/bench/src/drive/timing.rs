@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// The schedule of a run. `measure_start` and `measure_end` are nanoseconds since the threads started.
+/// The schedule of a run. `measure_start` and `measure_end` are nanoseconds since the threads
+/// started.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     pub(super) measure_start: u64,

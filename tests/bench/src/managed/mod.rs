@@ -1,7 +1,9 @@
-//! `trellis-bench managed`: measures webhooks, the HTTP API, SQS and CPU time, each as a ratio to a baseline.
+//! `trellis-bench managed`: measures webhooks, the HTTP API, SQS and CPU time, each as a ratio to a
+//! baseline.
 //!
-//! Each row of the table is the median of several pairs of runs: first the baseline, then the workload. A pair is
-//! repeated if it had too much *steal time*, in which the hypervisor ran other guests.
+//! Each row of the table is the median of several pairs of runs: first the baseline, then the
+//! workload. A pair is repeated if it had too much *steal time*, in which the hypervisor ran other
+//! guests.
 
 mod options;
 mod sqs;
@@ -212,8 +214,8 @@ fn selected_rows(args: &ManagedArgs) -> Vec<&'static Row> {
     }
 }
 
-/// Measures one pair per round. Consecutive rows that need ElasticMQ share the warmed-up process in `elasticmq`, and
-/// any other row stops it.
+/// Measures one pair per round. Consecutive rows that need ElasticMQ share the warmed-up process in
+/// `elasticmq`, and any other row stops it.
 fn measure_row(
     row: &Row,
     args: &ManagedArgs,
@@ -262,7 +264,8 @@ fn measure_pair(
 /// Returns the machine's steal time and total CPU time since boot, in clock ticks.
 fn cpu_ticks() -> anyhow::Result<(f64, f64)> {
     let stat = std::fs::read_to_string("/proc/stat")?;
-    // The eighth column is the steal time. The columns after it are guest times, which the first two already include.
+    // The eighth column is the steal time. The columns after it are guest times, which the first
+    // two already include.
     let columns = stat.split_whitespace().skip(1).take(8).map(str::parse);
     let ticks = columns.collect::<Result<Vec<f64>, _>>()?;
     Ok((

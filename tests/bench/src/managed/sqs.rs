@@ -16,7 +16,8 @@ use crate::servers::{Server, WorkDir};
 const CONNECTIONS: usize = 64;
 const QUEUE: &str = "cycles";
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The batch sizes of ElasticMQ's warm-up. They alternate, so that the JVM optimizes its code for both.
+/// The batch sizes of ElasticMQ's warm-up. They alternate, so that the JVM optimizes its code for
+/// both.
 const WARM_UP_BATCHES: [usize; 6] = [1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX, 1, SQS_BATCH_MAX];
 
 pub(super) fn load(args: &WorkloadArgs, protocol: Protocol, batch: usize) -> Load {
@@ -28,7 +29,8 @@ pub(super) fn load(args: &WorkloadArgs, protocol: Protocol, batch: usize) -> Loa
     }
 }
 
-/// Runs `load` and returns the messages per second. With SQS, it then checks that the queue is empty and deletes it.
+/// Runs `load` and returns the messages per second. With SQS, it then checks that the queue is
+/// empty and deletes it.
 pub(super) fn measure_cycles(targets: &[String], load: &Load) -> anyhow::Result<f64> {
     let result = drive::run(&Plan::new(targets, load, &[])?)?;
     ensure!(report_failures(&result), "operations failed");
@@ -57,8 +59,8 @@ pub(super) fn start_warm_elasticmq(
     Ok(server)
 }
 
-/// Checks that the queue is empty, because `DeleteMessage` can report success without deleting anything. Then deletes
-/// the queue, so that a reused server keeps nothing from this run.
+/// Checks that the queue is empty, because `DeleteMessage` can report success without deleting
+/// anything. Then deletes the queue, so that a reused server keeps nothing from this run.
 fn delete_empty_queue(address: &str) -> anyhow::Result<()> {
     let config = Agent::config_builder()
         .proxy(None)

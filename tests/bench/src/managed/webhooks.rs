@@ -18,7 +18,8 @@ const BATCH_MESSAGES_MAX: usize = 100;
 /// The number of threads that create and fill queues.
 const FILL_THREADS: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The longest wait for an API response, for a single webhook, or for the first tenth of a backlog to drain.
+/// The longest wait for an API response, for a single webhook, or for the first tenth of a backlog
+/// to drain.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before each message of the latency measurement, which lets the cluster become idle.
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
@@ -81,8 +82,8 @@ impl Api {
         Ok(())
     }
 
-    /// Pauses outgoing traffic, then creates the queues and fills them. Returns the number of messages sent, which is
-    /// rounded up to equal, whole batches per queue.
+    /// Pauses outgoing traffic, then creates the queues and fills them. Returns the number of
+    /// messages sent, which is rounded up to equal, whole batches per queue.
     fn fill(&self, backlog: Backlog, receiver: &str) -> anyhow::Result<usize> {
         self.call("POST", "outgoing/pause", "")?;
         let per_queue = backlog.messages.div_ceil(backlog.queues);
@@ -136,10 +137,11 @@ fn count_jobs(connection: &mut BufReader<TcpStream>) -> anyhow::Result<usize> {
     Ok(counts.sum::<Result<usize, _>>()?)
 }
 
-/// Fills queues with a backlog, and returns the deliveries per second while it drains to `receiver`.
+/// Fills queues with a backlog, and returns the deliveries per second while it drains to
+/// `receiver`.
 ///
-/// The first and last tenth of the backlog are not measured, and the measurement ends after `limit` at the latest. The
-/// remaining messages are counted through `beanstalk_address`.
+/// The first and last tenth of the backlog are not measured, and the measurement ends after `limit`
+/// at the latest. The remaining messages are counted through `beanstalk_address`.
 pub(super) fn drain_rate(
     api: &Api,
     beanstalk_address: &str,
@@ -166,7 +168,8 @@ pub(super) fn drain_rate(
         remaining_at_end < remaining_at_start,
         "{remaining_at_start} of {total} messages were left at the start of the measurement, and as many at its end"
     );
-    // A message that is dropped after failed deliveries also leaves the backlog. Check every queue for such failures.
+    // A message that is dropped after failed deliveries also leaves the backlog. Check every queue
+    // for such failures.
     in_parallel(backlog.queues, |number| {
         let totals = &api.call("GET", &format!("queues/hooks-{number}/stats"), "")?["totals"];
         ensure!(
@@ -178,8 +181,8 @@ pub(super) fn drain_rate(
     Ok((remaining_at_start - remaining_at_end) as f64 / (end - start).as_secs_f64())
 }
 
-/// Returns the median time from the start of a send until its webhook arrives, in microseconds. Messages are sent one
-/// at a time to an otherwise idle cluster.
+/// Returns the median time from the start of a send until its webhook arrives, in microseconds.
+/// Messages are sent one at a time to an otherwise idle cluster.
 pub(super) fn single_webhook_latency(
     api: &Api,
     body_bytes: usize,

@@ -1,5 +1,5 @@
-//! The workloads of `trellis-bench managed`. Each run starts new servers, so that no earlier load affects it. The
-//! exception is ElasticMQ, which needs a long warm-up.
+//! The workloads of `trellis-bench managed`. Each run starts new servers, so that no earlier load
+//! affects it. The exception is ElasticMQ, which needs a long warm-up.
 
 use std::time::Duration;
 
@@ -31,20 +31,23 @@ pub(super) enum Workload {
     Webhooks(usize, Option<u32>),
     /// The median microseconds from a single HTTP send to its webhook, on an idle cluster.
     LoneWebhook,
-    /// The median microseconds from a put to its delivery to a waiting worker, at 100 puts per second.
+    /// The median microseconds from a put to its delivery to a waiting worker, at 100 puts per
+    /// second.
     LoneDelivery,
-    /// Cycles of put, reserve and delete per second, over this many connections spread across all nodes.
+    /// Cycles of put, reserve and delete per second, over this many connections spread across all
+    /// nodes.
     Cycles(usize),
     /// Sends or puts per second, over 64 connections to one node.
     Sends(Protocol),
     /// Messages per second that are sent, pulled and acknowledged in batches of [`BATCH_MESSAGES`].
     Batches(Protocol),
-    /// Messages per second that are sent, received and deleted in batches of this size, over 64 connections spread
-    /// across all nodes.
+    /// Messages per second that are sent, received and deleted in batches of this size, over 64
+    /// connections spread across all nodes.
     Messages(Protocol, usize),
     /// The load of [`Self::Messages`] on one ElasticMQ process, with this batch size.
     ElasticMq(usize),
-    /// Microseconds of CPU time per operation in the busiest server process, with this many connections.
+    /// Microseconds of CPU time per operation in the busiest server process, with this many
+    /// connections.
     CpuTime(System, Mix, usize),
 }
 

@@ -9,7 +9,8 @@ use super::peer::Peer;
 use crate::comparison::ComparisonArgs;
 use crate::plan::{Load, Mix};
 
-/// A load in the form `mix:connections[:depth[:body_bytes]]`, such as `put:256`, `put:1:1000` or `put:64:1:8192`.
+/// A load in the form `mix:connections[:depth[:body_bytes]]`, such as `put:256`, `put:1:1000` or
+/// `put:64:1:8192`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LoadSpec {
     pub(crate) mix: Mix,
@@ -25,7 +26,8 @@ impl LoadSpec {
         peer != Peer::Etcd || self.mix != Mix::Delivery
     }
 
-    /// Returns the full load, in the protocol of `peer`. `None` stands for Trellis, which gets the beanstalkd protocol.
+    /// Returns the full load, in the protocol of `peer`. `None` stands for Trellis, which gets the
+    /// beanstalkd protocol.
     pub(crate) fn load(self, peer: Option<Peer>, comparison: &ComparisonArgs) -> Load {
         let load = comparison.load(self.mix, self.connections, self.depth);
         Load {

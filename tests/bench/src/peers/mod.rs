@@ -1,9 +1,10 @@
-//! `trellis-bench peers`: compares a Trellis cluster with other queue servers under the same loads. Here a *peer* is
-//! such a competing system, not a Raft peer.
+//! `trellis-bench peers`: compares a Trellis cluster with other queue servers under the same loads.
+//! Here a *peer* is such a competing system, not a Raft peer.
 //!
-//! One peer at a time runs next to Trellis, with their data on the same disk. Each load gets a new Trellis cluster and,
-//! unless the peer is slow to start, a new peer. The rounds alternate between the two, so that other activity on the
-//! machine affects both alike. The CPU usage of the idle server is reported too.
+//! One peer at a time runs next to Trellis, with their data on the same disk. Each load gets a new
+//! Trellis cluster and, unless the peer is slow to start, a new peer. The rounds alternate between
+//! the two, so that other activity on the machine affects both alike. The CPU usage of the idle
+//! server is reported too.
 //!
 //! Syncs are counted afterward in separate runs, because `strace` slows a server down.
 
@@ -32,7 +33,8 @@ use crate::{disk, drive, machine, table};
 
 /// The loads for every peer by default.
 const DEFAULT_LOADS: &str = "put:256 cycle:256 put:1:1000";
-/// Further default loads, whose targets concern only Trellis. They run only with the first installed peer.
+/// Further default loads, whose targets concern only Trellis. They run only with the first
+/// installed peer.
 const FIRST_PEER_LOADS: &str = "put:1 delivery:1";
 /// The connection counts at which `--full` measures puts and cycles.
 const CONNECTIONS_FULL: &str = "1 16 64 256 1024";
@@ -51,8 +53,8 @@ pub(crate) struct PeersArgs {
     /// Systems to compare with, separated by spaces or commas. The default is all of them.
     #[arg(long, default_value = "")]
     peers: String,
-    /// Loads in the form mix:connections[:depth[:bytes]], such as `put:256` or `put:64:1:8192`. The default is the
-    /// loads with 256 connections and with pipelined puts.
+    /// Loads in the form mix:connections[:depth[:bytes]], such as `put:256` or `put:64:1:8192`. The
+    /// default is the loads with 256 connections and with pipelined puts.
     #[arg(long, default_value = "")]
     loads: String,
     /// Measure puts and cycles at each of these connection counts, instead of --loads.
@@ -61,8 +63,8 @@ pub(crate) struct PeersArgs {
     /// Operations in flight per connection, with --connections.
     #[arg(long, default_value_t = 1)]
     depth: usize,
-    /// Measure 1 to 1,024 connections, pipelined puts and deliveries, and repeat them with 8 KiB bodies. This takes
-    /// hours.
+    /// Measure 1 to 1,024 connections, pipelined puts and deliveries, and repeat them with 8 KiB
+    /// bodies. This takes hours.
     #[arg(long)]
     full: bool,
     /// Do not count fsyncs.
@@ -126,10 +128,11 @@ fn parse_specs(list: &str) -> anyhow::Result<Vec<LoadSpec>> {
     split_list(list).map(str::parse).collect()
 }
 
-/// Measures each selected, installed peer under the loads that it supports, and prints the table and the targets.
+/// Measures each selected, installed peer under the loads that it supports, and prints the table
+/// and the targets.
 ///
-/// A failed measurement does not stop the others. Returns false if an operation failed or a measurement is missing. A
-/// missed target is only printed.
+/// A failed measurement does not stop the others. Returns false if an operation failed or a
+/// measurement is missing. A missed target is only printed.
 pub(crate) fn run(args: &PeersArgs) -> anyhow::Result<bool> {
     let start = Instant::now();
     let comparison = &args.comparison;
@@ -294,7 +297,8 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Measures `peer` and Trellis under each of `specs`. Then counts their syncs, if that is enabled.
+    /// Measures `peer` and Trellis under each of `specs`. Then counts their syncs, if that is
+    /// enabled.
     fn measure(&mut self, peer: Peer, specs: &[LoadSpec]) {
         let first_result = self.results.len();
         let mut peer_server = PeerServer::new(peer, self.work_dir, false);
@@ -347,8 +351,8 @@ impl Bench<'_> {
         Server::trellis(&self.comparison.trellis, self.comparison.nodes, launcher)
     }
 
-    /// Measures the peer and a new Trellis cluster under one load, in alternating rounds. It stops after a round in
-    /// which an operation failed.
+    /// Measures the peer and a new Trellis cluster under one load, in alternating rounds. It stops
+    /// after a round in which an operation failed.
     fn measure_load(
         &self,
         peer_server: &mut PeerServer<'_>,
@@ -380,8 +384,8 @@ impl Bench<'_> {
         Ok(result)
     }
 
-    /// Returns Trellis's syncs per 1,000 operations under a load. The value does not depend on the peer, so it is
-    /// cached.
+    /// Returns Trellis's syncs per 1,000 operations under a load. The value does not depend on the
+    /// peer, so it is cached.
     fn trellis_syncs(&mut self, spec: LoadSpec) -> anyhow::Result<f64> {
         let name = spec.to_string();
         if let Some(cached) = self.trellis_syncs_cache.get(&name) {
@@ -395,13 +399,13 @@ impl Bench<'_> {
     }
 }
 
-/// Runs `load` on a server that was started under `strace`, and returns the sync calls of all its processes per 1,000
-/// operations.
+/// Runs `load` on a server that was started under `strace`, and returns the sync calls of all its
+/// processes per 1,000 operations.
 fn measure_syncs(server: &Server, load: Load, launcher: &Launcher) -> anyhow::Result<f64> {
     let plan = Plan::new(&server.targets, &load, &[])?;
     let result = drive::run(&plan)?;
-    // The driver returns once the last operations have finished, so the measured period is approximately the last
-    // `load.seconds` before now.
+    // The driver returns once the last operations have finished, so the measured period is
+    // approximately the last `load.seconds` before now.
     let end = syncs::unix_time();
     anyhow::ensure!(
         report_failures(&result),

@@ -7,8 +7,8 @@ use clap::ValueEnum;
 use crate::drive::Protocol;
 use crate::servers::{Launcher, NatsSync, Server, program_version};
 
-/// A queue server in a specific configuration. etcd is not a queue, and serves as a reference for a store that uses
-/// Raft.
+/// A queue server in a specific configuration. etcd is not a queue, and serves as a reference for a
+/// store that uses Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Peer {
@@ -30,7 +30,8 @@ pub(crate) enum Peer {
     Etcd,
 }
 
-/// The directory in which Debian's package installs the upstream RabbitMQ release, with its original scripts.
+/// The directory in which Debian's package installs the upstream RabbitMQ release, with its
+/// original scripts.
 const RABBITMQ_RELEASES: &str = "/usr/lib/rabbitmq/lib";
 const ERLANG_RELEASES: &str = "/usr/lib/erlang/releases";
 
@@ -127,8 +128,8 @@ impl Peer {
                 program_version(&program, "-v")
             }
             Self::Rabbitmq => {
-                // Running RabbitMQ would start an Erlang VM, so take the version from the name of its release
-                // directory.
+                // Running RabbitMQ would start an Erlang VM, so take the version from the name of
+                // its release directory.
                 let release = program.ancestors().nth(2);
                 release
                     .and_then(|path| path.file_name())

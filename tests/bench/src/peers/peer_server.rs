@@ -3,7 +3,8 @@
 use super::peer::Peer;
 use crate::servers::{Launcher, Server, WorkDir};
 
-/// A peer's server, started on demand. Each load gets a new instance, unless the peer is slow to start.
+/// A peer's server, started on demand. Each load gets a new instance, unless the peer is slow to
+/// start.
 #[derive(Debug)]
 pub(super) struct PeerServer<'a> {
     peer: Peer,
@@ -41,7 +42,8 @@ impl<'a> PeerServer<'a> {
         Ok(self.running.insert(running))
     }
 
-    /// Stops the server, unless it is slow to start and can be reused. A server is not reused after a failed load.
+    /// Stops the server, unless it is slow to start and can be reused. A server is not reused after
+    /// a failed load.
     pub(super) fn on_load_finished(&mut self, succeeded: bool) {
         if !succeeded || !self.peer.starts_slowly() {
             self.running = None;

@@ -22,10 +22,12 @@ pub(crate) struct PeerResult {
     /// Trellis's result in each round.
     #[serde(rename = "of_trellis")]
     pub(crate) trellis_rounds: Vec<RunResult>,
-    /// The peer's mean CPU usage while Trellis was under load, in cores. `idle_trellis_cores` is the reverse.
+    /// The peer's mean CPU usage while Trellis was under load, in cores. `idle_trellis_cores` is
+    /// the reverse.
     pub(crate) idle_peer_cores: f64,
     pub(crate) idle_trellis_cores: f64,
-    /// The sync calls of all the peer's processes per 1,000 operations, or `None` if they were not counted.
+    /// The sync calls of all the peer's processes per 1,000 operations, or `None` if they were not
+    /// counted.
     #[serde(rename = "syncs_of_peer")]
     pub(crate) peer_syncs: Option<f64>,
     #[serde(rename = "syncs_of_trellis")]
@@ -63,7 +65,8 @@ impl PeerResult {
             .all(|round| round.failed == 0)
     }
 
-    /// Returns the median over the rounds of Trellis's rate divided by the peer's, or `None` if an operation failed.
+    /// Returns the median over the rounds of Trellis's rate divided by the peer's, or `None` if an
+    /// operation failed.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let mut ratios: Vec<f64> = self
             .peer_rounds
@@ -96,8 +99,8 @@ impl PeerResult {
     }
 }
 
-/// Returns the table row of one server. If any of its operations failed, the row shows the number of failures instead
-/// of measurements.
+/// Returns the table row of one server. If any of its operations failed, the row shows the number
+/// of failures instead of measurements.
 pub(crate) fn table_row(
     result: &PeerResult,
     name: &str,

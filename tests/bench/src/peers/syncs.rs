@@ -1,5 +1,5 @@
-//! Counts a server's sync calls in the output of `strace`. Tracing slows the server down, so this is done in a separate
-//! run.
+//! Counts a server's sync calls in the output of `strace`. Tracing slows the server down, so this
+//! is done in a separate run.
 
 use std::path::Path;
 use std::process::Command;
@@ -26,7 +26,8 @@ pub(crate) fn unavailable_reason() -> Option<String> {
     }
 }
 
-/// Returns the seconds since the Unix epoch, which is the format of the timestamps of `strace -ttt`.
+/// Returns the seconds since the Unix epoch, which is the format of the timestamps of
+/// `strace -ttt`.
 pub(crate) fn unix_time() -> f64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -47,8 +48,8 @@ pub(crate) fn count(trace: &Path, start: f64, end: f64) -> anyhow::Result<u64> {
 
 /// Returns the start time of the sync call on `line`, or `None` if the line does not start one.
 fn call_start(line: &str) -> Option<f64> {
-    // A line reads `1234 1790000000.123456 fdatasync(7) = 0`. If calls overlap, strace splits one into `fsync(7
-    // <unfinished ...>` and a later `<... fsync resumed>`.
+    // A line reads `1234 1790000000.123456 fdatasync(7) = 0`. If calls overlap, strace splits one
+    // into `fsync(7 <unfinished ...>` and a later `<... fsync resumed>`.
     let mut fields = line.split_ascii_whitespace();
     let (_pid, time, call) = (fields.next()?, fields.next()?, fields.next()?);
     let sync_calls = ["fsync(", "fdatasync(", "sync_file_range(", "msync("];

@@ -17,7 +17,8 @@ const RATE_TARGETS: &[(&str, Peer, f64)] = &[
 
 /// The target for a node's syncs per 1,000 puts, with 256 connections.
 const SYNCS_MAX: f64 = 16.0;
-/// The target for the median latency of a delivery to a waiting worker, as a multiple of that of the put.
+/// The target for the median latency of a delivery to a waiting worker, as a multiple of that of
+/// the put.
 const DELIVERY_RATIO_MAX: f64 = 1.3;
 
 /// Returns the target for Trellis's rate as a multiple of `peer`'s, if this load has one.
@@ -45,8 +46,8 @@ pub(crate) fn verdicts(results: &[PeerResult]) -> Vec<String> {
             ));
         }
     }
-    // The remaining targets concern only Trellis. A load may have run with several peers, so use its first successful
-    // result.
+    // The remaining targets concern only Trellis. A load may have run with several peers, so use
+    // its first successful result.
     let find_result = |name: &str| {
         results
             .iter()

@@ -19,8 +19,8 @@ pub(super) const MILLION: u64 = 1_000_000;
 /// The body of every job in these experiments.
 const BODY: &[u8] = &[b'x'; 256];
 
-/// Measures the memory per ready job, and the time that a cluster with that backlog needs to restart after a shutdown
-/// and after a kill.
+/// Measures the memory per ready job, and the time that a cluster with that backlog needs to
+/// restart after a shutdown and after a kill.
 pub(super) fn ready_jobs(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let mut verdicts = Vec::new();
     if context.args.jobs > MILLION {
@@ -90,7 +90,8 @@ fn count_ready_jobs(targets: &[String], tube: &TubeName) -> anyhow::Result<u64> 
     Client::open(first)?.stat(Some(tube), "current-jobs-ready")
 }
 
-/// Puts and deletes jobs in ten rounds, and compares the memory of the largest node before and afterward.
+/// Puts and deletes jobs in ten rounds, and compares the memory of the largest node before and
+/// afterward.
 pub(super) fn deleted_jobs(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let count = context.args.gone;
     let chunk = (count / 10).max(1);

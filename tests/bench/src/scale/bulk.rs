@@ -18,8 +18,8 @@ pub(super) fn put(delay: u32, body: &Bytes) -> Request {
     }
 }
 
-/// Puts `count` jobs into `tube`, divided among one concurrent connection per target. `delay` is called for each job.
-/// Returns the job IDs of each connection.
+/// Puts `count` jobs into `tube`, divided among one concurrent connection per target. `delay` is
+/// called for each job. Returns the job IDs of each connection.
 pub(super) fn put_many(
     targets: &[String],
     tube: &TubeName,
@@ -65,8 +65,8 @@ pub(super) fn delete_many(targets: &[String], jobs: &[Vec<JobId>]) -> anyhow::Re
     Ok(())
 }
 
-/// Runs `work` concurrently for all targets, each with its index and a new client. Returns the results in the order of
-/// `targets`.
+/// Runs `work` concurrently for all targets, each with its index and a new client. Returns the
+/// results in the order of `targets`.
 pub(super) fn for_each_target<T: Send>(
     targets: &[String],
     work: impl Fn(usize, &mut Client) -> anyhow::Result<T> + Sync,

@@ -1,5 +1,5 @@
-//! A local Trellis cluster for the scale experiments, with its CPU, memory and disk usage, and the loads that the
-//! experiments share.
+//! A local Trellis cluster for the scale experiments, with its CPU, memory and disk usage, and the
+//! loads that the experiments share.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -46,7 +46,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts the nodes on the cluster's directory and ports. Returns the time until every node had accepted a put.
+    /// Starts the nodes on the cluster's directory and ports. Returns the time until every node had
+    /// accepted a put.
     pub(super) fn start_nodes(&mut self) -> anyhow::Result<Duration> {
         let start = Instant::now();
         let server = Server::trellis_at(
@@ -118,8 +119,8 @@ impl Cluster {
         Ok(result)
     }
 
-    /// Sends a POST request to the admin port of node `index`, and returns the last line of the response. A status
-    /// other than 200 is an error.
+    /// Sends a POST request to the admin port of node `index`, and returns the last line of the
+    /// response. A status other than 200 is an error.
     pub(super) fn post(&self, index: u16, path: &str) -> anyhow::Result<String> {
         let port = self.base_port + 10 * index + ADMIN_PORT_OFFSET;
         let mut stream = TcpStream::connect(("127.0.0.1", port))?;
@@ -162,8 +163,8 @@ pub(super) fn closed_loop(mix: Mix, connections: usize, seconds: f64) -> Load {
     }
 }
 
-/// Returns the load of other clients, whose latency shows the effect of a disruptive event: an open loop of 500 puts
-/// per second.
+/// Returns the load of other clients, whose latency shows the effect of a disruptive event: an open
+/// loop of 500 puts per second.
 pub(super) fn background_load(seconds: f64) -> Load {
     Load {
         depth: 256,
@@ -181,7 +182,8 @@ fn process_written_bytes(pid: u32) -> f64 {
         .unwrap_or(f64::NAN)
 }
 
-/// Returns the disk space that the files under `dir` occupy. A file that is deleted during the scan may be skipped.
+/// Returns the disk space that the files under `dir` occupy. A file that is deleted during the scan
+/// may be skipped.
 fn disk_bytes(dir: &Path) -> u64 {
     use std::collections::BTreeSet;
     use std::os::unix::fs::MetadataExt;
@@ -195,7 +197,8 @@ fn disk_bytes(dir: &Path) -> u64 {
             if metadata.is_dir() {
                 sum += walk(&entry.path(), visited_inodes);
             } else if visited_inodes.insert(metadata.ino()) {
-                // Count each inode once, because a snapshot's files are hard links to those of the stored state.
+                // Count each inode once, because a snapshot's files are hard links to those of the
+                // stored state.
                 sum += metadata.blocks() * 512;
             }
         }
@@ -206,7 +209,8 @@ fn disk_bytes(dir: &Path) -> u64 {
 
 /// Polls `check` until it returns `Ok(Ok(()))`, and returns the time that took.
 ///
-/// An inner error describes the current state, for the message after `timeout`. An outer error ends the wait at once.
+/// An inner error describes the current state, for the message after `timeout`. An outer error ends
+/// the wait at once.
 pub(super) fn wait_until(
     description: &str,
     timeout: Duration,

@@ -19,8 +19,8 @@ use crate::plan::{Load, Mix};
 /// The length of each worker's watch list. It is below Trellis's default limit of 1,024.
 const TUBES_PER_WORKER: usize = 1_000;
 
-/// Compares the rate of puts that rotate through many tubes with that of puts into one tube. In both loads a `use`
-/// precedes each put.
+/// Compares the rate of puts that rotate through many tubes with that of puts into one tube. In
+/// both loads a `use` precedes each put.
 pub(super) fn many_tubes(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let count = context.args.tubes;
     let cluster = context.start_cluster("tubes", &[])?;
@@ -84,8 +84,8 @@ fn rotation_tube(number: usize) -> anyhow::Result<TubeName> {
     Ok(TubeName::parse(format!("roam-{number}").as_bytes())?)
 }
 
-/// Measures the CPU usage, memory and disk writes of an idle cluster in which many connections are blocked in
-/// `reserve`.
+/// Measures the CPU usage, memory and disk writes of an idle cluster in which many connections are
+/// blocked in `reserve`.
 pub(super) fn blocked_reserves(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     const SECONDS: f64 = 10.0;
 

@@ -13,7 +13,8 @@ pub(crate) struct ScaleArgs {
     /// The `trellis` binary.
     #[arg(long, default_value = "trellis")]
     pub(super) trellis: PathBuf,
-    /// Experiments to run, separated by spaces or commas. The default is all of them, and `list` prints their names.
+    /// Experiments to run, separated by spaces or commas. The default is all of them, and `list`
+    /// prints their names.
     #[arg(long, default_value = "")]
     pub(super) only: String,
     /// Number of tubes in the `tubes` experiment.
@@ -22,7 +23,8 @@ pub(crate) struct ScaleArgs {
     /// Number of blocked connections in the `waiting` experiment.
     #[arg(long, default_value_t = 10_000)]
     pub(super) waiting: usize,
-    /// Number of jobs in the `ready` experiment. If it is above 1,000,000, that size is measured too.
+    /// Number of jobs in the `ready` experiment. If it is above 1,000,000, that size is measured
+    /// too.
     #[arg(long, default_value_t = 1_000_000)]
     pub(super) jobs: u64,
     /// Number of jobs that become due, and that are kicked, in the `storms` experiment.
@@ -34,7 +36,8 @@ pub(crate) struct ScaleArgs {
     /// Duration of the `churn` experiment in minutes. Its target assumes 10.
     #[arg(long, default_value_t = 2.0)]
     pub(super) minutes: f64,
-    /// Directory for the servers' data. It should be on the disk that you want to measure, not in memory.
+    /// Directory for the servers' data. It should be on the disk that you want to measure, not in
+    /// memory.
     #[arg(long, default_value = "data/bench")]
     pub(super) data_dir: PathBuf,
     /// Number of nodes in the cluster.

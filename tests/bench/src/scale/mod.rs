@@ -1,7 +1,8 @@
-//! `trellis-bench scale`: measures a Trellis cluster with many tubes, connections or jobs, with large bodies, and
-//! during disruptive events.
+//! `trellis-bench scale`: measures a Trellis cluster with many tubes, connections or jobs, with
+//! large bodies, and during disruptive events.
 //!
-//! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them with a target.
+//! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them
+//! with a target.
 
 mod backlog;
 mod bulk;
@@ -50,12 +51,12 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
     }),
     ("transfer", storms::leadership_transfer, |_| 45.0),
 ];
-/// An estimate of a job's disk usage on all nodes together, in a large backlog. It covers the log, the stored state,
-/// and a snapshot that retains files which compaction has replaced.
+/// An estimate of a job's disk usage on all nodes together, in a large backlog. It covers the log,
+/// the stored state, and a snapshot that retains files which compaction has replaced.
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
-/// Runs the selected experiments and prints their results. Returns false if an experiment could not be completed. A
-/// missed target is only printed.
+/// Runs the selected experiments and prints their results. Returns false if an experiment could not
+/// be completed. A missed target is only printed.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let requested: Vec<&str> = args
         .only
@@ -132,8 +133,8 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     Ok(all_measured)
 }
 
-/// Raises the soft limit on open files to the hard limit, because the usual default is too low for 10,000 sockets. The
-/// servers inherit the limit.
+/// Raises the soft limit on open files to the hard limit, because the usual default is too low for
+/// 10,000 sockets. The servers inherit the limit.
 fn raise_open_files_limit() -> anyhow::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(

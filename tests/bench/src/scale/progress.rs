@@ -27,7 +27,8 @@ impl Progress {
         }
     }
 
-    /// Adds `count` completed items, and prints the progress if [`PRINT_INTERVAL`] has passed since the last time.
+    /// Adds `count` completed items, and prints the progress if [`PRINT_INTERVAL`] has passed since
+    /// the last time.
     pub(super) fn add(&self, count: u64) {
         let done = self.done.fetch_add(count, Ordering::Relaxed) + count;
         let Ok(mut last_printed) = self.last_printed.try_lock() else {

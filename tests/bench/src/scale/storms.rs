@@ -1,8 +1,9 @@
 //! Experiments that measure the latency of other clients during a disruptive event.
 //!
-//! A *storm* is an event that involves many jobs at once: their delays expire, they are kicked, or every node takes a
-//! snapshot. The p99 latency of a background load during each storm is compared with a baseline from just before it. A
-//! further experiment measures the slowest put during a leadership transfer.
+//! A *storm* is an event that involves many jobs at once: their delays expire, they are kicked, or
+//! every node takes a snapshot. The p99 latency of a background load during each storm is compared
+//! with a baseline from just before it. A further experiment measures the slowest put during a
+//! leadership transfer.
 
 use std::time::{Duration, Instant};
 
@@ -23,16 +24,16 @@ use crate::table;
 const LOAD_SECONDS: f64 = 10.0;
 /// The time from the start of the background load to the start of a storm.
 const STORM_DELAY: Duration = Duration::from_secs(2);
-/// The time allowed for background disk work to finish before a baseline is measured. Otherwise the baseline would be
-/// slow too, and the ratio would look too good.
+/// The time allowed for background disk work to finish before a baseline is measured. Otherwise the
+/// baseline would be slow too, and the ratio would look too good.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 /// The longest wait for all delayed jobs to become ready.
 const STORM_TIMEOUT: Duration = Duration::from_secs(120);
 /// The delay of the jobs that will be kicked. It is longer than the benchmark takes.
 const LONG_DELAY_SECONDS: u32 = 36_000;
 
-/// Runs three storms: many delays expire at once, many jobs are kicked, and every node takes a snapshot of all those
-/// jobs.
+/// Runs three storms: many delays expire at once, many jobs are kicked, and every node takes a
+/// snapshot of all those jobs.
 pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let count = context.args.storm;
     let cluster = context.start_cluster("storms", &[])?;
@@ -41,8 +42,8 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     let body = Bytes::from_static(&[b'x'; 64]);
     let mut verdicts = Vec::new();
 
-    // Each put's delay is chosen so that all jobs become ready within about a second after `due`. The lead time allows
-    // for putting the jobs and measuring the baseline.
+    // Each put's delay is chosen so that all jobs become ready within about a second after `due`.
+    // The lead time allows for putting the jobs and measuring the baseline.
     let tube = TubeName::parse(b"due")?;
     let lead_seconds = 26 + count / 15_000;
     let start = Instant::now();
@@ -105,7 +106,8 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     let baseline = cluster.run_load(&background_load(LOAD_SECONDS))?;
     let (during, elapsed) = measure_during(&cluster, STORM_DELAY, || {
         let start = Instant::now();
-        // Request snapshots from all nodes at once. Each request returns when its snapshot is written.
+        // Request snapshots from all nodes at once. Each request returns when its snapshot is
+        // written.
         std::thread::scope(|scope| {
             let request_snapshot = |node| cluster.post(node, "/v1/snapshot?wait=true");
             let pending: Vec<_> = (0..cluster.nodes())
@@ -132,8 +134,8 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     Ok(verdicts)
 }
 
-/// Runs the background load, and starts `storm` after `delay`. Returns the load's result and the duration that `storm`
-/// reports.
+/// Runs the background load, and starts `storm` after `delay`. Returns the load's result and the
+/// duration that `storm` reports.
 fn measure_during(
     cluster: &Cluster,
     delay: Duration,
@@ -174,7 +176,8 @@ fn latency_verdict(
     ))
 }
 
-/// Transfers leadership three times under the background load, and reports the median latency of the slowest put.
+/// Transfers leadership three times under the background load, and reports the median latency of
+/// the slowest put.
 pub(super) fn leadership_transfer(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     let cluster = context.start_cluster("transfer", &[])?;
     let mut gaps = Vec::new();

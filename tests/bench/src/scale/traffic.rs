@@ -52,8 +52,8 @@ pub(super) fn large_bodies(context: &ExperimentContext) -> anyhow::Result<Vec<Ve
     Ok(verdicts)
 }
 
-/// Runs cycles for several minutes while one old job stays in the cluster. Checks that disk usage stops growing, and
-/// measures the write amplification.
+/// Runs cycles for several minutes while one old job stays in the cluster. Checks that disk usage
+/// stops growing, and measures the write amplification.
 pub(super) fn churn(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     const SLICE_SECONDS: f64 = 9.0;
 

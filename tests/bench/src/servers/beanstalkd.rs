@@ -6,8 +6,8 @@ use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts beanstalkd on a free port, with the additional `args`. If they include `-b`, a binlog directory is
-    /// inserted after it.
+    /// Starts beanstalkd on a free port, with the additional `args`. If they include `-b`, a binlog
+    /// directory is inserted after it.
     pub(crate) fn beanstalkd(
         program: &Path,
         args: &[&str],

@@ -6,7 +6,8 @@ use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts ElasticMQ on loopback, without persistence or logging. `jars` is the directory of its jar files.
+    /// Starts ElasticMQ on loopback, without persistence or logging. `jars` is the directory of its
+    /// jar files.
     pub(crate) fn elasticmq(jars: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
         let mut server = Self::new("elasticmq", launcher, Protocol::Sqs, &[port])?;
@@ -16,7 +17,8 @@ impl Server {
             r#"<configuration><root level="OFF"/></configuration>"#,
         )?;
         let mut command = launcher.command("java");
-        // Use the garbage collector with the highest throughput, and a heap that need not grow during a measurement.
+        // Use the garbage collector with the highest throughput, and a heap that need not grow
+        // during a measurement.
         command.args(["-XX:+UseParallelGC", "-Xms1g"]);
         command.args([
             &format!("-Dlogback.configurationFile={}", logging.display()),

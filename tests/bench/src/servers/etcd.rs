@@ -6,11 +6,13 @@ use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 const MEMBERS: u16 = 3;
-/// 8 GiB, the largest quota that etcd's documentation suggests. A run must not fail by reaching the default of 2 GiB.
+/// 8 GiB, the largest quota that etcd's documentation suggests. A run must not fail by reaching the
+/// default of 2 GiB.
 const QUOTA_BYTES: &str = "8589934592";
 
 impl Server {
-    /// Starts a cluster of three etcd members. Each uses one port for clients and the next for the other members.
+    /// Starts a cluster of three etcd members. Each uses one port for clients and the next for the
+    /// other members.
     pub(crate) fn etcd(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let base = free_ports(2 * MEMBERS)?;
         let ports: Vec<u16> = (0..MEMBERS).map(|member| base + 2 * member).collect();

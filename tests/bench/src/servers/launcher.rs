@@ -8,12 +8,14 @@ use anyhow::Context;
 /// The paths for one server, and the builder of its commands.
 #[derive(Clone, Debug)]
 pub(crate) struct Launcher {
-    /// The directory for the server's data and configuration files. It is empty when the launcher is created.
+    /// The directory for the server's data and configuration files. It is empty when the launcher
+    /// is created.
     pub(crate) dir: PathBuf,
-    /// The file for the server's standard output and error. It is truncated whenever the server starts.
+    /// The file for the server's standard output and error. It is truncated whenever the server
+    /// starts.
     pub(crate) log: PathBuf,
-    /// If set, the server runs under `strace`, which writes its sync calls with timestamps to this file. This slows the
-    /// server down.
+    /// If set, the server runs under `strace`, which writes its sync calls with timestamps to this
+    /// file. This slows the server down.
     pub(crate) trace: Option<PathBuf>,
     /// Additional environment variables. The server's child processes inherit them.
     pub(crate) environment: Vec<(&'static str, String)>,
@@ -28,15 +30,15 @@ impl Launcher {
         self
     }
 
-    /// Returns a command that runs `program`, under `strace` if tracing is enabled. The process receives `SIGTERM` when
-    /// the benchmark exits, even if the benchmark is killed.
+    /// Returns a command that runs `program`, under `strace` if tracing is enabled. The process
+    /// receives `SIGTERM` when the benchmark exits, even if the benchmark is killed.
     pub(super) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
         command.envs(self.environment.iter().cloned());
         if let Some(trace) = &self.trace {
-            // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`, strace stops it only at
-            // the traced calls.
+            // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`,
+            // strace stops it only at the traced calls.
             command.args(["strace", "-D", "-f", "--seccomp-bpf", "-qq", "-ttt"]);
             command.args(["-e", "trace=fsync,fdatasync,sync_file_range,msync"]);
             command.args(["-e", "signal=none", "-o"]).arg(trace);

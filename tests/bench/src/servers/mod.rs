@@ -1,8 +1,8 @@
 //! Starts the servers that a benchmark measures, and stops them again.
 //!
-//! A [`WorkDir`] contains the data of all servers and provides a [`Launcher`] for each. A constructor of [`Server`]
-//! starts the processes and waits until they serve. Dropping the `Server` stops them. If the benchmark is interrupted
-//! or killed, the `WorkDir` cleans up instead.
+//! A [`WorkDir`] contains the data of all servers and provides a [`Launcher`] for each. A
+//! constructor of [`Server`] starts the processes and waits until they serve. Dropping the `Server`
+//! stops them. If the benchmark is interrupted or killed, the `WorkDir` cleans up instead.
 
 mod beanstalkd;
 mod elasticmq;
@@ -44,8 +44,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Server {
     children: Vec<Child>,
-    /// The number of leading `children` that only support the others, such as Erlang's `epmd`. [`Self::pids`] omits
-    /// them.
+    /// The number of leading `children` that only support the others, such as Erlang's `epmd`.
+    /// [`Self::pids`] omits them.
     support_processes: usize,
     /// The addresses to which clients connect.
     pub(crate) targets: Vec<String>,
@@ -53,8 +53,8 @@ pub(crate) struct Server {
     name: String,
     log: PathBuf,
     work_dir: PathBuf,
-    /// The directories that contain the nodes' `pid` files. This is used for `trellis local`, whose nodes are not
-    /// direct children of the benchmark.
+    /// The directories that contain the nodes' `pid` files. This is used for `trellis local`, whose
+    /// nodes are not direct children of the benchmark.
     node_dirs: Vec<PathBuf>,
 }
 
@@ -86,8 +86,8 @@ impl Server {
     fn spawn(&mut self, mut command: Command) -> anyhow::Result<()> {
         let log = File::options().append(true).open(&self.log)?;
         for (variable, _) in std::env::vars_os() {
-            // A node would read `TRELLIS_*` variables as settings. The user's environment must not change the measured
-            // configuration.
+            // A node would read `TRELLIS_*` variables as settings. The user's environment must not
+            // change the measured configuration.
             if variable.to_string_lossy().starts_with("TRELLIS_") {
                 command.env_remove(variable);
             }
@@ -113,8 +113,8 @@ impl Server {
         })
     }
 
-    /// Waits until `check` succeeds for each of the first `count` targets. Fails if a child process exits first, or
-    /// after [`START_TIMEOUT`].
+    /// Waits until `check` succeeds for each of the first `count` targets. Fails if a child process
+    /// exits first, or after [`START_TIMEOUT`].
     pub(crate) fn wait_until(
         &mut self,
         count: usize,
@@ -217,7 +217,8 @@ fn read_pid(dir: &Path) -> Option<u32> {
 pub(crate) fn free_ports(count: u16) -> anyhow::Result<u16> {
     PORTS
         .step_by(usize::from(count.max(10)))
-        // The offset depends on the process ID, so that concurrent benchmarks are unlikely to choose the same ports.
+        // The offset depends on the process ID, so that concurrent benchmarks are unlikely to
+        // choose the same ports.
         .skip(std::process::id() as usize % 97)
         .find(|base| {
             (*base..base + count).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())

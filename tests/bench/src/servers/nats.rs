@@ -17,7 +17,8 @@ pub(crate) enum SyncPolicy {
 }
 
 impl Server {
-    /// Starts a cluster of three NATS servers. Each uses one port for clients and the next for the other servers.
+    /// Starts a cluster of three NATS servers. Each uses one port for clients and the next for the
+    /// other servers.
     pub(crate) fn nats(
         program: &Path,
         sync: SyncPolicy,

@@ -12,8 +12,8 @@ const NODES: u16 = 3;
 impl Server {
     /// Starts three RabbitMQ nodes with their own `epmd`, Erlang's port mapper.
     ///
-    /// `program` must be the upstream `rabbitmq-server` script. A distribution's wrapper requires its own user and
-    /// directories.
+    /// `program` must be the upstream `rabbitmq-server` script. A distribution's wrapper requires
+    /// its own user and directories.
     pub(crate) fn rabbitmq(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let base = free_ports(2 * NODES + 1)?;
         let epmd_port = (base + 2 * NODES).to_string();
@@ -63,15 +63,16 @@ impl Server {
                 .env("RABBITMQ_CONFIG_FILE", &file)
                 .env("RABBITMQ_CONF_ENV_FILE", &empty_file)
                 .env("RABBITMQ_ENABLED_PLUGINS_FILE", &plugins)
-                // With this variable the script replaces itself with the server instead of forking, so the child's
-                // process ID is the server's. `-noinput` disables the input again.
+                // With this variable the script replaces itself with the server instead of forking,
+                // so the child's process ID is the server's. `-noinput` disables the input again.
                 .env("RABBITMQ_ALLOW_INPUT", "true")
                 .env(
                     "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
                     "-noinput -kernel inet_dist_use_interface {127,0,0,1}",
                 );
             server.spawn(command)?;
-            // Start the nodes one at a time, so that the first creates the cluster and the others join it.
+            // Start the nodes one at a time, so that the first creates the cluster and the others
+            // join it.
             server.wait_until_serving(index + 1)?;
         }
         ensure!(

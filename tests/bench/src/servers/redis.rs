@@ -6,7 +6,8 @@ use super::{Launcher, Server, free_ports};
 use crate::drive::Protocol;
 
 impl Server {
-    /// Starts Redis with an append-only file that is synced before each reply, and without RDB snapshots.
+    /// Starts Redis with an append-only file that is synced before each reply, and without RDB
+    /// snapshots.
     pub(crate) fn redis(program: &Path, launcher: &Launcher) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
         let mut server = Self::new("redis-server", launcher, Protocol::Redis, &[port])?;

@@ -26,8 +26,8 @@ impl Server {
         Self::trellis_at(program, nodes, free_ports(nodes * 10)?, &[], launcher)
     }
 
-    /// Starts a cluster whose first node listens on `base_port`. `settings` are `key=value` pairs. A cluster that is
-    /// started again with the same launcher keeps its data.
+    /// Starts a cluster whose first node listens on `base_port`. `settings` are `key=value` pairs.
+    /// A cluster that is started again with the same launcher keeps its data.
     pub(crate) fn trellis_at(
         program: &Path,
         nodes: u16,

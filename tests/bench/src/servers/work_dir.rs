@@ -1,11 +1,14 @@
-//! A temporary directory for servers, which is cleaned up together with their processes however the benchmark ends.
+//! A temporary directory for servers, which is cleaned up together with their processes however the
+//! benchmark ends.
 //!
-//! `Drop` does not run after a signal, so the cleanup is done by a separate shell process, the *cleaner*. It blocks on
-//! a pipe from the benchmark. The pipe closes when the [`WorkDir`] is dropped, when the benchmark handles a signal, or
-//! when the benchmark is killed. The cleaner then kills every process whose environment contains [`MARKER_VARIABLE`]
-//! with this directory's path, and deletes the directory.
+//! `Drop` does not run after a signal, so the cleanup is done by a separate shell process, the
+//! *cleaner*. It blocks on a pipe from the benchmark. The pipe closes when the [`WorkDir`] is
+//! dropped, when the benchmark handles a signal, or when the benchmark is killed. The cleaner then
+//! kills every process whose environment contains [`MARKER_VARIABLE`] with this directory's path,
+//! and deletes the directory.
 //!
-//! The benchmark waits for the cleaner, unless it is killed. Lock order: [`SPAWN_LOCK`], then the cleaner's mutex.
+//! The benchmark waits for the cleaner, unless it is killed. Lock order: [`SPAWN_LOCK`], then the
+//! cleaner's mutex.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -17,14 +20,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::Launcher;
 
-/// The environment variable that marks a process as belonging to a [`WorkDir`], whose path is its value. It avoids the
-/// prefix `TRELLIS_`, which a node would read as a setting.
+/// The environment variable that marks a process as belonging to a [`WorkDir`], whose path is its
+/// value. It avoids the prefix `TRELLIS_`, which a node would read as a setting.
 pub(super) const MARKER_VARIABLE: &str = "BENCH_SITE";
 
 /// The cleaner's script. Its arguments are the marker variable's name and the directory.
 ///
-/// After its input ends, it kills the marked processes and deletes the directory. It repeats both, up to 200 times,
-/// until nothing is left, because a server may have been about to start a process or create a file.
+/// After its input ends, it kills the marked processes and deletes the directory. It repeats both,
+/// up to 200 times, until nothing is left, because a server may have been about to start a process
+/// or create a file.
 const CLEANUP_SCRIPT: &str = r#"
 trap '' HUP INT TERM
 cat >/dev/null
@@ -39,8 +43,8 @@ echo "trellis-bench: can't clear $2" >&2
 exit 1
 "#;
 
-/// Held while a server process is spawned. The signal handler takes it and never releases it, so that no process starts
-/// after the cleanup.
+/// Held while a server process is spawned. The signal handler takes it and never releases it, so
+/// that no process starts after the cleanup.
 static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
 pub(super) fn lock_spawning() -> MutexGuard<'static, ()> {
@@ -49,8 +53,8 @@ pub(super) fn lock_spawning() -> MutexGuard<'static, ()> {
         .unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
-/// A temporary directory in which servers run. When the benchmark ends, even by a signal, the directory is deleted and
-/// its servers are killed.
+/// A temporary directory in which servers run. When the benchmark ends, even by a signal, the
+/// directory is deleted and its servers are killed.
 #[derive(Debug)]
 pub(crate) struct WorkDir {
     path: PathBuf,
@@ -62,8 +66,8 @@ pub(crate) struct WorkDir {
 impl WorkDir {
     /// Creates a working directory in `data_dir`, and starts its cleaner.
     ///
-    /// `data_dir` is created if necessary and is not deleted. The servers' output stays there, to help diagnose a
-    /// failed start.
+    /// `data_dir` is created if necessary and is not deleted. The servers' output stays there, to
+    /// help diagnose a failed start.
     pub(crate) fn new(data_dir: &Path) -> anyhow::Result<Self> {
         use std::os::unix::process::CommandExt;
 
@@ -76,7 +80,8 @@ impl WorkDir {
             .arg(&path)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            // Use a separate process group, so that Ctrl-C in the terminal does not reach the cleaner.
+            // Use a separate process group, so that Ctrl-C in the terminal does not reach the
+            // cleaner.
             .process_group(0)
             .spawn()
             .context("can't start sh")?;
@@ -89,8 +94,8 @@ impl WorkDir {
         })
     }
 
-    /// Returns a launcher with an empty directory called `name`. It deletes the data of any earlier server of that
-    /// name.
+    /// Returns a launcher with an empty directory called `name`. It deletes the data of any earlier
+    /// server of that name.
     pub(crate) fn launcher(&self, name: &str) -> anyhow::Result<Launcher> {
         let dir = self.path.join(name);
         remove(&dir)?;
@@ -137,7 +142,8 @@ fn clean_up(cleaner: &Mutex<Child>) {
     let _ = cleaner.wait();
 }
 
-/// Starts a thread that waits for `SIGINT`, `SIGTERM` or `SIGHUP`, then cleans up and exits the process with code 130.
+/// Starts a thread that waits for `SIGINT`, `SIGTERM` or `SIGHUP`, then cleans up and exits the
+/// process with code 130.
 fn clean_up_on_signal(cleaner: Arc<Mutex<Child>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

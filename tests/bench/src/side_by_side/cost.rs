@@ -1,5 +1,5 @@
-//! Compares the CPU time, thread sleeps and throughput of two Trellis clusters: two builds, or one build with two
-//! runtime sizes. CPU time and sleeps are the totals of all nodes.
+//! Compares the CPU time, thread sleeps and throughput of two Trellis clusters: two builds, or one
+//! build with two runtime sizes. CPU time and sleeps are the totals of all nodes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,12 +22,13 @@ use crate::{drive, table};
 const DEFAULT_SECONDS: f64 = 1.5;
 /// The length of a run's warm-up, relative to its measured period.
 const WARM_UP_FRACTION: f64 = 0.2;
-/// The environment variable that sets the size of a node's second runtime, which serves HTTP, SQS and webhooks.
+/// The environment variable that sets the size of a node's second runtime, which serves HTTP, SQS
+/// and webhooks.
 const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// A large server gives half of its cores to the second runtime.
 const EIGHT_CORE_WORKERS: usize = 4;
-/// Without a second runtime, the worker that runs consensus does everything. This is the default only on up to two
-/// cores, so it is set explicitly.
+/// Without a second runtime, the worker that runs consensus does everything. This is the default
+/// only on up to two cores, so it is set explicitly.
 const NO_SECOND_RUNTIME: usize = 0;
 
 #[derive(Clone, Copy, Debug)]
@@ -36,9 +37,11 @@ enum Workload {
     Idle,
     /// One put at a time, at the leader.
     LeaderPuts,
-    /// A closed loop over this many connections. They are spread over all nodes, starting with the followers.
+    /// A closed loop over this many connections. They are spread over all nodes, starting with the
+    /// followers.
     Connections(Mix, usize),
-    /// Like [`Self::Connections`], with sends over the HTTP API. Only these requests pass between the two runtimes.
+    /// Like [`Self::Connections`], with sends over the HTTP API. Only these requests pass between
+    /// the two runtimes.
     HttpSends(usize),
 }
 
@@ -125,7 +128,8 @@ pub(super) fn compare_builds(
     Ok(())
 }
 
-/// Compares the binary under test on the runtime of an eight-core server with the same binary on one worker.
+/// Compares the binary under test on the runtime of an eight-core server with the same binary on
+/// one worker.
 pub(super) fn compare_runtimes(
     args: &SideBySideArgs,
     work_dir: &WorkDir,
@@ -144,7 +148,8 @@ pub(super) fn compare_runtimes(
     Ok(())
 }
 
-/// Measures the selected rows, prints their table, and returns all samples. A failed operation is an error.
+/// Measures the selected rows, prints their table, and returns all samples. A failed operation is
+/// an error.
 fn compare(
     rows: &[Row],
     [subject, baseline]: &[Variant; 2],
@@ -204,8 +209,8 @@ impl Workload {
         args: &SideBySideArgs,
     ) -> anyhow::Result<Sample> {
         let pids = cluster.server.pids();
-        // The targets are ordered by role, because the two clusters may have elected different nodes, and a client
-        // costs less on the leader.
+        // The targets are ordered by role, because the two clusters may have elected different
+        // nodes, and a client costs less on the leader.
         let roles = cluster.roles()?;
         let (mut targets, mix, connections) = match self {
             Self::Idle => return measure_idle(&pids, seconds),

@@ -1,7 +1,8 @@
-//! A server with a blocked worker on every node, as in a real deployment, and the roles and metrics of its nodes.
+//! A server with a blocked worker on every node, as in a real deployment, and the roles and metrics
+//! of its nodes.
 //!
-//! The workers never receive a job. They matter because a leader may do more work for a follower that has a waiting
-//! client.
+//! The workers never receive a job. They matter because a leader may do more work for a follower
+//! that has a waiting client.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -77,7 +78,8 @@ impl Roles {
     }
 }
 
-/// Returns the sum of all series of a metric, or `None` if the node lacks it. `node` is its beanstalkd address.
+/// Returns the sum of all series of a metric, or `None` if the node lacks it. `node` is its
+/// beanstalkd address.
 pub(super) fn read_metric(node: &str, name: &str) -> anyhow::Result<Option<f64>> {
     let mut admin: SocketAddr = node.parse()?;
     admin.set_port(admin.port() + ADMIN_PORT_OFFSET);

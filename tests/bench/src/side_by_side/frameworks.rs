@@ -1,7 +1,8 @@
-//! The framework table: what each [`Pattern`] costs on Trellis, and its rate relative to `beanstalkd -b -f0`.
+//! The framework table: what each [`Pattern`] costs on Trellis, and its rate relative to
+//! `beanstalkd -b -f0`.
 //!
-//! Workers consume a tube that is filled beforehand, so a run has a fixed number of operations instead of a fixed
-//! duration. The rate of the previous run determines that number.
+//! Workers consume a tube that is filled beforehand, so a run has a fixed number of operations
+//! instead of a fixed duration. The rate of the previous run determines that number.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +25,8 @@ const CLIENT_COUNTS: [usize; 2] = [1, 8];
 const COUNTED_OPERATIONS: usize = 100;
 /// The operations per client in the unmeasured run that provides the first estimate of a rate.
 const CALIBRATION_OPERATIONS: usize = 20;
-/// The pause before metrics are read. A close has no reply, so its entry may be committed after the operation ends.
+/// The pause before metrics are read. A close has no reply, so its entry may be committed after the
+/// operation ends.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
 
 const HEADER: [&str; 8] = [
@@ -79,7 +81,8 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Measures one pattern on new servers, so that the jobs and tubes of an earlier pattern cannot affect it.
+/// Measures one pattern on new servers, so that the jobs and tubes of an earlier pattern cannot
+/// affect it.
 fn measure(
     pattern: Pattern,
     seconds: f64,
@@ -127,7 +130,8 @@ fn count(pattern: Pattern, trellis: &Deployment) -> anyhow::Result<Counts> {
             read_indexes,
         ))
     };
-    // The client stays connected until the counters have been read, because its close may cost an entry.
+    // The client stays connected until the counters have been read, because its close may cost an
+    // entry.
     let mut clients = pattern.prepare(roles.follower(), 1, COUNTED_OPERATIONS)?;
     let (entries_before, reads_before) = read_counters()?;
     let commands = run_operations(&mut clients, COUNTED_OPERATIONS)?;
@@ -177,7 +181,8 @@ impl Runner {
     }
 }
 
-/// Performs a total of `operations` operations with one thread per client, and returns the number of commands sent.
+/// Performs a total of `operations` operations with one thread per client, and returns the number
+/// of commands sent.
 fn run_operations(clients: &mut [FrameworkClient], operations: usize) -> anyhow::Result<usize> {
     // With a shared counter, all clients stay busy until the end.
     let started = AtomicUsize::new(0);

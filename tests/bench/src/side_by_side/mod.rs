@@ -1,5 +1,5 @@
-//! `trellis-bench side-by-side`: starts Trellis on this machine and compares it with beanstalkd, with another build,
-//! and with itself on more runtime threads.
+//! `trellis-bench side-by-side`: starts Trellis on this machine and compares it with beanstalkd,
+//! with another build, and with itself on more runtime threads.
 
 mod cost;
 mod deployment;

@@ -33,11 +33,12 @@ pub(crate) struct SideBySideArgs {
     /// The `beanstalkd` binary.
     #[arg(long, default_value = "beanstalkd")]
     pub(super) beanstalkd: PathBuf,
-    /// Run only the scenarios whose name contains this text. With --tables, it also selects the rows of those tables.
+    /// Run only the scenarios whose name contains this text. With --tables, it also selects the
+    /// rows of those tables.
     #[arg(long)]
     only: Option<String>,
-    /// Measure only these tables, such as `baseline,runtime`. --rounds, --seconds and --warm-up apply only to
-    /// `scenarios`; the others use --pairs and --pair-seconds.
+    /// Measure only these tables, such as `baseline,runtime`. --rounds, --seconds and --warm-up
+    /// apply only to `scenarios`; the others use --pairs and --pair-seconds.
     #[arg(long, value_enum, value_delimiter = ',')]
     tables: Vec<Table>,
     /// Another `trellis` binary to compare with.
@@ -46,7 +47,8 @@ pub(crate) struct SideBySideArgs {
     /// Number of alternating pairs of runs for each ratio.
     #[arg(long, default_value = "5")]
     pub(super) pairs: NonZeroUsize,
-    /// Measured seconds in each run of a pair [default: 1 for `frameworks` and `proxy`, otherwise 1.5].
+    /// Measured seconds in each run of a pair [default: 1 for `frameworks` and `proxy`, otherwise
+    /// 1.5].
     #[arg(long, value_parser = parse_seconds)]
     pub(super) pair_seconds: Option<f64>,
 }

@@ -1,5 +1,5 @@
-//! Measures two servers in alternating runs. A ratio is taken within each pair of runs, because the speed of a shared
-//! machine drifts between pairs.
+//! Measures two servers in alternating runs. A ratio is taken within each pair of runs, because the
+//! speed of a shared machine drifts between pairs.
 
 use std::num::NonZeroUsize;
 

@@ -1,4 +1,5 @@
-//! The commands that popular frameworks send for each job or poll. Like the frameworks, a client waits for every reply.
+//! The commands that popular frameworks send for each job or poll. Like the frameworks, a client
+//! waits for every reply.
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
@@ -28,7 +29,8 @@ pub(super) enum Pattern {
     PlainWorker,
     /// `watch`, `list-tubes-watched`, `reserve-with-timeout 0`, `stats-job` and `delete`.
     Laravel,
-    /// Laravel with `--queue=high,mid,low` and jobs in the last. Each change of queue adds an `ignore`.
+    /// Laravel with `--queue=high,mid,low` and jobs in the last. Each change of queue adds an
+    /// `ignore`.
     LaravelThreeQueues,
     /// One poll of three empty queues, without the sleep that follows it.
     LaravelIdle,
@@ -55,9 +57,11 @@ impl Pattern {
         }
     }
 
-    /// Connects `clients` clients to `target`, and prepares them for a total of `operations` operations.
+    /// Connects `clients` clients to `target`, and prepares them for a total of `operations`
+    /// operations.
     ///
-    /// Each client performs one additional operation here, so that the cost of a tube's first use is not measured.
+    /// Each client performs one additional operation here, so that the cost of a tube's first use
+    /// is not measured.
     pub(super) fn prepare(
         self,
         target: &str,
@@ -148,7 +152,8 @@ impl FrameworkClient {
     }
 }
 
-/// A connection that checks every reply, and tracks its watched tube and the number of its commands.
+/// A connection that checks every reply, and tracks its watched tube and the number of its
+/// commands.
 pub(super) struct Session {
     pub(super) client: Client,
     watched: TubeName,

@@ -1,4 +1,5 @@
-//! Compares beanstalkd in three configurations with a Trellis cluster under the same loads, in one table per load.
+//! Compares beanstalkd in three configurations with a Trellis cluster under the same loads, in one
+//! table per load.
 
 use super::options::Report;
 use super::options::SideBySideArgs;
@@ -80,8 +81,8 @@ const SERVER_NAMES: &[&str] = &[
 const NO_LOG: usize = 0;
 const SYNCED: usize = 2;
 
-/// Measures every server in each selected scenario, and prints one table per scenario. Returns false if an operation
-/// failed.
+/// Measures every server in each selected scenario, and prints one table per scenario. Returns
+/// false if an operation failed.
 pub(super) fn run(
     args: &SideBySideArgs,
     work_dir: &WorkDir,
@@ -120,8 +121,8 @@ pub(super) fn run(
     Ok(all_succeeded)
 }
 
-/// Runs all rounds of one scenario and returns the results per server. It starts new servers, so that jobs from an
-/// earlier scenario cannot affect this one.
+/// Runs all rounds of one scenario and returns the results per server. It starts new servers, so
+/// that jobs from an earlier scenario cannot affect this one.
 fn measure(
     args: &SideBySideArgs,
     scenario: &Scenario,
@@ -165,8 +166,8 @@ fn print_scenario(scenario: &Scenario, rounds: &[Vec<RunResult>]) {
         let mut row = vec![(*name).to_owned()];
         row.extend(table::median_cells(results));
         for baseline in [NO_LOG, SYNCED] {
-            // In an open loop the rate is given, so a ratio of rates means nothing. The servers differ in latency
-            // instead.
+            // In an open loop the rate is given, so a ratio of rates means nothing. The servers
+            // differ in latency instead.
             row.push(match scenario.rate {
                 None => format!("{:.2}", per_second(index) / per_second(baseline)),
                 Some(_) => String::new(),

@@ -12,8 +12,9 @@ use crate::{
 
 /// The most by which cluster time may jump ahead after all nodes of a group were down.
 ///
-/// A failover over a slow network makes cluster time lag by the delay of its messages. A cold start recovers that lag
-/// from the wall clocks in one step (design 4.4). This bound is far below any injected clock error.
+/// A failover over a slow network makes cluster time lag by the delay of its messages. A cold start
+/// recovers that lag from the wall clocks in one step (design 4.4). This bound is far below any
+/// injected clock error.
 const COLD_START_STEP_MAX: Nanos = 2 * SECOND;
 
 /// Checks cluster time as seen in status samples, in the ages of jobs and in reserve timeouts.
@@ -43,9 +44,11 @@ fn check_samples(run: &Run, group: GroupId, coverage: &mut Coverage) -> Option<F
     let label = "cluster time samples".to_owned();
     *coverage.conditions.entry(label).or_default() += samples.len() as u64;
     samples.sort_by_key(|(applied, now, _)| (*applied, *now));
-    // Allow some tolerance, because the history format lets a sample read its index and its time separately.
+    // Allow some tolerance, because the history format lets a sample read its index and its time
+    // separately.
     let tolerance_ms = run.header.bounds.late_ms;
-    // Compare with the highest time so far, so that a regression in many small steps is detected too.
+    // Compare with the highest time so far, so that a regression in many small steps is detected
+    // too.
     let mut highest = None;
     for (applied, now, sample) in samples {
         if let Some((highest_index, highest_time, highest_sample)) = highest
@@ -175,8 +178,8 @@ fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
         let waited = op.completed_at - op.invoked_at;
         let description = match timeout {
             None => "a reserve without a timeout timed out".to_owned(),
-            // A draining node ends the reserve of a client that holds a job within a second, so that the client can
-            // settle the job (docs/reference/beanstalkd-compatibility.md).
+            // A draining node ends the reserve of a client that holds a job within a second, so
+            // that the client can settle the job (docs/reference/beanstalkd-compatibility.md).
             Some(_) if run.is_during_node_drain(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(

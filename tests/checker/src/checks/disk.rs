@@ -7,12 +7,12 @@ use crate::{
     history::{MILLI, Nanos, NodeEvent},
 };
 
-/// A node may still acknowledge the writes that it receives within this time after a disk failure, because it may not
-/// have noticed the failure yet.
+/// A node may still acknowledge the writes that it receives within this time after a disk failure,
+/// because it may not have noticed the failure yet.
 const GRACE_PERIOD_MS: u64 = 1_000;
 
-/// Reports the first write that a node received more than [`GRACE_PERIOD_MS`] after its disk failed, and acknowledged
-/// before it was killed or restarted.
+/// Reports the first write that a node received more than [`GRACE_PERIOD_MS`] after its disk
+/// failed, and acknowledged before it was killed or restarted.
 pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     let mut disk_failures: HashMap<&str, Vec<(Nanos, Nanos)>> = HashMap::new();
     for (time, node, event) in &run.node_events {

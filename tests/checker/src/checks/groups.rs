@@ -1,5 +1,5 @@
-//! Checks the invariants of a sharded cluster: G4, G5, G7 and G9. The other checks apply to it as they do to a single
-//! group.
+//! Checks the invariants of a sharded cluster: G4, G5, G7 and G9. The other checks apply to it as
+//! they do to a single group.
 
 use std::collections::{HashMap, HashSet};
 
@@ -11,13 +11,15 @@ use crate::{
     partition::{JobHistory, Partition},
 };
 
-/// How long a job may stay ready while a reserve across groups waits for it and the groups involved are healthy.
+/// How long a job may stay ready while a reserve across groups waits for it and the groups involved
+/// are healthy.
 ///
-/// The router normally gets a notification and takes the job at once. If that is lost, it polls again only after five
-/// seconds, which exceeds this bound.
+/// The router normally gets a notification and takes the job at once. If that is lost, it polls
+/// again only after five seconds, which exceeds this bound.
 const DELIVERY_DELAY_MAX: Nanos = 4 * SECOND;
 
-/// How long a healthy group may take for an operation that involves no other group, in addition to a reserve's timeout.
+/// How long a healthy group may take for an operation that involves no other group, in addition to
+/// a reserve's timeout.
 const LOCAL_LATENCY_MAX: Nanos = 4 * SECOND;
 
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
@@ -45,7 +47,8 @@ fn check_id_groups(run: &Run) -> Option<Finding> {
     })
 }
 
-/// Checks G4: an operation is not acknowledged if a group that it needs had no majority from its request to its reply.
+/// Checks G4: an operation is not acknowledged if a group that it needs had no majority from its
+/// request to its reply.
 fn check_majorities(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
     let outages: Vec<_> = run
         .groups
@@ -99,7 +102,8 @@ fn sole_group(groups: &[GroupId]) -> Option<GroupId> {
     }
 }
 
-/// Returns the intervals in which fewer of the group's nodes were running than a majority of its initial size.
+/// Returns the intervals in which fewer of the group's nodes were running than a majority of its
+/// initial size.
 fn majority_outages(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
     let Some(config) = run.header.groups.get(usize::from(group.0)) else {
         return Vec::new();
@@ -129,8 +133,8 @@ fn majority_outages(run: &Run, group: GroupId) -> Vec<(Nanos, Nanos)> {
     outages
 }
 
-/// Checks G5: a blocked reserve across groups gets a new job within [`DELIVERY_DELAY_MAX`]. Tubes with a pause in the
-/// run are skipped.
+/// Checks G5: a blocked reserve across groups gets a new job within [`DELIVERY_DELAY_MAX`]. Tubes
+/// with a pause in the run are skipped.
 fn check_cross_group_reserves(
     run: &Run,
     partition: &Partition,
@@ -186,10 +190,11 @@ fn check_cross_group_reserves(
     finding
 }
 
-/// Returns the time by which the job was certainly ready, and the index of the reserve that first got it.
+/// Returns the time by which the job was certainly ready, and the index of the reserve that first
+/// got it.
 ///
-/// Returns `None` unless the job had no delay, the reserve could block and spanned groups, and neither the job's group
-/// nor that of the client's node had a fault.
+/// Returns `None` unless the job had no delay, the reserve could block and spanned groups, and
+/// neither the job's group nor that of the client's node had a fault.
 fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nanos, usize)> {
     let put = &run.ops[job_history.put];
     let Call::Put { delay, .. } = put.call else {
@@ -211,7 +216,8 @@ fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nan
         .all(|group| run.is_fault_free_in(*group, from, op.completed_at));
     let is_cross_group = *timeout != Some(Seconds(0)) && run.groups.spans_groups(tubes);
     let was_reserved = matches!(op.reply(), Some(Reply::Reserved { .. }));
-    // Another write to the job that began before the reply may have made it unavailable for a while.
+    // Another write to the job that began before the reply may have made it unavailable for a
+    // while.
     let is_uncontended = job_history.ops.iter().all(|index| {
         let other = &run.ops[*index];
         *index == first
@@ -223,9 +229,11 @@ fn first_cross_group_reserve(run: &Run, job_history: &JobHistory) -> Option<(Nan
         .then_some((ready_at, first))
 }
 
-/// Checks G9: during a fault elsewhere, a healthy group promptly serves the operations that involve no other group.
+/// Checks G9: during a fault elsewhere, a healthy group promptly serves the operations that involve
+/// no other group.
 fn check_fault_isolation(run: &Run, coverage: &mut Coverage) -> Option<Finding> {
-    // Once a connection has reserved a job of another group, its reserves also check for `DEADLINE_SOON` there.
+    // Once a connection has reserved a job of another group, its reserves also check for
+    // `DEADLINE_SOON` there.
     let mut first_remote_job: HashMap<u64, Nanos> = HashMap::new();
     for op in &run.ops {
         if let Some(Reply::Reserved { job, .. }) = op.reply()
@@ -273,7 +281,8 @@ fn check_fault_isolation(run: &Run, coverage: &mut Coverage) -> Option<Finding> 
     first_finding
 }
 
-/// Returns how long `op` may block by request: the timeout of a reserve, and zero for other operations.
+/// Returns how long `op` may block by request: the timeout of a reserve, and zero for other
+/// operations.
 fn reserve_timeout(op: &Operation) -> Nanos {
     match &op.call {
         Call::Reserve { timeout, .. } => {
@@ -283,8 +292,8 @@ fn reserve_timeout(op: &Operation) -> Nanos {
     }
 }
 
-/// Whether the node replied that it was unavailable, or did not reply in time. A closed connection does not count,
-/// because it may have had a session in the failed group.
+/// Whether the node replied that it was unavailable, or did not reply in time. A closed connection
+/// does not count, because it may have had a session in the failed group.
 fn was_unavailable(op: &Operation) -> bool {
     match &op.outcome {
         Outcome::Replied(reply) => matches!(reply, Reply::InternalError | Reply::Draining),

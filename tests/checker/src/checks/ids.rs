@@ -46,7 +46,8 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
 
 /// Checks that a put gets no smaller ID than any put that completed before it was invoked.
 fn check_increasing(run: &Run, puts: Vec<(usize, u64)>) -> Option<Finding> {
-    // `puts` is in order of invocation. Walk through it and track the largest ID among the puts completed so far.
+    // `puts` is in order of invocation. Walk through it and track the largest ID among the puts
+    // completed so far.
     let mut by_completion = puts.clone();
     by_completion.sort_by_key(|(index, _)| run.ops[*index].completed_at);
     let mut by_completion = by_completion.into_iter().peekable();

@@ -1,8 +1,9 @@
-//! Runs the linearizability search on each job and each tube, and turns a failed search into a finding.
+//! Runs the linearizability search on each job and each tube, and turns a failed search into a
+//! finding.
 //!
-//! To name the violated invariant, the search is repeated with one [`Rule`] of the model disabled at a time. The first
-//! rule whose removal allows an order is the violated one. The history is then shrunk to a short excerpt that still
-//! fails.
+//! To name the violated invariant, the search is repeated with one [`Rule`] of the model disabled
+//! at a time. The first rule whose removal allows an order is the violated one. The history is then
+//! shrunk to a short excerpt that still fails.
 
 use std::collections::BTreeSet;
 
@@ -24,10 +25,12 @@ const JOB_BUDGET: u64 = 300_000;
 const TUBE_BUDGET: u64 = 1_000_000;
 const TUBE_BUDGET_PER_STEP: u64 = 60;
 
-/// The base budget of each quick search of a tube. These run before the full search, and may miss an order.
+/// The base budget of each quick search of a tube. These run before the full search, and may miss
+/// an order.
 const QUICK_BUDGET: u64 = 100_000;
 
-/// The per-job search stops after this many findings, because further ones usually have the same cause.
+/// The per-job search stops after this many findings, because further ones usually have the same
+/// cause.
 const JOB_FINDINGS_MAX: usize = 30;
 
 /// The maximum number of jobs to which a failed tube is reduced for its excerpt.
@@ -40,8 +43,8 @@ pub(crate) struct JobResults {
     pub(crate) findings: Vec<Finding>,
     /// The tubes of the jobs in `findings`.
     pub(crate) failed_tubes: BTreeSet<TubeName>,
-    /// The operations with an unknown outcome that are part of the order found for some job. The tube search uses them
-    /// as hints.
+    /// The operations with an unknown outcome that are part of the order found for some job. The
+    /// tube search uses them as hints.
     effective_ops: BTreeSet<usize>,
 }
 
@@ -96,7 +99,8 @@ pub(crate) fn check_tubes(
             step.try_first =
                 step.to == Nanos::MAX && step.model_op.has_lasting_effect() && took_effect(step);
         }
-        // Start with quick searches. The first two include only those optional steps that the per-job orders used.
+        // Start with quick searches. The first two include only those optional steps that the
+        // per-job orders used.
         let likely = steps
             .iter()
             .filter(|step| step.to != Nanos::MAX || took_effect(step));
@@ -249,8 +253,8 @@ impl<'a> SearchScope<'a> {
         rules.iter().find(has_order_without).copied()
     }
 
-    /// Builds the finding for a failed search. It names the violated rule, and omits the steps that are not needed to
-    /// show the violation.
+    /// Builds the finding for a failed search. It names the violated rule, and omits the steps that
+    /// are not needed to show the violation.
     fn explain(
         &self,
         run: &Run,
@@ -260,14 +264,15 @@ impl<'a> SearchScope<'a> {
         rules: &[Rule],
     ) -> Finding {
         let time = steps[dead_end.step].to;
-        // Diagnose the full history first, because later steps distinguish a lost job from a stale read. If later
-        // violations hide the cause, use only the steps up to the dead end.
+        // Diagnose the full history first, because later steps distinguish a lost job from a stale
+        // read. If later violations hide the cause, use only the steps up to the dead end.
         let mut minimal = steps.clone();
         minimal.retain(|step| step.from <= time);
         let violated_rule = self
             .violated_rule(&steps, rules)
             .or_else(|| self.violated_rule(&minimal, rules));
-        // Try to remove each step that changes no state. Removing such a step cannot make a valid history invalid.
+        // Try to remove each step that changes no state. Removing such a step cannot make a valid
+        // history invalid.
         let mut kept = 0;
         while kept < minimal.len() {
             let is_removable =
@@ -322,7 +327,8 @@ fn describe_final_state(step: &Step) -> String {
     }
 }
 
-/// Builds the finding for a tube that is not linearizable, from a few of its jobs if they fail by themselves.
+/// Builds the finding for a tube that is not linearizable, from a few of its jobs if they fail by
+/// themselves.
 fn explain_tube(
     run: &Run,
     partition: &Partition,

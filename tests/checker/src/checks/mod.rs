@@ -1,5 +1,5 @@
-//! The checks, and [`check`], which runs them all. `linearizability` searches for a valid order of operations. The
-//! other modules check necessary conditions, which need no search.
+//! The checks, and [`check`], which runs them all. `linearizability` searches for a valid order of
+//! operations. The other modules check necessary conditions, which need no search.
 
 mod clock;
 mod disk;
@@ -38,8 +38,8 @@ fn check_run(run: &Run) -> Verdict {
         finals: run.final_states.len() as u64,
         ..Coverage::default()
     };
-    // The per-job findings come first because they are the most specific. The stable sort keeps them ahead of others
-    // with the same time.
+    // The per-job findings come first because they are the most specific. The stable sort keeps
+    // them ahead of others with the same time.
     let mut job_results = linearizability::check_jobs(run, &partition, &mut coverage);
     let mut findings = std::mem::take(&mut job_results.findings);
     findings.extend(check_conditions(
@@ -48,8 +48,8 @@ fn check_run(run: &Run) -> Verdict {
         &job_results.failed_tubes,
         &mut coverage,
     ));
-    // The tube search runs only if nothing has failed, because an invalid job would make its tube fail for the same
-    // reason.
+    // The tube search runs only if nothing has failed, because an invalid job would make its tube
+    // fail for the same reason.
     let passed = findings.is_empty();
     if passed {
         findings.extend(linearizability::check_tubes(
@@ -70,7 +70,8 @@ fn check_run(run: &Run) -> Verdict {
     }
 }
 
-/// Returns the requirements that the run did not meet. A run in which too little happened proves nothing.
+/// Returns the requirements that the run did not meet. A run in which too little happened proves
+/// nothing.
 fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
     let requirements = run.header.requirements;
     let mut reasons = Vec::new();
@@ -106,8 +107,8 @@ fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
     reasons
 }
 
-/// Checks all necessary conditions. The delivery order is not checked in `failed_tubes`, which contain a job that is
-/// not linearizable.
+/// Checks all necessary conditions. The delivery order is not checked in `failed_tubes`, which
+/// contain a job that is not linearizable.
 fn check_conditions(
     run: &Run,
     partition: &Partition,

@@ -116,8 +116,8 @@ fn check_tube_counters(run: &Run, state: &FinalState) -> Option<Finding> {
     None
 }
 
-/// Checks that `total-jobs` lies between the number of acknowledged puts and the number of puts and sends that may have
-/// taken effect.
+/// Checks that `total-jobs` lies between the number of acknowledged puts and the number of puts and
+/// sends that may have taken effect.
 fn check_total_jobs(run: &Run) -> Option<Finding> {
     let is_put = |call: &Call| matches!(call, Call::Put { .. });
     let puts = run.ops.iter().filter(|op| is_put(&op.call));
@@ -145,7 +145,8 @@ fn check_total_jobs(run: &Run) -> Option<Finding> {
     })
 }
 
-/// Checks that the final states list the same jobs as the first one, ignoring `age` and `time_left`.
+/// Checks that the final states list the same jobs as the first one, ignoring `age` and
+/// `time_left`.
 fn check_final_states_equal(run: &Run) -> Option<Finding> {
     let (first, others) = run.final_states.split_first()?;
     let comparable_jobs = |state: &FinalState| -> BTreeMap<u64, String> {
@@ -156,7 +157,8 @@ fn check_final_states_equal(run: &Run) -> Option<Finding> {
         });
         entries.collect()
     };
-    // A reserved or delayed job can change by itself between two readings, so such states are not compared.
+    // A reserved or delayed job can change by itself between two readings, so such states are not
+    // compared.
     let has_no_timers = |state: &FinalState| {
         let has_timer = |job_state| matches!(job_state, JobState::Reserved | JobState::Delayed);
         !state.jobs.iter().any(|job| has_timer(job.state))

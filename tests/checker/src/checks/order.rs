@@ -1,5 +1,5 @@
-//! Checks I8 and I17 without a search: a reserve must not get a worse job, or `TIMED_OUT`, if some job was certainly
-//! ready from its request to its reply.
+//! Checks I8 and I17 without a search: a reserve must not get a worse job, or `TIMED_OUT`, if some
+//! job was certainly ready from its request to its reply.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,8 +54,8 @@ pub(super) fn check(
     findings
 }
 
-/// Returns the reserves that got a job of `tube` or prove that it was empty, in order of invocation. Each comes with
-/// the job that it got.
+/// Returns the reserves that got a job of `tube` or prove that it was empty, in order of
+/// invocation. Each comes with the job that it got.
 fn completed_reserves(
     run: &Run,
     partition: &Partition,
@@ -106,8 +106,8 @@ fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<
                 ) => priority.0,
                 _ => continue,
             };
-            // The interval ends at the invocation of the first other write to the job that may have taken effect after
-            // this one.
+            // The interval ends at the invocation of the first other write to the job that may have
+            // taken effect after this one.
             let others = job_history.ops.iter().filter(|other| **other != *ready_op);
             let to = others
                 .map(|other| &run.ops[*other])
@@ -172,8 +172,8 @@ fn first_violation(
         {
             continue;
         }
-        // Compare with the best priority that the delivered job can have had, so that only a certainly better job
-        // counts.
+        // Compare with the best priority that the delivered job can have had, so that only a
+        // certainly better job counts.
         let key = match delivered {
             None => None,
             Some(job) => Some((
@@ -215,8 +215,8 @@ fn first_violation(
     None
 }
 
-/// Returns the lowest (most urgent) priority that a put, release or bury may have given the job before `reserve`
-/// completed.
+/// Returns the lowest (most urgent) priority that a put, release or bury may have given the job
+/// before `reserve` completed.
 fn best_priority(run: &Run, partition: &Partition, job: usize, reserve: usize) -> Option<u32> {
     let reserve = &run.ops[reserve];
     let priorities = partition.jobs[job]

@@ -1,8 +1,9 @@
 //! Checks I21: a client of `trellis proxy` sees no failure while the cluster works.
 //!
-//! A direct client may lose its connection in any fault. A client of the proxy may do so only in an *outage*, a period in
-//! which no client at all had a write acknowledged, or after a restore. The other checks then also become stricter for it:
-//! its operations have known outcomes, and its session lasts through the failure of its node.
+//! A direct client may lose its connection in any fault. A client of the proxy may do so only in an
+//! *outage*, a period in which no client at all had a write acknowledged, or after a restore. The
+//! other checks then also become stricter for it: its operations have known outcomes, and its
+//! session lasts through the failure of its node.
 
 use crate::{
     Coverage, Finding, Invariant, Run, display,
@@ -10,7 +11,8 @@ use crate::{
     operation::Outcome,
 };
 
-/// The shortest outage that can end a session: reservations outlast a broken connection for this long.
+/// The shortest outage that can end a session: reservations outlast a broken connection for this
+/// long.
 const OUTAGE_MIN: Nanos = 2 * SECOND;
 
 /// The number of the fault that replaces the cluster by one restored from a backup.
@@ -94,7 +96,8 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     findings
 }
 
-/// Returns whether the period contains an outage. `commits` are the times of all acknowledged writes, in order.
+/// Returns whether the period contains an outage. `commits` are the times of all acknowledged
+/// writes, in order.
 fn has_outage(commits: &[Nanos], from: Nanos, to: Nanos) -> bool {
     let first = commits.partition_point(|time| *time <= from);
     let within = commits[first..]

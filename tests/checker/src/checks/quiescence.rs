@@ -72,7 +72,8 @@ fn check_no_job_left(run: &Run, partition: &Partition) -> Option<Finding> {
     })
 }
 
-/// Reports a final state that has more jobs with unknown IDs than there were unseen puts to create them.
+/// Reports a final state that has more jobs with unknown IDs than there were unseen puts to create
+/// them.
 fn check_unknown_jobs(run: &Run, partition: &Partition) -> Option<Finding> {
     let unseen_puts: usize = partition
         .tubes

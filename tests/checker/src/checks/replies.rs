@@ -1,5 +1,5 @@
-//! Checks each reply against its request and the job's put: bodies (I20), IDs and tubes (I7, I8, I17), and
-//! `DEADLINE_SOON` (I5).
+//! Checks each reply against its request and the job's put: bodies (I20), IDs and tubes (I7, I8,
+//! I17), and `DEADLINE_SOON` (I5).
 
 use std::collections::{HashMap, HashSet};
 
@@ -129,7 +129,8 @@ pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -
     findings
 }
 
-/// Whether the protocol allows `reply` in response to `call`, for the pairs that [`check`] does not handle itself.
+/// Whether the protocol allows `reply` in response to `call`, for the pairs that [`check`] does not
+/// handle itself.
 fn is_valid_reply(reply: &Reply, call: &Call) -> bool {
     match reply {
         // Any request may get these errors.

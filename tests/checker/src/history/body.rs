@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A summary of a job's body. It identifies the job even if no client learned its ID, and reveals altered content.
+/// A summary of a job's body. It identifies the job even if no client learned its ID, and reveals
+/// altered content.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Body {
-    /// A name at the start of the body, which is unique among the puts of a run. `None` if the body has no readable
-    /// key.
+    /// A name at the start of the body, which is unique among the puts of a run. `None` if the body
+    /// has no readable key.
     pub key: Option<String>,
     /// The body's length.
     pub bytes: u32,
@@ -23,8 +24,8 @@ impl Body {
         Self::from_content(&Self::content(key, bytes))
     }
 
-    /// Generates a body of `bytes` bytes: the key, a separator, CRLF, NUL and pseudorandom filler. The key and the
-    /// separator are never truncated.
+    /// Generates a body of `bytes` bytes: the key, a separator, CRLF, NUL and pseudorandom filler.
+    /// The key and the separator are never truncated.
     pub fn content(key: &str, bytes: u32) -> Vec<u8> {
         let mut content = Vec::with_capacity(bytes as usize);
         content.extend_from_slice(key.as_bytes());
@@ -33,8 +34,8 @@ impl Body {
         content.extend_from_slice(b"\r\n\0");
         let mut state = u64::from(crc32c::crc32c(key.as_bytes())) | 1;
         while content.len() < bytes as usize {
-            // Knuth's linear congruential generator, seeded from the key, yields all byte values and different filler
-            // for different keys.
+            // Knuth's linear congruential generator, seeded from the key, yields all byte values
+            // and different filler for different keys.
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);

@@ -7,8 +7,8 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 
 use super::Body;
 
-/// A client's request. A command that depends on the used or watched tubes names them, so the checker need not track
-/// `use` and `watch`.
+/// A client's request. A command that depends on the used or watched tubes names them, so the
+/// checker need not track `use` and `watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "do")]
 #[allow(missing_docs)] // the fields follow the protocol
@@ -68,8 +68,8 @@ pub enum Call {
     StatsTube {
         tube: TubeName,
     },
-    /// Below feature level 4, some client must use or watch the tube throughout the pause. Otherwise an empty tube may
-    /// be removed, and its pause with it.
+    /// Below feature level 4, some client must use or watch the tube throughout the pause.
+    /// Otherwise an empty tube may be removed, and its pause with it.
     PauseTube {
         tube: TubeName,
         delay: Seconds,
@@ -119,8 +119,8 @@ impl Call {
         )
     }
 
-    /// Whether a node can reply without writing a log entry. That is true of a read, and of a reserve with a zero
-    /// timeout (design 6.2).
+    /// Whether a node can reply without writing a log entry. That is true of a read, and of a
+    /// reserve with a zero timeout (design 6.2).
     pub fn may_bypass_log(&self) -> bool {
         self.is_read()
             || matches!(
@@ -133,7 +133,8 @@ impl Call {
     }
 }
 
-/// Formats the request like a protocol command, and adds the tubes that the command leaves implicit.
+/// Formats the request like a protocol command, and adds the tubes that the command leaves
+/// implicit.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

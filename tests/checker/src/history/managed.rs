@@ -10,12 +10,13 @@ use crate::workload::scenario::{Action, Consumer, Scenario};
 pub struct ManagedLoad {
     /// The number of scenarios that run at the same time.
     pub concurrency: u32,
-    /// Whether the cluster is healthy whenever no fault is recorded. That is not so for real processes, which can stall
-    /// at any time on a busy machine.
+    /// Whether the cluster is healthy whenever no fault is recorded. That is not so for real
+    /// processes, which can stall at any time on a busy machine.
     pub all_faults_known: bool,
 }
 
-/// One event of a scenario. A field named `from` holds the time at which the request was first sent.
+/// One event of a scenario. A field named `from` holds the time at which the request was first
+/// sent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[allow(missing_docs)] // each variant describes its fields
@@ -26,7 +27,8 @@ pub enum Event {
     Sending { message: usize },
     /// The cluster acknowledged the send.
     Sent { message: usize },
-    /// Messages that are not in the scenario's plan may have been sent. They count only toward `total-jobs`.
+    /// Messages that are not in the scenario's plan may have been sent. They count only toward
+    /// `total-jobs`.
     #[serde(rename = "ballast")]
     UnplannedSends { messages: u64 },
     /// A consumer received a message. Deliveries are numbered in the order of these events.
@@ -37,8 +39,8 @@ pub enum Event {
     Handled { delivery: usize, action: Action },
     /// The cluster confirmed that the consumer's action took effect.
     Confirmed { delivery: usize },
-    /// The scenario's operation was acknowledged. `moved` lists the messages that it certainly moved into the main
-    /// queue with one request, each with its number of attempts until then.
+    /// The scenario's operation was acknowledged. `moved` lists the messages that it certainly
+    /// moved into the main queue with one request, each with its number of attempts until then.
     Operated {
         from: Nanos,
         moved: Vec<(usize, u32)>,
@@ -47,13 +49,14 @@ pub enum Event {
     Limited { allowed: u64, found: u64 },
     /// The counters of the main queue.
     Counted(Counters),
-    /// The main queue was idle. `left` lists the messages that remained in any of the scenario's queues.
+    /// The main queue was idle. `left` lists the messages that remained in any of the scenario's
+    /// queues.
     Audited {
         counters: Counters,
         left: Vec<usize>,
     },
-    /// Message history was compared with the deliveries that consumers saw. `is_short` means that the queue's history
-    /// limit deletes records during the scenario.
+    /// Message history was compared with the deliveries that consumers saw. `is_short` means that
+    /// the queue's history limit deletes records during the scenario.
     HistoryRead {
         attempts: u64,
         gaps: Vec<String>,
@@ -62,11 +65,11 @@ pub enum Event {
     },
     /// A queue was deleted, and `left` jobs remained under its name.
     Deleted { left: u64 },
-    /// A client sent one request, without retries, to set the URL and the body of the scenario's schedule to version
-    /// `change`.
+    /// A client sent one request, without retries, to set the URL and the body of the scenario's
+    /// schedule to version `change`.
     UrlChanged { change: u32, acknowledged: bool },
-    /// A run of the schedule delivered version `body` of the body to version `url` of the URL. Afterwards the schedule
-    /// had version `stored` of the body.
+    /// A run of the schedule delivered version `body` of the body to version `url` of the URL.
+    /// Afterwards the schedule had version `stored` of the body.
     UrlRun { body: u32, url: u32, stored: u32 },
     /// The cluster gave a response that the API does not allow here.
     Unexpected { response: String },

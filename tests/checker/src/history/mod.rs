@@ -1,12 +1,12 @@
 //! The format of a history, with its writer and reader.
 //!
-//! A history has one JSON object per line, so it can be written and read during the run, and searched with ordinary
-//! tools. The header comes first. Records need not be sorted by time, but a connection's `Opened` record must precede
-//! its requests, a request its outcome, and the start of a fault its end. The events of one node, and those of one
-//! managed scenario, must be in order.
+//! A history has one JSON object per line, so it can be written and read during the run, and
+//! searched with ordinary tools. The header comes first. Records need not be sorted by time, but a
+//! connection's `Opened` record must precede its requests, a request its outcome, and the start of
+//! a fault its end. The events of one node, and those of one managed scenario, must be in order.
 //!
-//! Times are nanoseconds on one monotonic clock, that of the process that records. A request is timestamped before its
-//! first byte is sent, and a reply after its last byte has arrived.
+//! Times are nanoseconds on one monotonic clock, that of the process that records. A request is
+//! timestamped before its first byte is sent, and a reply after its last byte has arrived.
 
 mod body;
 mod call;

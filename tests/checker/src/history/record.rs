@@ -47,7 +47,8 @@ pub enum Record {
     },
     /// A client has received the whole reply to a request.
     Replied { t: Nanos, op: u64, reply: Reply },
-    /// A client will get no reply. The request may have taken effect, may do so later, or may never.
+    /// A client will get no reply. The request may have taken effect, may do so later, or may
+    /// never.
     Unknown {
         /// When the client gave up.
         t: Nanos,
@@ -65,7 +66,8 @@ pub enum Record {
         /// The names of the affected nodes.
         nodes: Vec<String>,
         stage: FaultStage,
-        /// Whether the fault verifiably took effect, for example because the process ended or packets were dropped.
+        /// Whether the fault verifiably took effect, for example because the process ended or
+        /// packets were dropped.
         effect: bool,
     },
     /// A node's process was started or killed, or its disk failed.
@@ -81,8 +83,8 @@ pub enum Record {
         node: String,
         /// The node's applied index.
         applied: u64,
-        /// The cluster time at that index, in milliseconds. If the two are read separately, they must be at most
-        /// [`TimeBounds::late_ms`] apart.
+        /// The cluster time at that index, in milliseconds. If the two are read separately, they
+        /// must be at most [`TimeBounds::late_ms`] apart.
         now: Option<Timestamp>,
         /// A digest of the node's state.
         digest: Option<String>,
@@ -129,8 +131,8 @@ pub struct Header {
     /// The minimum activity without which the run is inconclusive.
     #[serde(rename = "demands")]
     pub requirements: Requirements,
-    /// Whether the nodes ran with `reads = "local"`. Reads may then be stale, so the linearizability search ignores
-    /// them.
+    /// Whether the nodes ran with `reads = "local"`. Reads may then be stale, so the
+    /// linearizability search ignores them.
     pub local_reads: bool,
     /// The groups of a sharded cluster, indexed by group ID. It is empty without sharding.
     #[serde(default)]
@@ -143,16 +145,16 @@ pub struct Header {
     pub managed: Option<ManagedLoad>,
 }
 
-/// The tubes of the probe clients, each of which repeats one simple pattern to test a guarantee of sharded clusters.
-/// Ordinary workload clients do not put into or watch these tubes.
+/// The tubes of the probe clients, each of which repeats one simple pattern to test a guarantee of
+/// sharded clusters. Ordinary workload clients do not put into or watch these tubes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeTubes {
     /// A single client blocks in long reserves on all of these tubes.
     pub waited: Vec<TubeName>,
     /// Two clients block in reserves on these tubes, which a fault may move to another group.
     pub moving: Vec<TubeName>,
-    /// The watch lists of two polling clients. Each keeps a job in the first tube of its list, so its reserves should
-    /// not time out.
+    /// The watch lists of two polling clients. Each keeps a job in the first tube of its list, so
+    /// its reserves should not time out.
     #[serde(rename = "doubted")]
     pub polled: [Vec<TubeName>; 2],
     /// Slow workers keep the jobs of these tubes reserved for a while before deleting them.
@@ -173,23 +175,25 @@ pub struct GroupLayout {
     pub nodes: Vec<String>,
     /// The nodes that may join the group during the run.
     pub others: Vec<String>,
-    /// The tubes that the group owned at some time. A tube that was moved appears in several groups.
+    /// The tubes that the group owned at some time. A tube that was moved appears in several
+    /// groups.
     pub tubes: Vec<TubeName>,
 }
 
 /// The checker's tolerances for timing. A correct cluster on a busy machine must stay within them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeBounds {
-    /// How early a timer may fire. This covers clock drift and rounding and, if all nodes may start together, the delay
-    /// of the messages that carry their wall clocks.
+    /// How early a timer may fire. This covers clock drift and rounding and, if all nodes may start
+    /// together, the delay of the messages that carry their wall clocks.
     pub early_ms: u64,
-    /// How long after its deadline a reply may still show a timer as pending. This covers a tick and a change of
-    /// leader. The time for which the log was stalled is added to it.
+    /// How long after its deadline a reply may still show a timer as pending. This covers a tick
+    /// and a change of leader. The time for which the log was stalled is added to it.
     pub late_ms: u64,
     /// The node lease: how long an unreachable node keeps its sessions.
     pub lease_ms: u64,
-    /// Whether the checker takes the timeout of a blocked reserve, in the absence of faults, as proof that no job was
-    /// ready. It does not affect reserves with a zero timeout, or those across groups.
+    /// Whether the checker takes the timeout of a blocked reserve, in the absence of faults, as
+    /// proof that no job was ready. It does not affect reserves with a zero timeout, or those
+    /// across groups.
     #[serde(default, rename = "firm_waits")]
     pub strict_reserve_timeouts: bool,
 }
@@ -251,8 +255,8 @@ pub struct FinalState {
     pub digest: Option<String>,
     /// The applied index at which the digest was computed.
     pub digest_at: Option<u64>,
-    /// The highest job ID that was queried in its group. An ID of that group up to this one that is missing from `jobs`
-    /// does not exist.
+    /// The highest job ID that was queried in its group. An ID of that group up to this one that is
+    /// missing from `jobs` does not exist.
     pub up_to: JobId,
     /// Like `up_to`, for each of the other groups.
     #[serde(default)]
@@ -285,8 +289,8 @@ impl Header {
             seed,
             commit: String::new(),
             profile: profile.to_owned(),
-            // Nodes that start together set cluster time from each other's wall clocks. On a busy machine, the messages
-            // that carry those can be slow.
+            // Nodes that start together set cluster time from each other's wall clocks. On a busy
+            // machine, the messages that carry those can be slow.
             bounds: TimeBounds {
                 early_ms: 1_000,
                 ..TimeBounds::default()

@@ -10,8 +10,8 @@ use std::{
 
 use super::{Call, ClosedBy, Header, Nanos, Record, Reply};
 
-/// Appends records to a history. All clients of a run share one recorder. Callers supply the timestamps, so it works
-/// with simulated and real time.
+/// Appends records to a history. All clients of a run share one recorder. Callers supply the
+/// timestamps, so it works with simulated and real time.
 pub struct Recorder {
     output: Mutex<Output>,
     next_connection: AtomicU64,

@@ -91,8 +91,8 @@ pub struct TubeStats {
 }
 
 impl Reply {
-    /// Whether the server refused the request, so that it has no effect. An unexpected reply counts as a refusal, but
-    /// `NOT_FOUND` does not.
+    /// Whether the server refused the request, so that it has no effect. An unexpected reply counts
+    /// as a refusal, but `NOT_FOUND` does not.
     pub fn is_refusal(&self) -> bool {
         matches!(
             self,

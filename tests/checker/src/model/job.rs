@@ -1,4 +1,5 @@
-//! The model of one job: its states, its counters, and the changes that timers and unseen reserves can cause.
+//! The model of one job: its states, its counters, and the changes that timers and unseen reserves
+//! can cause.
 
 use trellis_types::GroupId;
 
@@ -9,8 +10,8 @@ use crate::{
     stalls::GroupStalls,
 };
 
-/// The placeholder holder of a job that an unseen reserve took. An unseen reserve is one that may have reserved a job
-/// without its client learning of it.
+/// The placeholder holder of a job that an unseen reserve took. An unseen reserve is one that may
+/// have reserved a job without its client learning of it.
 pub(crate) const UNKNOWN_SESSION: u64 = u64::MAX;
 
 /// The properties of a job that never change.
@@ -42,8 +43,8 @@ impl CountRange {
         self.max += u32::from(raise_max);
     }
 
-    /// Narrows the range to an observed `value`, and returns by how much that exceeds the old maximum. Returns `None`
-    /// if `value` is below the minimum or the excess is above `excess_max`.
+    /// Narrows the range to an observed `value`, and returns by how much that exceeds the old
+    /// maximum. Returns `None` if `value` is below the minimum or the excess is above `excess_max`.
     fn observe(&mut self, value: u32, excess_max: u32) -> Option<u32> {
         let excess = value.saturating_sub(self.max);
         if value < self.min || excess > excess_max {
@@ -70,7 +71,8 @@ pub(crate) struct Job {
     kicks: CountRange,
 }
 
-/// A job's place in its life cycle. A delay or reservation expires no earlier than `from` and no later than `until`.
+/// A job's place in its life cycle. A delay or reservation expires no earlier than `from` and no
+/// later than `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
     Absent,
@@ -112,8 +114,9 @@ pub(crate) struct ModelContext<'a> {
     stalls: GroupStalls<'a>,
     /// The groups of the jobs in the search.
     groups: Vec<GroupId>,
-    /// Whether timer bounds are narrowed by the order so far, and reserves and timeouts are counted. Only the per-job
-    /// search does this. Without it, more states are equal, which keeps a tube's search small.
+    /// Whether timer bounds are narrowed by the order so far, and reserves and timeouts are
+    /// counted. Only the per-job search does this. Without it, more states are equal, which keeps a
+    /// tube's search small.
     pub(crate) exact: bool,
 }
 
@@ -135,7 +138,8 @@ impl<'a> ModelContext<'a> {
         self.run.earliest_end(session, &self.groups)
     }
 
-    /// Returns the earliest and the latest expiry of a timer that was started within `window` and runs for `duration`.
+    /// Returns the earliest and the latest expiry of a timer that was started within `window` and
+    /// runs for `duration`.
     fn expiry_bounds(&self, window: TimeWindow, duration: Nanos) -> (Nanos, Nanos) {
         let (from, to) = if self.exact {
             (window.from, window.to)
@@ -191,8 +195,9 @@ impl Job {
 
     /// Returns the states that the job can be in during `window`, with the more likely ones first.
     ///
-    /// A delay or reservation may have expired, the holder's session may have ended, or an unseen reserve may have
-    /// taken the job. The session `requester` is sending the current operation, so it has not ended.
+    /// A delay or reservation may have expired, the holder's session may have ended, or an unseen
+    /// reserve may have taken the job. The session `requester` is sending the current operation, so
+    /// it has not ended.
     pub(crate) fn possible_states(
         &self,
         params: &JobParams,
@@ -350,8 +355,8 @@ impl Job {
             from,
             until,
         };
-        // An unseen reservation raises only the maximum, because the cluster may revoke it without counting it (design
-        // 7.9).
+        // An unseen reservation raises only the maximum, because the cluster may revoke it without
+        // counting it (design 7.9).
         let is_counted = holder != UNKNOWN_SESSION;
         self.reserves
             .increment(is_counted && context.exact, context.exact);
@@ -411,7 +416,8 @@ impl Job {
         self.phase = Phase::Ready;
     }
 
-    /// Records that a kick may have moved this job. If it is delayed, it may now become ready at any time.
+    /// Records that a kick may have moved this job. If it is delayed, it may now become ready at
+    /// any time.
     pub(crate) fn maybe_kick(&mut self) {
         if let Phase::Delayed { from, .. } = &mut self.phase {
             *from = 0;
@@ -435,7 +441,8 @@ impl Job {
         };
     }
 
-    /// Returns the job in the form that is hashed. The tube hashes the relative order of buried jobs separately.
+    /// Returns the job in the form that is hashed. The tube hashes the relative order of buried
+    /// jobs separately.
     pub(crate) fn without_burial_order(&self) -> Self {
         let mut job = self.clone();
         if let Phase::Buried { burial_order } = &mut job.phase {
@@ -444,10 +451,11 @@ impl Job {
         job
     }
 
-    /// Checks a `stats-job` reply against the job, and narrows the job's counters to the reported values.
+    /// Checks a `stats-job` reply against the job, and narrows the job's counters to the reported
+    /// values.
     ///
-    /// Returns how many unseen reserves are needed to explain the counters. Returns `None` if the reply does not match,
-    /// or needs more than `spare_reserves`.
+    /// Returns how many unseen reserves are needed to explain the counters. Returns `None` if the
+    /// reply does not match, or needs more than `spare_reserves`.
     pub(crate) fn observe_stats(
         &mut self,
         stats: &JobStats,
@@ -503,8 +511,8 @@ impl Job {
         if self.releases != stats.releases || self.buries != stats.buries {
             return None;
         }
-        // Keep the old minimum. The reported count may include an unseen reservation, which no longer counts once it is
-        // revoked.
+        // Keep the old minimum. The reported count may include an unseen reservation, which no
+        // longer counts once it is revoked.
         let reserves_min = self.reserves.min;
         let unseen_reserves = self.reserves.observe(stats.reserves, spare_reserves)?;
         self.reserves.min = reserves_min;

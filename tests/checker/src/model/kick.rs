@@ -6,8 +6,8 @@ use super::{
 };
 
 impl Tube<'_> {
-    /// Kicks up to `bound` buried jobs in the order of their burial or, if none is buried, delayed jobs. `count` is the
-    /// number in the reply, if known.
+    /// Kicks up to `bound` buried jobs in the order of their burial or, if none is buried, delayed
+    /// jobs. `count` is the number in the reply, if known.
     pub(super) fn kick(&self, bound: u32, count: Option<u32>, window: TimeWindow) -> Outcomes {
         if bound == 0 {
             return Ok(vec![self.unchanged()]);
@@ -59,8 +59,8 @@ impl Tube<'_> {
         Ok(vec![change])
     }
 
-    /// Models a kick when the search covers only some of the tube's jobs. Unless `count` is zero, each buried or
-    /// delayed job may or may not have been kicked.
+    /// Models a kick when the search covers only some of the tube's jobs. Unless `count` is zero,
+    /// each buried or delayed job may or may not have been kicked.
     fn kick_partial(&self, count: Option<u32>, window: TimeWindow) -> Outcomes {
         let mut outcomes = vec![self.unchanged()];
         outcomes[0].last_kick.until = window.to;

@@ -1,8 +1,9 @@
 //! The sequential model of a tube, against which the search checks operations.
 //!
-//! The model is nondeterministic. A timer expires at a time that is known only within bounds, and a reserve whose
-//! result no client saw may have taken a job. [`Tube::outcomes`] therefore returns every change that could explain an
-//! operation, and the search tries each. A [`Rule`] can be disabled to find out which guarantee a history violates.
+//! The model is nondeterministic. A timer expires at a time that is known only within bounds, and a
+//! reserve whose result no client saw may have taken a job. [`Tube::outcomes`] therefore returns
+//! every change that could explain an operation, and the search tries each. A [`Rule`] can be
+//! disabled to find out which guarantee a history violates.
 
 mod job;
 mod kick;

@@ -2,8 +2,8 @@
 
 use crate::history::{JobStats, TubeStats};
 
-/// A request combined with its reply, in the form that the model checks. A `job` is an index into the model's jobs, and
-/// a `session` is a connection ID.
+/// A request combined with its reply, in the form that the model checks. A `job` is an index into
+/// the model's jobs, and a `session` is a connection ID.
 #[derive(Clone, Debug)]
 pub(crate) enum ModelOp {
     Put {
@@ -11,7 +11,8 @@ pub(crate) enum ModelOp {
         priority: u32,
         delay: u32,
     },
-    /// A successful `reserve` if `in_order` is set. Otherwise a `reserve-job` that succeeded or has an unknown outcome.
+    /// A successful `reserve` if `in_order` is set. Otherwise a `reserve-job` that succeeded or has
+    /// an unknown outcome.
     Reserve {
         job: usize,
         session: u64,
@@ -77,8 +78,8 @@ pub(crate) enum ModelOp {
     },
     /// A reserve whose `TIMED_OUT` reply proves that no job was available.
     TimedOut,
-    /// A `pause-tube`. `is_certain` means that it was acknowledged, and that no fault can have removed the tube and its
-    /// pause.
+    /// A `pause-tube`. `is_certain` means that it was acknowledged, and that no fault can have
+    /// removed the tube and its pause.
     Pause {
         delay: u32,
         is_certain: bool,
@@ -115,7 +116,8 @@ impl ModelOp {
         }
     }
 
-    /// Whether the operation changes its job in a way that may be observed only much later, for example in a counter.
+    /// Whether the operation changes its job in a way that may be observed only much later, for
+    /// example in a counter.
     pub(crate) fn has_lasting_effect(&self) -> bool {
         matches!(
             self,
@@ -123,8 +125,8 @@ impl ModelOp {
         )
     }
 
-    /// Whether the operation is a kick, a peek at a list or a `stats-tube`, whose result can depend on any job of the
-    /// tube.
+    /// Whether the operation is a kick, a peek at a list or a `stats-tube`, whose result can depend
+    /// on any job of the tube.
     pub(crate) fn depends_on_all_jobs(&self) -> bool {
         matches!(
             self,
@@ -132,7 +134,8 @@ impl ModelOp {
         )
     }
 
-    /// Whether the operation is a client's read or a reserve that timed out. Final states do not count.
+    /// Whether the operation is a client's read or a reserve that timed out. Final states do not
+    /// count.
     pub(crate) fn is_read(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,5 @@
-//! The model of the reads that depend on a whole tube: `peek-ready`, `peek-delayed`, `peek-buried` and `stats-tube`.
+//! The model of the reads that depend on a whole tube: `peek-ready`, `peek-delayed`, `peek-buried`
+//! and `stats-tube`.
 
 use super::{
     Head, Phase, Rule, TimeWindow,
@@ -7,8 +8,8 @@ use super::{
 use crate::history::TubeStats;
 
 impl Tube<'_> {
-    /// Checks a peek that returned the job `index`, or `NOT_FOUND` if that is `None`. The order of delayed jobs is not
-    /// checked.
+    /// Checks a peek that returned the job `index`, or `NOT_FOUND` if that is `None`. The order of
+    /// delayed jobs is not checked.
     pub(super) fn peek_head(
         &self,
         head: Head,
@@ -80,7 +81,8 @@ impl Tube<'_> {
         matches!(self.jobs[index].phase, Phase::Delayed { from, .. } if from > window.to)
     }
 
-    /// Checks a `stats-tube` reply. The count of each state must lie within its possible range, and so must their sum.
+    /// Checks a `stats-tube` reply. The count of each state must lie within its possible range, and
+    /// so must their sum.
     pub(super) fn stats_tube(&self, reported: &TubeStats, window: TimeWindow) -> Outcomes {
         let unchanged = Ok(vec![self.unchanged()]);
         if self.is_single_job || !self.context.rules.contains(Rule::TubeCounters) {

@@ -2,8 +2,8 @@
 
 use crate::Invariant;
 
-/// One constraint of the model. If a history has no valid order, the rule whose removal allows one identifies the
-/// violation.
+/// One constraint of the model. If a history has no valid order, the rule whose removal allows one
+/// identifies the violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// A read returns the current state.
@@ -34,8 +34,8 @@ pub(crate) enum Rule {
     DeliveryOrder,
     /// `TIMED_OUT` means that no job is ready, or that the tube is paused.
     EmptyOnTimeout,
-    /// `peek-ready` and `peek-buried` return the first job of their list, and a peek at a list returns `NOT_FOUND` only
-    /// if it is empty.
+    /// `peek-ready` and `peek-buried` return the first job of their list, and a peek at a list
+    /// returns `NOT_FOUND` only if it is empty.
     PeekOrder,
     /// A paused tube delivers no job to a reserve.
     Pauses,
@@ -44,7 +44,8 @@ pub(crate) enum Rule {
 }
 
 impl Rule {
-    /// The rules to disable, one at a time and in this order, to diagnose a job that is not linearizable.
+    /// The rules to disable, one at a time and in this order, to diagnose a job that is not
+    /// linearizable.
     pub(crate) const JOB_RULES: [Self; 12] = [
         Self::JobCounters,
         Self::DelayNotEarly,
@@ -60,8 +61,8 @@ impl Rule {
         Self::NoLoss,
     ];
 
-    /// The rules to disable, one at a time and in this order, to diagnose a tube that is not linearizable although its
-    /// jobs are.
+    /// The rules to disable, one at a time and in this order, to diagnose a tube that is not
+    /// linearizable although its jobs are.
     pub(crate) const TUBE_RULES: [Self; 5] = [
         Self::PeekOrder,
         Self::TubeCounters,

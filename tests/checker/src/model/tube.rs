@@ -1,7 +1,8 @@
-//! The model of a tube. It computes the possible outcomes of an operation, and applies and undoes them for the search.
+//! The model of a tube. It computes the possible outcomes of an operation, and applies and undoes
+//! them for the search.
 //!
-//! Jobs are identified by their index in the model. The hash of the state is updated incrementally, so that the search
-//! can recognize a state that it has visited.
+//! Jobs are identified by their index in the model. The hash of the state is updated incrementally,
+//! so that the search can recognize a state that it has visited.
 
 use std::{
     collections::BTreeSet,
@@ -15,8 +16,8 @@ use super::{
 };
 use crate::history::{Nanos, SECOND};
 
-/// One possible outcome of an operation: the new states of the jobs that it changes, and the new values of the tube's
-/// other fields.
+/// One possible outcome of an operation: the new states of the jobs that it changes, and the new
+/// values of the tube's other fields.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Change {
     pub(super) jobs: Vec<(usize, Job)>,
@@ -28,8 +29,8 @@ pub(crate) struct Change {
 
 /// The jobs that the latest kick made ready, and the latest time of that kick.
 ///
-/// A kick offers each job to blocked reserves before it moves the next one. Such a reserve may therefore get the first
-/// job that was kicked instead of the best one.
+/// A kick offers each job to blocked reserves before it moves the next one. Such a reserve may
+/// therefore get the first job that was kicked instead of the best one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LastKick {
     pub(super) jobs: Vec<usize>,
@@ -60,15 +61,16 @@ pub(crate) struct Undo(Change);
 pub(crate) struct Tube<'a> {
     pub(super) context: ModelContext<'a>,
     pub(super) params: &'a [JobParams],
-    /// The invocation times, in ascending order, of the reserves that may have taken a job without their client
-    /// learning of it.
+    /// The invocation times, in ascending order, of the reserves that may have taken a job without
+    /// their client learning of it.
     pub(super) unseen_reserves: &'a [Nanos],
-    /// The invocation times, in ascending order, of the puts that may have created a job that no client saw.
+    /// The invocation times, in ascending order, of the puts that may have created a job that no
+    /// client saw.
     pub(super) unseen_puts: &'a [Nanos],
     /// Whether this is a per-job search, which skips the checks that compare jobs with each other.
     pub(super) is_single_job: bool,
-    /// The number of jobs in the whole tube. It exceeds the length of `jobs` if the model covers only a subset of a
-    /// tube.
+    /// The number of jobs in the whole tube. It exceeds the length of `jobs` if the model covers
+    /// only a subset of a tube.
     pub(super) tube_job_count: usize,
     pub(super) jobs: Vec<Job>,
     /// The ready jobs as (priority, ID, index), in delivery order.
@@ -89,7 +91,8 @@ pub(crate) struct Tube<'a> {
     pub(super) hash: u128,
 }
 
-/// The possible outcomes of an operation or, if there are none, the indexes of the jobs that conflict with it.
+/// The possible outcomes of an operation or, if there are none, the indexes of the jobs that
+/// conflict with it.
 pub(super) type Outcomes = Result<Vec<Change>, Vec<usize>>;
 
 impl<'a> Tube<'a> {
@@ -128,7 +131,8 @@ impl<'a> Tube<'a> {
         self.hash ^ other_fields
     }
 
-    /// Returns the change that makes ready the jobs whose delay or reservation has certainly expired before `now`.
+    /// Returns the change that makes ready the jobs whose delay or reservation has certainly
+    /// expired before `now`.
     pub(crate) fn expired_timers(&self, now: Nanos) -> Change {
         let mut change = self.unchanged();
         change.last_kick.clone_from(&self.last_kick);
@@ -189,8 +193,8 @@ impl<'a> Tube<'a> {
                     is_insert,
                 ),
                 Phase::Buried { burial_order } => {
-                    // Hash the pairs of neighbors, so that the hash depends on the order of the buried jobs but not on
-                    // their absolute numbers.
+                    // Hash the pairs of neighbors, so that the hash depends on the order of the
+                    // buried jobs but not on their absolute numbers.
                     let key = (burial_order, index);
                     let before = self
                         .buried
@@ -384,7 +388,8 @@ impl<'a> Tube<'a> {
         change
     }
 
-    /// Returns how many unseen reserves were invoked by the end of `window` and have not been used yet.
+    /// Returns how many unseen reserves were invoked by the end of `window` and have not been used
+    /// yet.
     pub(super) fn spare_unseen_reserves(&self, window: TimeWindow) -> u32 {
         let invoked = self
             .unseen_reserves
@@ -410,8 +415,9 @@ impl<'a> Tube<'a> {
         )
     }
 
-    /// Applies `effect` to each possible state of the job, and returns the outcomes. `effect` returns how many more
-    /// unseen reserves it needs, or `None` if the operation is impossible in that state.
+    /// Applies `effect` to each possible state of the job, and returns the outcomes. `effect`
+    /// returns how many more unseen reserves it needs, or `None` if the operation is impossible in
+    /// that state.
     pub(super) fn map_states(
         &self,
         index: usize,
@@ -421,8 +427,8 @@ impl<'a> Tube<'a> {
         self.map_states_for(index, None, window, |job, _| effect(job))
     }
 
-    /// Like [`Self::map_states`], for an operation of the session `requester`. `effect` also gets the part of `window`
-    /// in which the state is possible.
+    /// Like [`Self::map_states`], for an operation of the session `requester`. `effect` also gets
+    /// the part of `window` in which the state is possible.
     fn map_states_for(
         &self,
         index: usize,
@@ -509,8 +515,9 @@ impl<'a> Tube<'a> {
         Ok(outcomes)
     }
 
-    /// Requires that no ready job sorts before `sort_key` or, if that is `None`, that no job is ready. The jobs in
-    /// `exempt` are ignored. Each other such job must have been taken by an unseen reserve.
+    /// Requires that no ready job sorts before `sort_key` or, if that is `None`, that no job is
+    /// ready. The jobs in `exempt` are ignored. Each other such job must have been taken by an
+    /// unseen reserve.
     pub(super) fn require_none_better(
         &self,
         sort_key: Option<(u32, u64)>,
@@ -571,7 +578,8 @@ pub(super) fn non_empty_or(
     }
 }
 
-/// Returns a 128-bit hash made of two salted 64-bit hashes, so that a collision between states is negligible.
+/// Returns a 128-bit hash made of two salted 64-bit hashes, so that a collision between states is
+/// negligible.
 fn hash_of(value: &impl Hash) -> u128 {
     let half = |salt: u64| {
         let mut hasher = DefaultHasher::new();

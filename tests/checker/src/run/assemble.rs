@@ -231,11 +231,13 @@ impl Run {
 
     /// Sets [`Connection::alive_until`].
     ///
-    /// A session lasts at least until the invocation of its last acknowledged command that went through the log. If its
-    /// whole lifetime was free of faults and the connection was not lost, it lasts until the client closes it.
+    /// A session lasts at least until the invocation of its last acknowledged command that went
+    /// through the log. If its whole lifetime was free of faults and the connection was not lost,
+    /// it lasts until the client closes it.
     ///
-    /// A fault can end the session in one group alone. Until the node notices that and closes the connection, other
-    /// groups still execute its commands. During a fault, a command therefore proves nothing about other groups.
+    /// A fault can end the session in one group alone. Until the node notices that and closes the
+    /// connection, other groups still execute its commands. During a fault, a command therefore
+    /// proves nothing about other groups.
     fn compute_session_lifetimes(&mut self) {
         let lease = self.node_lease();
         for op in &self.ops {

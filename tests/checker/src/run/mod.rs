@@ -13,8 +13,8 @@ use crate::stalls::{GroupStalls, LogStalls};
 
 pub use assemble::HistoryError;
 
-/// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart. The simulation also
-/// records a leadership transfer as number 8.
+/// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart.
+/// The simulation also records a leadership transfer as number 8.
 const DRAIN_FAULTS: [u32; 2] = [8, 43];
 
 /// A complete history, with each request joined to its outcome.
@@ -55,8 +55,8 @@ pub struct Sample {
     pub digest_index: Option<u64>,
 }
 
-/// The last phase of a run, in which the faults are over and all remaining jobs must be processed. See
-/// [`Record::Liveness`](crate::history::Record::Liveness).
+/// The last phase of a run, in which the faults are over and all remaining jobs must be processed.
+/// See [`Record::Liveness`](crate::history::Record::Liveness).
 #[derive(Clone, Debug)]
 #[allow(missing_docs)] // described by the record
 pub struct DrainPhase {
@@ -81,7 +81,8 @@ impl Run {
         self.header.bounds.lease_ms.saturating_mul(1_000_000)
     }
 
-    /// Whether no fault was active in this period, and the cluster had had time to recover from earlier ones.
+    /// Whether no fault was active in this period, and the cluster had had time to recover from
+    /// earlier ones.
     pub fn is_fault_free(&self, from: Nanos, to: Nanos) -> bool {
         is_fault_free(self.faults.iter(), self.node_lease(), from, to)
     }
@@ -109,7 +110,8 @@ impl Run {
         groups.iter().map(end_in).min().unwrap_or(0)
     }
 
-    /// Whether one of `groups` may have ended this session by `to`, so that its reservations are orphaned.
+    /// Whether one of `groups` may have ended this session by `to`, so that its reservations are
+    /// orphaned.
     pub(crate) fn may_be_orphaned(
         &self,
         session: u64,
@@ -120,10 +122,12 @@ impl Run {
         self.earliest_end(session, groups) <= to && !self.is_fault_free(from, to)
     }
 
-    /// Whether the session `taker` may take over a reservation of `holder` in this period (design 7.10).
+    /// Whether the session `taker` may take over a reservation of `holder` in this period
+    /// (design 7.10).
     ///
-    /// If the holder's session is still alive, its node must have been suspended. That takes a fault and, without
-    /// sharding, rules out a takeover by a session of the same node. Two clients of the proxy may be on different nodes.
+    /// If the holder's session is still alive, its node must have been suspended. That takes a
+    /// fault and, without sharding, rules out a takeover by a session of the same node. Two clients
+    /// of the proxy may be on different nodes.
     pub(crate) fn may_take_over(
         &self,
         holder: u64,
@@ -150,12 +154,14 @@ impl Run {
         GroupStalls(stalls.collect())
     }
 
-    /// Whether the checker takes a `TIMED_OUT` reply to this reserve as proof that no job was ready.
+    /// Whether the checker takes a `TIMED_OUT` reply to this reserve as proof that no job was
+    /// ready.
     ///
-    /// It does for a poll (a timeout of zero), and for a reserve across groups, which polls again before it times out.
-    /// Any other reserve counts only with `strict_reserve_timeouts` and in the absence of faults. That is more lenient
-    /// than the cluster, which postpones the timeout of a suspended node's reserve while a job is ready (ADR 0004).
-    /// During a drain the reply proves nothing, because a draining node delivers no jobs.
+    /// It does for a poll (a timeout of zero), and for a reserve across groups, which polls again
+    /// before it times out. Any other reserve counts only with `strict_reserve_timeouts` and in the
+    /// absence of faults. That is more lenient than the cluster, which postpones the timeout of a
+    /// suspended node's reserve while a job is ready (ADR 0004). During a drain the reply proves
+    /// nothing, because a draining node delivers no jobs.
     pub fn timeout_proves_empty(&self, op: &Operation) -> bool {
         if self.is_during_node_drain(op) {
             return false;
@@ -223,7 +229,8 @@ fn is_fault_free<'a>(
     from: Nanos,
     to: Nanos,
 ) -> bool {
-    // After a fault ends, the node lease may still have to expire, and a leader may have to be elected.
+    // After a fault ends, the node lease may still have to expire, and a leader may have to be
+    // elected.
     let recovery_time = lease.saturating_add(5 * SECOND);
     faults.all(|fault| fault.to.saturating_add(recovery_time) < from || fault.from > to)
 }

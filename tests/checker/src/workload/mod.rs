@@ -1,4 +1,5 @@
-//! Generates workloads from a seed. A [`Script`] chooses a client's next step from the replies that it has received.
+//! Generates workloads from a seed. A [`Script`] chooses a client's next step from the replies that
+//! it has received.
 //!
 //! This module does no I/O. The caller provides sockets and clocks, which may be real or simulated.
 
@@ -14,7 +15,8 @@ pub use step::Step;
 
 use probe_client::ProbeClient;
 
-/// The scripts of all beanstalkd clients of a run. The same seed, profile and replies produce the same steps.
+/// The scripts of all beanstalkd clients of a run. The same seed, profile and replies produce the
+/// same steps.
 #[derive(Clone, Debug)]
 pub struct Workload {
     seed: u64,
@@ -36,7 +38,8 @@ impl Workload {
         &self.profile
     }
 
-    /// Returns the script of the client with this number. Probe clients are numbered after the ordinary ones.
+    /// Returns the script of the client with this number. Probe clients are numbered after the
+    /// ordinary ones.
     pub fn script(&self, client: u32) -> Script {
         Script::new(self.seed, &self.profile, client)
     }

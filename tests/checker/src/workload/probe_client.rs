@@ -1,7 +1,8 @@
 //! Probe clients, which each repeat one simple pattern on the [`ProbeTubes`].
 //!
-//! In a busy random workload, workers rarely block, hold jobs only briefly, and rarely have a predictable reply. Probe
-//! clients create those situations, so that the checker can test the guarantees of a sharded cluster.
+//! In a busy random workload, workers rarely block, hold jobs only briefly, and rarely have a
+//! predictable reply. Probe clients create those situations, so that the checker can test the
+//! guarantees of a sharded cluster.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
@@ -9,8 +10,8 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 use super::Step;
 use crate::history::{Body, Call, ProbeTubes, Reply};
 
-/// The timeout of a waiter's reserve. It exceeds the five seconds after which the router polls the groups without a
-/// notification.
+/// The timeout of a waiter's reserve. It exceeds the five seconds after which the router polls the
+/// groups without a notification.
 const RESERVE_TIMEOUT: Seconds = Seconds(6);
 
 /// The TTR of the probe clients' jobs.
@@ -26,8 +27,8 @@ enum Role {
     Producer,
     /// Blocks in a reserve, and deletes the job that it gets.
     Waiter,
-    /// Puts a job into its first tube, then repeatedly reserves and releases it. Its reserves should therefore not time
-    /// out.
+    /// Puts a job into its first tube, then repeatedly reserves and releases it. Its reserves
+    /// should therefore not time out.
     Poller,
     /// Puts and reserves a job, keeps the reservation alive for a while, and then deletes the job.
     SlowWorker,
@@ -158,8 +159,8 @@ impl ProbeClient {
         self.steps_left = steps_left;
         Step::Request(match steps_left % 2 {
             0 => Call::Touch { job },
-            // An acknowledged kick in any group proves to the checker that the session is alive, and so still holds its
-            // job.
+            // An acknowledged kick in any group proves to the checker that the session is alive,
+            // and so still holds its job.
             _ => Call::Kick {
                 tube: self.random_tube(),
                 bound: 1,

@@ -14,7 +14,8 @@ pub struct Profile {
     pub tubes: u32,
     /// The maximum pause between a reply and the client's next request.
     pub think_time_ms: u32,
-    /// The largest priority value of a job. It is small, so that ties are common and IDs affect the order too.
+    /// The largest priority value of a job. It is small, so that ties are common and IDs affect the
+    /// order too.
     pub priority_max: u32,
     /// The maximum delay of a job.
     pub delay_seconds: u32,
@@ -71,8 +72,9 @@ impl Profile {
                 think_time_ms: 8,
                 ..mixed
             }),
-            // Each client waits for its reply. While a node is frozen, a third of them wait for that node, and the
-            // others wait a second for each `stats-tube`; enough must remain to keep the cluster under load.
+            // Each client waits for its reply. While a node is frozen, a third of them wait for
+            // that node, and the others wait a second for each `stats-tube`; enough must remain to
+            // keep the cluster under load.
             "crowded" => Ok(Self {
                 name: name.to_owned(),
                 clients: 42,

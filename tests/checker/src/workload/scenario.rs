@@ -1,7 +1,7 @@
 //! The managed workload: a seeded sequence of scenarios, each with its own queues.
 //!
-//! Short-lived queues keep the checker strict. An unknown outcome or a purge adds uncertainty to one scenario and not
-//! to the rest of the run.
+//! Short-lived queues keep the checker strict. An unknown outcome or a purge adds uncertainty to
+//! one scenario and not to the rest of the run.
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
@@ -10,13 +10,15 @@ use serde::{Deserialize, Serialize};
 pub const QUEUE_PREFIX: &str = "managed-";
 /// The initial processing timeout of every queue, and the TTR of every put, in seconds.
 pub const TIMEOUT_S: u32 = 4;
-/// The processing timeout after [`Operation::Settings`], and of pulls that request their own, in seconds.
+/// The processing timeout after [`Operation::Settings`], and of pulls that request their own, in
+/// seconds.
 pub const LONG_TIMEOUT_S: u32 = 8;
 
 /// The plan for one managed queue, from its creation to its deletion.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Scenario {
-    /// The name of the main queue. A scenario may also create a source queue and a dead-letter queue.
+    /// The name of the main queue. A scenario may also create a source queue and a dead-letter
+    /// queue.
     pub queue: String,
     /// The initial consumers: one to three workers of any kind, or one webhook.
     pub consumers: Vec<Consumer>,
@@ -44,7 +46,8 @@ pub struct Scenario {
     pub no_grace: bool,
     /// An outage of the webhook receiver.
     pub outage: Option<Outage>,
-    /// How many requests the webhook receiver handles at once. It responds to further ones with 429.
+    /// How many requests the webhook receiver handles at once. It responds to further ones
+    /// with 429.
     #[serde(default)]
     pub capacity: Option<u32>,
 }
@@ -96,8 +99,8 @@ pub struct Outage {
     /// The start of the outage, measured from when the receiver was set up.
     pub start_ms: u64,
     pub length_ms: u64,
-    /// The HTTP status of the receiver's responses. With `None`, the receiver refuses connections, and the outage
-    /// starts at once.
+    /// The HTTP status of the receiver's responses. With `None`, the receiver refuses connections,
+    /// and the outage starts at once.
     pub status: Option<u16>,
 }
 
@@ -115,7 +118,8 @@ pub struct Message {
     pub work_ms: u64,
     /// Whether a consumer with a lease extends it and works for longer than [`TIMEOUT_S`].
     pub slow: bool,
-    /// The consumer's actions for the message's first deliveries. Later deliveries are acknowledged.
+    /// The consumer's actions for the message's first deliveries. Later deliveries are
+    /// acknowledged.
     pub script: Vec<Action>,
     /// Whether every delivery of the message fails.
     pub poison: bool,
@@ -156,7 +160,8 @@ pub enum Action {
     Crash,
     /// The webhook receiver responds with 429, 502, 503 or 504 during an outage.
     Unavailable,
-    /// The webhook receiver responds with 429 because it is at its capacity, while other requests succeed.
+    /// The webhook receiver responds with 429 because it is at its capacity, while other requests
+    /// succeed.
     Throttle,
 }
 
@@ -171,8 +176,8 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 }
 
 impl Scenario {
-    /// Generates scenario `number` of the run with this seed. The scenario uses only features that are available at the
-    /// feature level `level`.
+    /// Generates scenario `number` of the run with this seed. The scenario uses only features that
+    /// are available at the feature level `level`.
     pub fn generate(seed: u64, number: u32, groups: usize, level: u32) -> Self {
         use Consumer::{Batch, Beanstalk, Lease, OtherWebhook, Webhook};
         let random = &mut StdRng::seed_from_u64(seed.rotate_left(32) ^ u64::from(number));
@@ -282,8 +287,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the exact body of a message. For [`Route::Put`] and [`Route::Import`] it has surrounding whitespace,
-    /// which a JSON round trip would lose.
+    /// Returns the exact body of a message. For [`Route::Put`] and [`Route::Import`] it has
+    /// surrounding whitespace, which a JSON round trip would lose.
     pub fn body(&self, message: usize) -> String {
         let json = format!(r#"{{"m":{message},"q":"{}"}}"#, self.queue);
         match self.messages.get(message).map(|message| message.route) {
@@ -292,7 +297,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the number of the message that `body` identifies, or `None` if the body is not from this scenario.
+    /// Returns the number of the message that `body` identifies, or `None` if the body is not from
+    /// this scenario.
     pub fn message_of(&self, body: &str) -> Option<usize> {
         let body: serde_json::Value = serde_json::from_str(body).ok()?;
         let number = usize::try_from(body["m"].as_u64()?).ok()?;

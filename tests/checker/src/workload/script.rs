@@ -50,8 +50,8 @@ impl Script {
         }
     }
 
-    /// Returns the next step. `last_reply` is the reply to the previous step, or `None` if that was not a request or
-    /// got no reply.
+    /// Returns the next step. `last_reply` is the reply to the previous step, or `None` if that was
+    /// not a request or got no reply.
     pub fn next(&mut self, last_reply: Option<&Reply>) -> Step {
         if let Some(probe_client) = &mut self.probe_client {
             return probe_client.next(last_reply);
@@ -74,8 +74,8 @@ impl Script {
         Step::Request(call)
     }
 
-    /// Records that the connection was lost. Like a real worker, an ordinary client goes on to settle its jobs on the
-    /// next connection.
+    /// Records that the connection was lost. Like a real worker, an ordinary client goes on to
+    /// settle its jobs on the next connection.
     pub fn on_connection_lost(&mut self) {
         if let Some(probe_client) = &mut self.probe_client {
             probe_client.on_connection_lost();
@@ -221,8 +221,8 @@ impl Script {
         }
     }
 
-    /// Picks a job that may belong to any client: a recently seen one, or an ID near the newest. Returns `None` if the
-    /// client has seen no job yet.
+    /// Picks a job that may belong to any client: a recently seen one, or an ID near the newest.
+    /// Returns `None` if the client has seen no job yet.
     fn pick_job(&mut self) -> Option<JobId> {
         let newest = *self.newest.get(&self.recent_jobs.back()?.group())?;
         if self.with_probability(500) && !self.recent_jobs.is_empty() {

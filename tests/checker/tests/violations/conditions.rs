@@ -1,5 +1,5 @@
-//! Tests the checks of IDs, bodies, cluster time, nodes and the final state, and the handling of inconclusive and
-//! malformed histories.
+//! Tests the checks of IDs, bodies, cluster time, nodes and the final state, and the handling of
+//! inconclusive and malformed histories.
 
 use trellis_checker::{
     HistoryError,
@@ -308,7 +308,8 @@ fn a_finding_lists_only_the_relevant_operations() {
         finding.description,
         "at 0.100000s: job 1 [a] of tube t: it came back after it had been deleted"
     );
-    // The excerpt omits the other job's put and the peek, which are not needed to show the violation.
+    // The excerpt omits the other job's put and the peek, which are not needed to show the
+    // violation.
     assert_eq!(
         finding.excerpt,
         [

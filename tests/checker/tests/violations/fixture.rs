@@ -85,7 +85,8 @@ pub(crate) fn found(job: u64, key: &str) -> Reply {
     }
 }
 
-/// Returns the `stats-job` reply for a job in tube `t` with priority 1, no delay and a TTR of 10 seconds.
+/// Returns the `stats-job` reply for a job in tube `t` with priority 1, no delay and a TTR of 10
+/// seconds.
 pub(crate) fn stats(
     job: u64,
     state: JobState,
@@ -196,7 +197,8 @@ impl Fixture {
         self.abandoned_op(connection, from, from + 10, call)
     }
 
-    /// Adds a request with an unknown outcome, which the client sends at `from` and abandons at `to`.
+    /// Adds a request with an unknown outcome, which the client sends at `from` and abandons at
+    /// `to`.
     pub(crate) fn abandoned_op(
         &mut self,
         connection: u64,
@@ -234,8 +236,8 @@ impl Fixture {
         self
     }
 
-    /// Records that the server closes `connection` at `lost_at`, and that its client opens `next_connection` at
-    /// `reopened_at`.
+    /// Records that the server closes `connection` at `lost_at`, and that its client opens
+    /// `next_connection` at `reopened_at`.
     pub(crate) fn reconnected(
         &mut self,
         connection: u64,

@@ -1,5 +1,5 @@
-//! Tests the checks of a sharded cluster. Group 0 consists of n1 and owns the tube `t`. Group 1 consists of n2 and n3
-//! and owns `u`. Both have owned the tube `moves`.
+//! Tests the checks of a sharded cluster. Group 0 consists of n1 and owns the tube `t`. Group 1
+//! consists of n2 and n3 and owns `u`. Both have owned the tube `moves`.
 
 use trellis_checker::{
     Invariant::*,
@@ -21,8 +21,8 @@ fn two_groups() -> Fixture {
     let mut fixture = Fixture::new();
     let header = fixture.header();
     header.groups = vec![group(&["n1"], "t"), group(&["n2", "n3"], "u")];
-    // Use the setting of tests with real processes, under which the checker ignores the timeout of a blocked reserve
-    // whose tubes are all in one group.
+    // Use the setting of tests with real processes, under which the checker ignores the timeout of
+    // a blocked reserve whose tubes are all in one group.
     header.bounds.strict_reserve_timeouts = false;
     fixture
 }
@@ -110,7 +110,8 @@ fn a_timeout_across_groups_requires_all_tubes_to_be_empty() {
     };
     timed_out(&["t"]).assert_passes();
     timed_out(&["t", "u"]).assert_violates(I17);
-    // Without `strict_reserve_timeouts`, the checker ignores the timeout of a blocked reserve within one group.
+    // Without `strict_reserve_timeouts`, the checker ignores the timeout of a blocked reserve
+    // within one group.
     timed_out(&["u"]).assert_passes();
 }
 
@@ -148,7 +149,8 @@ fn a_lost_job_of_another_group_is_detected() {
     ends_with(&[1]).assert_violates(I1);
 }
 
-/// A client holds a job of group 1, which is delivered again. The client then has one more command acknowledged.
+/// A client holds a job of group 1, which is delivered again. The client then has one more command
+/// acknowledged.
 #[test]
 fn a_fault_can_end_a_session_in_one_group_before_the_others() {
     let redelivered = |tube: &str, new_job: u64| {

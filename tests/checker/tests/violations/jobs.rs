@@ -1,5 +1,5 @@
-//! Tests the checks on a single job: loss, reappearance, double reservations, wrong timers, changes by a former holder,
-//! stale reads and wrong counters.
+//! Tests the checks on a single job: loss, reappearance, double reservations, wrong timers, changes
+//! by a former holder, stale reads and wrong counters.
 
 use trellis_checker::{
     Invariant::*,
@@ -279,7 +279,8 @@ fn a_wrong_job_counter_is_detected() {
     };
     counted(2).assert_violates(I10);
     counted(1).assert_passes();
-    // A reserve with an unknown outcome explains the extra count: it may have held the job until its session ended.
+    // A reserve with an unknown outcome explains the extra count: it may have held the job until
+    // its session ended.
     let mut fixture = Fixture::new();
     fixture
         .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))

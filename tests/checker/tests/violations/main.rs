@@ -1,5 +1,5 @@
-//! Tests the checker with short histories. They violate each invariant, and most come with a similar history that must
-//! pass.
+//! Tests the checker with short histories. They violate each invariant, and most come with a
+//! similar history that must pass.
 
 mod conditions;
 mod fixture;

@@ -1,4 +1,5 @@
-//! Tests the checks of managed queues. Each invariant is violated, usually next to a similar history that must pass.
+//! Tests the checks of managed queues. Each invariant is violated, usually next to a similar
+//! history that must pass.
 
 use trellis_checker::{
     Invariant::{self, M1, M2, M3, M4, M5, M6, M7, M8, M9, M10},
@@ -13,8 +14,8 @@ use trellis_checker::{
     },
 };
 
-/// Builds the history of one scenario. Each method that adds events returns an extended copy, so a test can branch from
-/// a common prefix.
+/// Builds the history of one scenario. Each method that adds events returns an extended copy, so a
+/// test can branch from a common prefix.
 #[derive(Clone)]
 struct ManagedFixture {
     scenario: Scenario,
@@ -24,7 +25,8 @@ struct ManagedFixture {
     deliveries: usize,
 }
 
-/// Returns a scenario with two messages of one key, of which the first has been sent. `change` adjusts its settings.
+/// Returns a scenario with two messages of one key, of which the first has been sent. `change`
+/// adjusts its settings.
 fn history(change: impl FnOnce(&mut Scenario)) -> ManagedFixture {
     let mut scenario = Scenario {
         queue: "q".to_owned(),
@@ -95,8 +97,8 @@ impl ManagedFixture {
         }
     }
 
-    /// Delivers `message` and performs `action`. The cluster confirms the action unless it is a timeout, a crash or a
-    /// webhook's refusal.
+    /// Delivers `message` and performs `action`. The cluster confirms the action unless it is a
+    /// timeout, a crash or a webhook's refusal.
     fn work(&self, message: usize, action: Action) -> Self {
         let delivery = self.deliveries;
         let handled = self

@@ -44,8 +44,9 @@ impl Activity {
     }
 }
 
-/// Asserts that a timer that is still pending at 3,200 ms violates `invariant` unless the log was stalled until then.
-/// `setup` starts the timer, and `observe` returns a request and a reply that show it as pending.
+/// Asserts that a timer that is still pending at 3,200 ms violates `invariant` unless the log was
+/// stalled until then. `setup` starts the timer, and `observe` returns a request and a reply that
+/// show it as pending.
 fn assert_only_a_stall_excuses(
     setup: impl Fn(&mut Fixture),
     observe: impl Fn() -> (Call, Reply),

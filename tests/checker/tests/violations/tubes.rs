@@ -49,7 +49,8 @@ fn delivery_out_of_id_order_is_detected() {
 
 #[test]
 fn a_priority_inversion_among_delayed_jobs_is_detected() {
-    // Only the linearizability search detects this, because no reply shows when either job became ready.
+    // Only the linearizability search detects this, because no reply shows when either job became
+    // ready.
     let reserved_in_order = |first: (u64, &str), second: (u64, &str)| {
         let mut fixture = Fixture::new();
         fixture
@@ -219,8 +220,8 @@ fn wrong_tube_counters_are_detected() {
     counted(1, 1).assert_passes();
 }
 
-/// During a fault, a job may be reserved for a blocked client that never receives it. The reservation is then revoked,
-/// and the job goes to another client.
+/// During a fault, a job may be reserved for a blocked client that never receives it. The
+/// reservation is then revoked, and the job goes to another client.
 #[test]
 fn an_unseen_reservation_requires_a_fault() {
     let waiting = |has_fault: bool| {

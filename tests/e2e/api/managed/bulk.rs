@@ -86,8 +86,8 @@ fn discarded_messages_are_logged_with_queue_and_reason() {
 fn selecting_messages_while_they_are_deleted_leaves_the_node_running() {
     let cluster = start_node();
     let queue = Queue::create(&cluster, "busy", json!({}));
-    // Many delayed messages make a selection slow. While it counts them, the ready message in its sample is
-    // acknowledged, and the store drops that body.
+    // Many delayed messages make a selection slow. While it counts them, the ready message in its
+    // sample is acknowledged, and the store drops that body.
     let delayed = json!({"messages": vec![json!({"body": 0, "delay_s": 3_600}); 100]});
     for _ in 0..1_000 {
         queue.expect_ok("POST", "/messages", delayed.clone());

@@ -8,8 +8,8 @@ use tungstenite::Message;
 
 use super::*;
 
-/// Takes a message through node 1, with the protocol that the queue's name indicates. Dropping the result closes the
-/// worker's connection, if it has one.
+/// Takes a message through node 1, with the protocol that the queue's name indicates. Dropping the
+/// result closes the worker's connection, if it has one.
 fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
     match name {
         "beanstalk" => {
@@ -52,8 +52,8 @@ fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
         .map(|name| Queue::create(&cluster, name, json!({"max_retries": 0})));
     for queue in queues {
         queue.send(0..1);
-        // Retry, because a stall of the test machine counts as a cluster fault, and the message is then redelivered
-        // without a failure.
+        // Retry, because a stall of the test machine counts as a cluster fault, and the message is
+        // then redelivered without a failure.
         wait_until("a counted failure", || {
             drop(take(&cluster, queue.name));
             queue.wait_for_stat("/queue/in_flight", 0);
@@ -69,7 +69,8 @@ fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
         queue.wait_for_stat("/queue/in_flight", 0);
         assert_eq!(queue.stat("/queue/ready"), 1, "{}", queue.name);
     }
-    // Group 1 stays down. That must not excuse later timeouts, because no worker is connected through it.
+    // Group 1 stays down. That must not excuse later timeouts, because no worker is connected
+    // through it.
     wait_until("a counted timeout during the outage", || {
         let options = json!({"timeout_s": 2, "wait_s": 20});
         user(&cluster, 0).expect_ok("POST", "/queues/lease/pull", options);

@@ -35,7 +35,8 @@ fn a_binlog_is_imported_without_being_modified() {
     assert_same(&before, &read_inventory(old.address()));
 }
 
-/// Every job that was acknowledged before the kill must be imported. There may be one more, whose reply was lost.
+/// Every job that was acknowledged before the kill must be imported. There may be one more, whose
+/// reply was lost.
 #[test]
 fn the_binlog_of_a_beanstalkd_killed_while_writing_is_imported_without_loss() {
     let mut old = beanstalkd(&["-b", "-s", "50000"]);

@@ -1,4 +1,5 @@
-//! Kills the importer and both servers repeatedly during a live import, while clients use both servers.
+//! Kills the importer and both servers repeatedly during a live import, while clients use both
+//! servers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,8 @@ const IN_FLIGHT_MAX: usize = 64;
 /// The results that the clients observed. Jobs are identified by their bodies.
 #[derive(Default)]
 struct Ledger {
-    /// The acknowledged puts, each with the ID that the old server assigned, or `None` if it went to the new server.
+    /// The acknowledged puts, each with the ID that the old server assigned, or `None` if it went
+    /// to the new server.
     puts: BTreeMap<String, Option<JobId>>,
     /// The number of acknowledged deletes of each job.
     deletes: BTreeMap<String, u32>,
@@ -49,7 +51,8 @@ impl Clients {
         update(&mut self.ledger.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Puts up to one job per millisecond: into the old server until `has_switched` is set, and then into the new one.
+    /// Puts up to one job per millisecond: into the old server until `has_switched` is set, and
+    /// then into the new one.
     fn produce(&self, name: &str, old: SocketAddr, new: SocketAddr) {
         let (mut client, mut was_new) = (None, false);
         for number in 0.. {
@@ -107,7 +110,8 @@ impl Clients {
     }
 }
 
-/// Puts the jobs that the old server has when the import starts. A quarter are delayed, and a quarter are buried.
+/// Puts the jobs that the old server has when the import starts. A quarter are delayed, and a
+/// quarter are buried.
 fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
     let mut client = Client::connect(address).expect("the server is listening");
     for number in 0..jobs {
@@ -135,7 +139,8 @@ fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
     }
 }
 
-/// Kicks buried or delayed jobs, so that workers can finish them. Returns an error if the server still has jobs.
+/// Kicks buried or delayed jobs, so that workers can finish them. Returns an error if the server
+/// still has jobs.
 fn check_empty(address: SocketAddr) -> Result<(), String> {
     let kick = Client::connect(address)
         .and_then(|mut client| client.request(&Request::Kick { bound: 10_000 }));
@@ -152,7 +157,8 @@ fn check_empty(address: SocketAddr) -> Result<(), String> {
     }
 }
 
-/// Every acknowledged job must be processed, and the import's report must list each one that was processed twice.
+/// Every acknowledged job must be processed, and the import's report must list each one that was
+/// processed twice.
 #[test]
 fn crashes_during_an_import_lose_no_job_and_duplicates_are_reported() {
     let requested_seed = env::var("TRELLIS_SEED").ok();

@@ -1,4 +1,5 @@
-//! Fills a server with sample jobs, and compares the jobs that two servers hold, regardless of their IDs.
+//! Fills a server with sample jobs, and compares the jobs that two servers hold, regardless of
+//! their IDs.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
@@ -28,7 +29,8 @@ pub(crate) fn tube(name: &str) -> TubeName {
     TubeName::parse(name.as_bytes()).expect("a name")
 }
 
-/// Puts ready, delayed and buried jobs into three tubes. All delays exceed an hour, so none expires during a test.
+/// Puts ready, delayed and buried jobs into three tubes. All delays exceed an hour, so none expires
+/// during a test.
 pub(crate) fn fill(address: SocketAddr, jobs: u32) {
     let mut client = Client::connect(address).expect("the server is listening");
     for number in 0..jobs {
@@ -98,7 +100,8 @@ pub(crate) fn read_inventory(address: SocketAddr) -> Inventory {
     inventory
 }
 
-/// Asserts that both inventories have the same jobs, allowing for the time that has passed between them.
+/// Asserts that both inventories have the same jobs, allowing for the time that has passed between
+/// them.
 pub(crate) fn assert_same(before: &Inventory, after: &Inventory) {
     let bodies = |inventory: &Inventory| inventory.keys().cloned().collect::<Vec<_>>();
     assert_eq!(bodies(before), bodies(after));

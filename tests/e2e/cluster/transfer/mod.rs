@@ -1,5 +1,5 @@
-//! Transfers jobs between Debian's beanstalkd and Trellis, in both directions, with `trellis import` and `trellis
-//! export`.
+//! Transfers jobs between Debian's beanstalkd and Trellis, in both directions, with
+//! `trellis import` and `trellis export`.
 
 mod binlog;
 mod crashes;

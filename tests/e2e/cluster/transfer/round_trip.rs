@@ -1,5 +1,5 @@
-//! Offline conversion between binlogs and backups, which preserves job IDs, ages and counters. Also covers salvaging a
-//! damaged backup.
+//! Offline conversion between binlogs and backups, which preserves job IDs, ages and counters. Also
+//! covers salvaging a damaged backup.
 
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::Path};
 
@@ -56,8 +56,8 @@ fn assert_same(before: &JobStats, after: &JobStats) {
     }
 }
 
-/// Kicks or releases every ninth job, so that some have nonzero counters. The releases have a delay, because beanstalkd
-/// does not write a release without one to its binlog.
+/// Kicks or releases every ninth job, so that some have nonzero counters. The releases have a
+/// delay, because beanstalkd does not write a release without one to its binlog.
 fn release_and_kick_some(address: SocketAddr, jobs: u32) {
     let mut client = Client::connect(address).expect("the server is listening");
     for job in (1..=u64::from(jobs)).filter(|id| id % 9 == 4).map(JobId) {
@@ -101,8 +101,8 @@ fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Converts a binlog to a cluster and back. IDs, ages, counters and delays must be preserved. It uses 300 jobs, times
-/// `TRELLIS_ROUNDS`.
+/// Converts a binlog to a cluster and back. IDs, ages, counters and delays must be preserved. It
+/// uses 300 jobs, times `TRELLIS_ROUNDS`.
 #[test]
 fn a_binlog_survives_a_round_trip_through_a_cluster() {
     let jobs = 300 * rounds(1) as u32;
@@ -216,7 +216,8 @@ fn the_intact_part_of_a_damaged_backup_can_be_salvaged() {
     assert!((200..600).contains(&imported_count), "{imported_count}");
 }
 
-/// When it loads a binlog, beanstalkd drops a job that exceeds its `-z` limit, and the records after it.
+/// When it loads a binlog, beanstalkd drops a job that exceeds its `-z` limit, and the records
+/// after it.
 #[test]
 fn the_command_that_export_prints_lets_beanstalkd_load_the_largest_bodies() {
     for body_size in [65_534, 65_535, 100_000] {

@@ -1,5 +1,5 @@
-//! HAProxy with the beanstalkd sections of `deploy/compose/haproxy.cfg`. Only the addresses, name resolution and the
-//! `global` section are changed.
+//! HAProxy with the beanstalkd sections of `deploy/compose/haproxy.cfg`. Only the addresses, name
+//! resolution and the `global` section are changed.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! Real workers and producers behind the shipped HAProxy configuration or `trellis proxy`, during maintenance and
-//! node failures.
+//! Real workers and producers behind the shipped HAProxy configuration or `trellis proxy`, during
+//! maintenance and node failures.
 
 mod balancer;
 mod pauses;
@@ -29,8 +29,8 @@ use self::{
 /// How long the workers may take to finish all jobs after the producers have stopped.
 const FINISH_MAX: Duration = Duration::from_secs(45);
 
-/// A job that is put later than this after a failure cannot have been on its way to a worker of the failed node: the
-/// delivery lease (750 ms) and the suspension (1.5 s) have passed.
+/// A job that is put later than this after a failure cannot have been on its way to a worker of the
+/// failed node: the delivery lease (750 ms) and the suspension (1.5 s) have passed.
 const IN_TRANSIT_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +44,8 @@ enum Event {
 /// How long a node stays frozen or cut off. This exceeds the node lease.
 const OUTAGE: Duration = Duration::from_secs(20);
 
-/// Causes `event`, and waits until the cluster has recovered. Returns the counts as of [`IN_TRANSIT_TIME_MAX`] after a
-/// failure.
+/// Causes `event`, and waits until the cluster has recovered. Returns the counts as of
+/// [`IN_TRANSIT_TIME_MAX`] after a failure.
 fn cause(event: Event, nodes: &mut Nodes, programs: &Programs) -> Report {
     let leader = nodes.leader();
     let follower = (leader + 1) % 3;
@@ -111,7 +111,8 @@ fn finish(programs: &Programs, address: SocketAddr, workers: usize, title: &str)
     report
 }
 
-/// Runs all applications through a proxy for `nodes` during `disturb`, and asserts that they notice only a pause.
+/// Runs all applications through a proxy for `nodes` during `disturb`, and asserts that they notice
+/// only a pause.
 fn check_with_proxy(
     title: &str,
     nodes: [SocketAddr; 3],
@@ -144,8 +145,8 @@ fn check_event_with_proxy(event: Event, load: (usize, u64)) {
     });
 }
 
-/// Runs all applications behind HAProxy through `event`, and asserts that no job is lost or stuck. Repeated and failed
-/// jobs are allowed only where the event explains them.
+/// Runs all applications behind HAProxy through `event`, and asserts that no job is lost or stuck.
+/// Repeated and failed jobs are allowed only where the event explains them.
 fn check(event: Event, workers: usize, job_seconds: u64) {
     let mut nodes = Nodes::start(3);
     let balancer = Balancer::start(&nodes);

@@ -1,4 +1,5 @@
-//! Runs the workers and producers of `tests/clients`, and restarts workers that exit, as a supervisor would.
+//! Runs the workers and producers of `tests/clients`, and restarts workers that exit, as a
+//! supervisor would.
 
 use std::{
     fs::{self, File},
@@ -73,7 +74,8 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    /// Starts `workers` workers, a long-lived producer and a connect-per-request producer for each application.
+    /// Starts `workers` workers, a long-lived producer and a connect-per-request producer for each
+    /// application.
     pub(super) fn start(address: SocketAddr, workers: usize, job_seconds: u64) -> Self {
         let mut programs = Self {
             directory: temporary_dir().expect("a directory"),

@@ -21,7 +21,8 @@ pub(super) struct Counts {
 }
 
 impl Report {
-    /// Returns whether no job was lost, repeated or failed, no worker has exited, and no put has failed.
+    /// Returns whether no job was lost, repeated or failed, no worker has exited, and no put has
+    /// failed.
     pub(super) fn is_flawless(&self) -> bool {
         self.0
             .values()

@@ -13,7 +13,8 @@ use super::{
     shell::{Process, Shell},
 };
 
-/// The webhook URL in the guides. Replacing it with a loopback URL is the only change made to an example.
+/// The webhook URL in the guides. Replacing it with a loopback URL is the only change made to an
+/// example.
 const EXAMPLE_URL: &str = "https://example.com/in";
 
 #[test]

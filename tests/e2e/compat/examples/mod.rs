@@ -1,6 +1,8 @@
-//! Runs the code blocks of the README, the guides and the recipes, and compares the output that they show.
+//! Runs the code blocks of the README, the guides and the recipes, and compares the output that
+//! they show.
 //!
-//! The examples use the default ports, so each test re-executes itself in a network namespace that has only loopback.
+//! The examples use the default ports, so each test re-executes itself in a network namespace that
+//! has only loopback.
 
 mod guides;
 mod page;
@@ -14,14 +16,15 @@ use trellis_testkit::{process::temporary_dir, repository_path};
 
 use self::shell::Shell;
 
-/// Set for the re-executed test: its working directory, which the parent removes once all processes have exited.
+/// Set for the re-executed test: its working directory, which the parent removes once all processes
+/// have exited.
 const DIRECTORY: &str = "TRELLIS_EXAMPLES_DIR";
 
 /// The PID namespace ensures that no example outlives the test.
 const UNSHARE_FLAGS: [&str; 4] = ["--net", "--pid", "--fork", "--kill-child"];
 
-/// Runs `body` in new namespaces. `test` is the calling test's path below this module. `prepare` runs first, while the
-/// network is still available.
+/// Runs `body` in new namespaces. `test` is the calling test's path below this module. `prepare`
+/// runs first, while the network is still available.
 fn in_namespace(test: &str, prepare: impl FnOnce(), body: impl FnOnce(&Shell)) {
     if let Some(directory) = env::var_os(DIRECTORY) {
         let shell = Shell::new(directory.into());

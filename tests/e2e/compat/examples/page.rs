@@ -70,7 +70,8 @@ impl Page {
         assert_eq!(normalize(&printed), normalize(&self.output()), "{script}");
     }
 
-    /// Repeats the next block, which must change nothing, until its output is that of the block after it.
+    /// Repeats the next block, which must change nothing, until its output is that of the block
+    /// after it.
     #[track_caller]
     pub(super) fn poll(&mut self, shell: &Shell, expected: &str) {
         let script = format!("exec 2>&1\n{}", self.next(expected));
@@ -100,7 +101,8 @@ impl Page {
     }
 }
 
-/// Masks what differs between runs: timestamps, measured durations, and the column widths that follow from them.
+/// Masks what differs between runs: timestamps, measured durations, and the column widths that
+/// follow from them.
 fn normalize(output: &str) -> String {
     let mut text = String::new();
     for line in output.lines() {

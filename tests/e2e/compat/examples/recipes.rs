@@ -204,14 +204,15 @@ fn start_balancer(shell: &Shell) -> Process {
     balancer
 }
 
-/// Puts a program on the shell's path. A symbolic link would make Python ignore its virtual environment.
+/// Puts a program on the shell's path. A symbolic link would make Python ignore its virtual
+/// environment.
 fn link_program(shell: &Shell, name: &str, path: &str) {
     shell.write(name, &format!("#!/bin/sh\nexec \"{path}\" \"$@\"\n"));
     shell.run(&format!("chmod +x {name}"));
 }
 
-/// Runs the page's last example, a worker, through the failure of each node and of one message. `producer` is a command
-/// that takes an address.
+/// Runs the page's last example, a worker, through the failure of each node and of one message.
+/// `producer` is a command that takes an address.
 fn run_worker(shell: &Shell, page: Page, expected: &str, producer: &str) {
     let _worker = run_through_crashes(shell, page, expected, producer);
     assert_dead_letter(shell, producer);

@@ -20,10 +20,12 @@ const PROFILE: &str = r#". "$TESTS/scripts/cache.sh"
 export PATH="$PWD:$PATH" CURL_HOME="$PWD" no_proxy=127.0.0.1
 . ./variables"#;
 
-/// Saves only lowercase names and those that examples export, because some of Bash's own variables are read-only.
+/// Saves only lowercase names and those that examples export, because some of Bash's own variables
+/// are read-only.
 const SAVE_VARIABLES: &str = "declare -p $(compgen -v | grep -E '^([[:lower:]]|TRELLIS_API$|BEANSTALKD_|MESSENGER_)') >variables";
 
-/// The reader's terminal: a working directory with `trellis` on the path, and variables that persist between blocks.
+/// The reader's terminal: a working directory with `trellis` on the path, and variables that
+/// persist between blocks.
 pub(super) struct Shell {
     directory: PathBuf,
 }

@@ -1,4 +1,5 @@
-//! The archives from release 0.2.0 on, which also have SQS queues and message history. See `tests/folders/level-3.sh`.
+//! The archives from release 0.2.0 on, which also have SQS queues and message history. See
+//! `tests/folders/level-3.sh`.
 
 use std::process::Command;
 
@@ -27,7 +28,8 @@ impl ReleaseFixture {
         self.sqs_with(&["--fail-with-body"], action, request)
     }
 
-    /// Asserts that attributes, tags and move tasks equal those that were recorded from the old release.
+    /// Asserts that attributes, tags and move tasks equal those that were recorded from the old
+    /// release.
     fn assert_sqs_intact(&self) {
         let recorded: Vec<Value> =
             serde_json::from_str(&self.file("level-3/sqs.json")).expect("JSON");
@@ -39,7 +41,8 @@ impl ReleaseFixture {
         }
     }
 
-    /// Asserts that the access key, message attributes and the order of a message group still take effect.
+    /// Asserts that the access key, message attributes and the order of a message group still take
+    /// effect.
     fn assert_sqs_usable(&self) {
         let receive = |queue| json!({ "QueueUrl": url(queue), "MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"] });
         let key = self.file("level-3/access-key");

@@ -14,7 +14,8 @@ use trellis_wire::beanstalk::{Reply, Request};
 use super::{ReleaseFixture, level_3};
 
 impl ReleaseFixture {
-    /// Returns the job that the old release gave to `client`, and asserts that it is still reserved.
+    /// Returns the job that the old release gave to `client`, and asserts that it is still
+    /// reserved.
     fn reserved_job(&self, client: &str) -> JobId {
         let replies = self.file(&format!("level-4/{client}"));
         let job = replies

@@ -60,8 +60,8 @@ impl ReleaseFixture {
             ("TRELLIS_API_LISTEN", &*api.to_string()),
             ("TRELLIS_PUSH_ALLOW", "127.0.0.0/8"),
             ("TRELLIS_API_AUTH", "remote"),
-            // Limit how far cluster time advances at startup, so that delays have not expired, however old the archive
-            // is.
+            // Limit how far cluster time advances at startup, so that delays have not expired,
+            // however old the archive is.
             ("TRELLIS_DOWNTIME_MAX_HOURS", "1"),
         ];
         nodes.launch(0).variables = variables
@@ -75,7 +75,8 @@ impl ReleaseFixture {
         }
     }
 
-    /// Runs `trellis` in the archive's directory, asserts that it succeeds, and returns its standard error.
+    /// Runs `trellis` in the archive's directory, asserts that it succeeds, and returns its
+    /// standard error.
     fn run(&self, line: &str) -> String {
         let launch = &self.nodes.nodes[0].launch;
         let output = clean_command(&launch.binary)
@@ -105,7 +106,8 @@ impl ReleaseFixture {
         pulled["messages"].as_array().expect("messages").clone()
     }
 
-    /// Repeats the requests that are recorded in `file` and compares the responses. Returns the number of requests.
+    /// Repeats the requests that are recorded in `file` and compares the responses. Returns the
+    /// number of requests.
     fn assert_responses(&self, file: &str) -> usize {
         let expected: Map<String, Value> = serde_json::from_str(&self.file(file)).expect("JSON");
         for (path, response) in &expected {
@@ -114,7 +116,8 @@ impl ReleaseFixture {
         expected.len()
     }
 
-    /// Finishes the upgrade, then kills and restarts the node. The data must be intact before and after the restart.
+    /// Finishes the upgrade, then kills and restarts the node. The data must be intact before and
+    /// after the restart.
     fn finish_upgrade(&mut self) {
         let admin = self.nodes.admin_address(0);
         self.run(&format!("upgrade finish --addr {admin}"));
@@ -125,7 +128,8 @@ impl ReleaseFixture {
         self.assert_intact();
     }
 
-    /// Starts the node from the backup. Deliveries that were in flight during the backup must not count as failures.
+    /// Starts the node from the backup. Deliveries that were in flight during the backup must not
+    /// count as failures.
     fn restore(&mut self) {
         fs::remove_dir_all(self.nodes.data_dir(0)).expect("the directory");
         self.run("backup verify backup.trellis");
@@ -152,7 +156,8 @@ impl ReleaseFixture {
         }
     }
 
-    /// Tokens, deduplication, ordered keys, dead-letter origins and webhook secrets still take effect.
+    /// Tokens, deduplication, ordered keys, dead-letter origins and webhook secrets still take
+    /// effect.
     fn assert_usable(&self) {
         let bearer = format!("Bearer {}", self.file("token"));
         let status = |path| {
@@ -209,7 +214,8 @@ impl ReleaseFixture {
     }
 }
 
-/// Asserts that `found` equals `expected`, ignoring volatile fields and fields that only `found` has.
+/// Asserts that `found` equals `expected`, ignoring volatile fields and fields that only `found`
+/// has.
 fn assert_includes(found: &Value, expected: &Value, location: &str) {
     match (found, expected) {
         (Value::Object(_), Value::Object(fields)) => {
@@ -270,15 +276,16 @@ fn the_backup_is_restored_intact_and_costs_no_attempt() {
     fixture.assert_usable();
 }
 
-/// Below feature level 3, the node closes a queue while it empties it. If the deletion does not finish, the node must
-/// reopen the queue.
+/// Below feature level 3, the node closes a queue while it empties it. If the deletion does not
+/// finish, the node must reopen the queue.
 #[test]
 fn an_unfinished_deletion_at_level_2_leaves_the_queue_open() {
     let mut fixture = ReleaseFixture::unpack(Release::V0_1);
     fixture.nodes.start_all();
     let client = fixture.api;
     client.expect_ok("PUT", "/queues/q", json!({}));
-    // At this level a request deletes at most 10,000 messages, so two requests cannot empty this queue.
+    // At this level a request deletes at most 10,000 messages, so two requests cannot empty this
+    // queue.
     let batch: Vec<_> = (0..100).map(|_| json!({"body": 1})).collect();
     for _ in 0..207 {
         client.expect_ok("POST", "/queues/q/messages", json!({ "messages": batch }));

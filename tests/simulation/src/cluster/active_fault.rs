@@ -11,7 +11,8 @@ pub(super) struct ActiveFault {
     /// The indexes of the affected hosts.
     pub(super) hosts: Vec<usize>,
     pub(super) undo: Undo,
-    /// The network's count of blocked packets when the fault started. A cut took effect if the count has risen since.
+    /// The network's count of blocked packets when the fault started. A cut took effect if the
+    /// count has risen since.
     pub(super) blocked_packets_at_start: u64,
 }
 

@@ -94,8 +94,8 @@ impl Environment for ClientHost {
             + Duration::from_millis(WALL_START_MS.unsigned_abs() + self.net.now())
     }
 
-    /// Returns the simulated time. Calls within the same millisecond are one nanosecond apart, so the history preserves
-    /// their order.
+    /// Returns the simulated time. Calls within the same millisecond are one nanosecond apart, so
+    /// the history preserves their order.
     fn now(&self) -> Nanos {
         let now = SECOND + self.net.now() * 1_000_000;
         let now = now.max(LAST_TIMESTAMP.get() + 1);

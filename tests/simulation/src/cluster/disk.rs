@@ -13,15 +13,16 @@ use trellis_consensus::testing::MemoryLog;
 /// The reported size of the volume.
 const TOTAL_BYTES: u64 = 1 << 40;
 
-/// The reported size of a log entry while snapshots are frequent. About 256 such entries reach the threshold for a
-/// snapshot.
+/// The reported size of a log entry while snapshots are frequent. About 256 such entries reach the
+/// threshold for a snapshot.
 const LARGE_ENTRY_BYTES: u64 = 1024 * 1024;
 
-/// While snapshots are frequent, the number of recent entries that a purge keeps for lagging members.
+/// While snapshots are frequent, the number of recent entries that a purge keeps for lagging
+/// members.
 const ENTRIES_KEPT: u64 = 20;
 
-/// Reports the free space and the size of the log. An entry normally counts as one byte, but can be made to count as
-/// large so that snapshots and purges are frequent.
+/// Reports the free space and the size of the log. An entry normally counts as one byte, but can be
+/// made to count as large so that snapshots and purges are frequent.
 pub(super) struct SimDisk {
     log: MemoryLog,
     free_bytes: AtomicU64,

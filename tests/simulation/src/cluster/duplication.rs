@@ -1,7 +1,7 @@
 //! Delivers some Raft messages a second time, up to three seconds late.
 //!
-//! A duplicate can arrive after newer messages, in a later term, or at a process that has restarted. TCP does not
-//! duplicate messages, but retries after broken connections do.
+//! A duplicate can arrive after newer messages, in a later term, or at a process that has
+//! restarted. TCP does not duplicate messages, but retries after broken connections do.
 
 use std::{cell::RefCell, sync::Arc, time::Duration};
 

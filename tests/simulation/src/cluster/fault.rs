@@ -17,7 +17,8 @@ pub(super) enum Fault {
     Freeze,
     /// A host is cut off from the initial members in both directions. Clients still reach it.
     Isolate,
-    /// The links between a host and one or all of the other initial members are cut in one direction.
+    /// The links between a host and one or all of the other initial members are cut in one
+    /// direction.
     OneWay,
     /// Two hosts are cut off from each other, while the others reach both.
     Bridge,
@@ -37,7 +38,8 @@ pub(super) enum Fault {
     LowMemory,
     /// A host's wall clock jumps forward.
     WallStep,
-    /// The initial members take frequent snapshots and keep little of the log, so a lagging node needs a snapshot.
+    /// The initial members take frequent snapshots and keep little of the log, so a lagging node
+    /// needs a snapshot.
     FrequentSnapshots,
     /// A node is asked to transfer leadership.
     TransferLeader,
@@ -49,16 +51,18 @@ pub(super) enum Fault {
     AddNode,
     /// The extra node is removed from the cluster, after which its process may stop.
     RemoveNode,
-    /// A node restarts from an older copy of its disk. If it detects this and stops, it returns with an empty disk.
+    /// A node restarts from an older copy of its disk. If it detects this and stops, it returns
+    /// with an empty disk.
     StaleDisk,
-    /// A copy of a node's disk is started on another host, while the original is running, frozen or just killed. The
-    /// duplicate must not serve clients, and no other node may stop.
+    /// A copy of a node's disk is started on another host, while the original is running, frozen or
+    /// just killed. The duplicate must not serve clients, and no other node may stop.
     CopiedDisk,
     /// All disks are lost, and a new cluster is restored from a backup taken at that moment.
     Restore,
 }
 
-/// Each fault with its relative weight, its number in `docs/internals/fault-report.md`, and its name.
+/// Each fault with its relative weight, its number in `docs/internals/fault-report.md`, and its
+/// name.
 const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::Kill, 10, 1, "kill"),
     (Fault::KillTwo, 2, 5, "kill two"),
@@ -77,8 +81,8 @@ const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::LowMemory, 4, 58, "low memory"),
     (Fault::WallStep, 4, 23, "wall clock step"),
     (Fault::FrequentSnapshots, 7, 45, "snapshots"),
-    // The report lists leadership transfers under the drain, which starts with one. `Drain` also restarts the node, so
-    // it counts as a rolling restart.
+    // The report lists leadership transfers under the drain, which starts with one. `Drain` also
+    // restarts the node, so it counts as a rolling restart.
     (Fault::TransferLeader, 4, 8, "transfer"),
     (Fault::Drain, 4, 43, "drain and restart"),
     (Fault::Wipe, 4, 42, "wipe"),

@@ -58,8 +58,8 @@ impl DataDir {
         }
     }
 
-    /// Returns the directory that a restart after a crash would find. Only the first `kept_appends` unsynced appends
-    /// survive.
+    /// Returns the directory that a restart after a crash would find. Only the first `kept_appends`
+    /// unsynced appends survive.
     pub(super) fn after_crash(&self, kept_appends: usize) -> Self {
         let log = self.log.crash_keeping(kept_appends);
         Self {
@@ -83,8 +83,8 @@ impl DataDir {
         }
     }
 
-    /// Gives this directory its own copy of the identity record. [`Self::after_crash`] shares the record, so later
-    /// writes to the original would show in it.
+    /// Gives this directory its own copy of the identity record. [`Self::after_crash`] shares the
+    /// record, so later writes to the original would show in it.
     pub(super) fn detach_identity(mut self) -> Self {
         self.identity = Arc::new(self.identity.copy());
         self
@@ -103,7 +103,8 @@ pub(super) struct Host {
     pub(super) node_lease: Duration,
     /// The job limit of the next process. A real node derives it from its memory.
     pub(super) jobs_max: u64,
-    /// How much faster the monotonic clock runs than simulated time, in parts per million. It may be negative.
+    /// How much faster the monotonic clock runs than simulated time, in parts per million. It may
+    /// be negative.
     pub(super) drift_ppm: i64,
     /// How far the wall clock is ahead of simulated time. It may be negative.
     pub(super) wall_offset_ms: Arc<AtomicI64>,
@@ -131,8 +132,8 @@ thread_local! {
     static FAIL_STOPS: RefCell<Vec<(HostId, String)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Replaces the process exit that follows a fatal error, such as a failed sync. The hook mutes the host at once, so
-/// that nothing more is sent before the world kills the process.
+/// Replaces the process exit that follows a fatal error, such as a failed sync. The hook mutes the
+/// host at once, so that nothing more is sent before the world kills the process.
 pub(super) fn install_fail_stop_hook(net: &Net) {
     let net = net.clone();
     trellis_consensus::set_fail_stop_hook(move |reason| {
@@ -219,7 +220,8 @@ impl Host {
         }
     }
 
-    /// Runs the process up to the simulated time `now`, adjusted for its clock drift. Does nothing while it is frozen.
+    /// Runs the process up to the simulated time `now`, adjusted for its clock drift. Does nothing
+    /// while it is frozen.
     pub(super) fn step(&mut self, now: u64) {
         if self.frozen {
             return;
@@ -262,8 +264,8 @@ impl Host {
         }
     }
 
-    /// Kills the process. Of its unsynced log appends, only the first `kept_appends` survive. If the host stays
-    /// powered, its kernel resets the open connections.
+    /// Kills the process. Of its unsynced log appends, only the first `kept_appends` survive. If
+    /// the host stays powered, its kernel resets the open connections.
     pub(super) fn kill(&mut self, net: &Net, stays_powered: bool, kept_appends: usize) {
         let Some(process) = self.process.take() else {
             return;
@@ -350,7 +352,8 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
         node,
         settings,
     ));
-    // Acts as an operator who runs `trellis outgoing resume` after a restore, and retries until it succeeds.
+    // Acts as an operator who runs `trellis outgoing resume` after a restore, and retries until it
+    // succeeds.
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_secs(2)).await;

@@ -1,13 +1,15 @@
-//! Deterministic simulation of a cluster. It runs the production `node`, `consensus`, `beanstalk`, `http` and `push`
-//! crates, including gRPC, on one thread. A seed determines the whole run.
+//! Deterministic simulation of a cluster. It runs the production `node`, `consensus`, `beanstalk`,
+//! `http` and `push` crates, including gRPC, on one thread. A seed determines the whole run.
 //!
-//! Each node has its own tokio runtime with a paused clock, and the `World` advances all of them by one millisecond at
-//! a time. A process can therefore be killed between two steps (its runtime is dropped), be frozen while the others
-//! continue, or have a clock that drifts. Only the lowest layers are simulated: TCP connections over links that delay,
-//! lose or block packets, disks that lose unsynced data in a crash (`trellis_consensus::testing`), and wall clocks.
+//! Each node has its own tokio runtime with a paused clock, and the `World` advances all of them by
+//! one millisecond at a time. A process can therefore be killed between two steps (its runtime is
+//! dropped), be frozen while the others continue, or have a clock that drifts. Only the lowest
+//! layers are simulated: TCP connections over links that delay, lose or block packets, disks that
+//! lose unsynced data in a crash (`trellis_consensus::testing`), and wall clocks.
 //!
-//! Clients use the same network and record their requests and replies in a history, while the nemesis injects faults.
-//! After the faults end, the cluster must recover and drain all jobs, and the history must pass the checker.
+//! Clients use the same network and record their requests and replies in a history, while the
+//! nemesis injects faults. After the faults end, the cluster must recover and drain all jobs, and
+//! the history must pass the checker.
 //!
 //! Each source of nondeterminism is controlled:
 //!
@@ -22,8 +24,8 @@
 //! | Iteration order of hash maps | The standard library takes its keys from `getrandom` |
 //! | State left by earlier runs | Each seed runs in a new process |
 //!
-//! Kernel sockets, RocksDB, races between threads and bandwidth limits are not simulated. The chaos suite covers the
-//! first two.
+//! Kernel sockets, RocksDB, races between threads and bandwidth limits are not simulated. The chaos
+//! suite covers the first two.
 
 mod active_fault;
 mod clients;

@@ -1,9 +1,10 @@
 //! The nemesis, which injects random faults into the simulated cluster and repairs them.
 //!
-//! At random intervals it chooses a fault and a victim, unless three faults are already active. It skips a fault whose
-//! preconditions do not hold, for example one that could lose a majority of the disks. The start and end of each fault
-//! are recorded in the history. A cut link counts as a fault only if it blocked a packet, and a failed sync, a stale
-//! disk or a duplicate only if the process stopped. All other faults are assumed to take effect.
+//! At random intervals it chooses a fault and a victim, unless three faults are already active. It
+//! skips a fault whose preconditions do not hold, for example one that could lose a majority of the
+//! disks. The start and end of each fault are recorded in the history. A cut link counts as a fault
+//! only if it blocked a packet, and a failed sync, a stale disk or a duplicate only if the process
+//! stopped. All other faults are assumed to take effect.
 //!
 //! Hosts are identified by their index in `World::hosts`.
 
@@ -21,8 +22,8 @@ mod state;
 const FAULT_INTERVAL_MAX_MS: u64 = 3_500;
 
 impl Nemesis {
-    /// Ends the faults whose time is up and starts a new one if it is due. The caller runs this every simulated
-    /// millisecond.
+    /// Ends the faults whose time is up and starts a new one if it is due. The caller runs this
+    /// every simulated millisecond.
     pub(super) fn tick(&mut self, world: &mut World) {
         let ended: Vec<_> = self
             .active_faults
@@ -44,7 +45,8 @@ impl Nemesis {
     /// Ends all active faults and makes sure that every initial member has a process.
     pub(super) fn heal_all(&mut self, world: &mut World) {
         let mut active = std::mem::take(&mut self.active_faults);
-        // End stale disk faults first, so that the repair of another fault cannot restart a node from its stale disk.
+        // End stale disk faults first, so that the repair of another fault cannot restart a node
+        // from its stale disk.
         active.sort_by_key(|active| active.fault != Fault::StaleDisk);
         for active in active {
             self.end_fault(world, active);

@@ -1,12 +1,12 @@
 //! A simulated TCP network.
 //!
-//! Each write becomes a packet, which the link delays by a random time of at least one millisecond. The bytes of a
-//! connection arrive in order, and packet loss appears only as delay. A cut link holds data until it is healed, and
-//! drops handshakes and resets. The kernel of a powered host resets the connections of a killed process, while a host
-//! without power does not respond at all.
+//! Each write becomes a packet, which the link delays by a random time of at least one millisecond.
+//! The bytes of a connection arrive in order, and packet loss appears only as delay. A cut link
+//! holds data until it is healed, and drops handshakes and resets. The kernel of a powered host
+//! resets the connections of a killed process, while a host without power does not respond at all.
 //!
-//! One mutex protects all state. Wakers and new sockets are handed out only after it is released, because dropping a
-//! socket locks it again.
+//! One mutex protects all state. Wakers and new sockets are handed out only after it is released,
+//! because dropping a socket locks it again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,8 +36,8 @@ mod socket_state;
 pub(super) const CLIENT_HOST: HostId = 1_000;
 pub(super) const CLIENT_HOST_NAME: &str = "clients";
 
-/// The maximum number of bytes that are sent but unread in one direction of a connection. It stands for the socket
-/// buffers.
+/// The maximum number of bytes that are sent but unread in one direction of a connection. It stands
+/// for the socket buffers.
 const WINDOW_BYTES: usize = 512 * 1024;
 
 /// A port on which a host can listen.
@@ -51,7 +51,8 @@ pub(super) enum Port {
     Api,
 }
 
-/// A handle to the network, which also keeps the simulated time in milliseconds. Clones share the network.
+/// A handle to the network, which also keeps the simulated time in milliseconds. Clones share the
+/// network.
 #[derive(Clone)]
 pub(super) struct Net(Arc<Mutex<NetState>>);
 
@@ -77,14 +78,16 @@ struct NetState {
     now: u64,
     random: StdRng,
     seq: u64,
-    /// The packets by arrival time. The second part of the key is `seq`, which orders simultaneous arrivals.
+    /// The packets by arrival time. The second part of the key is `seq`, which orders simultaneous
+    /// arrivals.
     in_flight: BTreeMap<(u64, u64), Packet>,
     hosts: BTreeMap<HostId, HostState>,
     names: BTreeMap<String, HostId>,
     links: BTreeMap<(HostId, HostId), Link>,
     connections: BTreeMap<TcpConnectionId, TcpConnection>,
     next_connection_id: TcpConnectionId,
-    /// The number of packets that have reached a cut link. The nemesis uses it to verify that a cut took effect.
+    /// The number of packets that have reached a cut link. The nemesis uses it to verify that a cut
+    /// took effect.
     blocked_packets: u64,
 }
 
@@ -167,7 +170,8 @@ impl NetState {
         let mut arrival_ms = self.now + quality.delay_ms(&mut self.random);
         let ordered_side = match kind {
             PacketKind::Data(side, _) | PacketKind::Fin(side) => Some(side),
-            // The server's first bytes must not overtake the SYN-ACK, or the client would reset the connection.
+            // The server's first bytes must not overtake the SYN-ACK, or the client would reset the
+            // connection.
             PacketKind::SynAck => Some(0),
             _ => None,
         };
@@ -203,7 +207,8 @@ impl NetState {
         } = packet.clone();
         if self.link(from, to).cut {
             self.blocked_packets += 1;
-            // TCP retransmits data and FINs until the link is healed. Handshake packets and resets are lost.
+            // TCP retransmits data and FINs until the link is healed. Handshake packets and resets
+            // are lost.
             if matches!(kind, PacketKind::Data(..) | PacketKind::Fin(_)) {
                 self.link(from, to).held.push(packet);
             }
@@ -271,8 +276,8 @@ impl NetState {
         }
     }
 
-    /// Removes the connections whose handshake has ended, whose sockets are both closed, and that have no data in
-    /// flight.
+    /// Removes the connections whose handshake has ended, whose sockets are both closed, and that
+    /// have no data in flight.
     fn remove_closed_connections(&mut self) {
         self.connections.retain(|_, connection| {
             connection.connecting.is_some()
@@ -343,8 +348,8 @@ impl Net {
         self.0.lock().hosts.entry(host).or_default().muted = true;
     }
 
-    /// Closes the listeners and sockets of the host's process. If the host stays powered, its kernel resets the
-    /// connections. Otherwise the peers are not notified.
+    /// Closes the listeners and sockets of the host's process. If the host stays powered, its
+    /// kernel resets the connections. Otherwise the peers are not notified.
     pub(super) fn on_process_exit(&self, host: HostId, stays_powered: bool) {
         let mut state = self.0.lock();
         let host_state = state.hosts.entry(host).or_default();
@@ -383,7 +388,8 @@ impl Net {
         state.hosts.entry(host).or_default().listeners.remove(&port);
     }
 
-    /// Starts to connect to the host called `name`. The handshake is not retransmitted, so the result may never arrive.
+    /// Starts to connect to the host called `name`. The handshake is not retransmitted, so the
+    /// result may never arrive.
     pub(super) fn connect(
         &self,
         from: HostId,
@@ -420,7 +426,8 @@ impl Net {
         self.0.lock().link(from, to).cut = true;
     }
 
-    /// Ends the cut of a link in one direction. The packets that it held arrive after a random delay.
+    /// Ends the cut of a link in one direction. The packets that it held arrive after a random
+    /// delay.
     pub(super) fn heal(&self, from: HostId, to: HostId) {
         let mut state = self.0.lock();
         let link = state.link(from, to);

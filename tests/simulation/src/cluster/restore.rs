@@ -1,4 +1,5 @@
-//! Creates clusters with a given initial state: one restored from a backup, or one at an earlier feature level.
+//! Creates clusters with a given initial state: one restored from a backup, or one at an earlier
+//! feature level.
 
 use std::{io, sync::Arc};
 
@@ -14,8 +15,9 @@ use super::{
 };
 
 impl World {
-    /// Replaces the cluster with one restored from a backup of this moment, and starts no node. Returns false and
-    /// changes nothing if the backup might lack an acknowledged command, which the checker would report as lost.
+    /// Replaces the cluster with one restored from a backup of this moment, and starts no node.
+    /// Returns false and changes nothing if the backup might lack an acknowledged command, which
+    /// the checker would report as lost.
     pub(super) fn restore(&mut self) -> io::Result<bool> {
         let node_count = self.clients.nodes.len();
         let Some(leader) = self.leader() else {
@@ -41,8 +43,9 @@ impl World {
         backup.log_flushed(u64::MAX);
         backup.hold_windows(false);
         let loaded = backup.load()?;
-        // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, an arbitrary ID for
-        // the replaced cluster, and retention paused from the time of the last entry.
+        // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, an
+        // arbitrary ID for the replaced cluster, and retention paused from the time of the last
+        // entry.
         let mut machine = with_meta(&loaded.machine, |meta| {
             meta.raise_level(FEATURE_LEVEL);
             meta.skip_ids(1_000_000_000);
@@ -60,7 +63,8 @@ impl World {
         Ok(true)
     }
 
-    /// Writes the state of an empty cluster at feature level `level` to the disks of all initial members.
+    /// Writes the state of an empty cluster at feature level `level` to the disks of all initial
+    /// members.
     pub(super) fn install_at_level(&self, level: u32) -> io::Result<()> {
         let machine = with_meta(&Machine::new(), |meta| {
             meta.raise_level(level);
@@ -69,8 +73,8 @@ impl World {
         self.install_state(self.clients.nodes.len(), 1, &machine, &MemoryState::new())
     }
 
-    /// Makes the first `node_count` disks, which must be empty, the voters of a new cluster whose state at `index` is
-    /// `machine`. Job bodies are read from `bodies`.
+    /// Makes the first `node_count` disks, which must be empty, the voters of a new cluster whose
+    /// state at `index` is `machine`. Job bodies are read from `bodies`.
     fn install_state(
         &self,
         node_count: usize,

@@ -1,7 +1,8 @@
-//! Runs one seed: bootstraps a cluster, injects faults under load, waits for recovery, and checks the history.
+//! Runs one seed: bootstraps a cluster, injects faults under load, waits for recovery, and checks
+//! the history.
 //!
-//! A run *passes* if it finds no violation and meets the minimum numbers of acknowledged operations and faults. A run
-//! without a violation that misses those minimums is *inconclusive*.
+//! A run *passes* if it finds no violation and meets the minimum numbers of acknowledged operations
+//! and faults. A run without a violation that misses those minimums is *inconclusive*.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +36,8 @@ use super::{
 /// How long the initial members may take to become ready.
 const BOOTSTRAP_TIMEOUT_MS: u64 = 30_000;
 
-/// How long the cluster may take to recover after the faults end. This includes replacing a member that lost its disk.
+/// How long the cluster may take to recover after the faults end. This includes replacing a member
+/// that lost its disk.
 const RECOVERY_TIMEOUT_MS: u64 = 60_000;
 
 /// How long the clients may take to receive their outstanding replies after the load stops.
@@ -44,15 +46,16 @@ const LAST_REPLIES_TIMEOUT_MS: u64 = 20_000;
 /// How long it may take to reserve and delete all remaining jobs.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time after which an unreachable node's sessions end. It is short, so that many faults outlast it.
+/// The time after which an unreachable node's sessions end. It is short, so that many faults
+/// outlast it.
 const NODE_LEASE: Duration = Duration::from_secs(4);
 
-/// If the clients have received too few replies, the fault phase is extended up to this multiple of its planned
-/// duration.
+/// If the clients have received too few replies, the fault phase is extended up to this multiple of
+/// its planned duration.
 const FAULT_PHASE_FACTOR_MAX: u64 = 3;
 
-/// In some seeds, the managed load continues for up to this long after recovery. A consumer's timeouts and crashes must
-/// then count as failures again.
+/// In some seeds, the managed load continues for up to this long after recovery. A consumer's
+/// timeouts and crashes must then count as failures again.
 const HEALTHY_PHASE_MS: u64 = 20_000;
 
 /// The parameters of one run.
@@ -81,7 +84,8 @@ pub struct Outcome {
     pub nodes: usize,
     /// How often each fault took effect, by its number in the fault report.
     pub faults: BTreeMap<u32, u64>,
-    /// The number of webhook requests that a node started together with its previous request to the same receiver.
+    /// The number of webhook requests that a node started together with its previous request to the
+    /// same receiver.
     pub batched_webhooks: u64,
     /// How often the proxy moved a session to another node.
     pub moved_sessions: u64,
@@ -114,11 +118,11 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Runs one seed and writes its history to `history_path`. Returns an error if the run cannot be set up, or the history
-/// cannot be written or read.
+/// Runs one seed and writes its history to `history_path`. Returns an error if the run cannot be
+/// set up, or the history cannot be written or read.
 ///
-/// Call this only once per process. The fail-stop hook is global, and only a new process repeats the same random
-/// numbers.
+/// Call this only once per process. The fail-stop hook is global, and only a new process repeats
+/// the same random numbers.
 pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, String> {
     let describe_error = |error: std::io::Error| format!("{}: {error}", history_path.display());
     trellis_consensus::run_blocking_inline();
@@ -133,10 +137,11 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         profile: profile.name.clone(),
         bounds: TimeBounds {
             lease_ms: u64::try_from(NODE_LEASE.as_millis()).unwrap_or(u64::MAX),
-            // After a cold start, cluster time comes from the nodes' wall clocks, whose readings arrive with a delay.
+            // After a cold start, cluster time comes from the nodes' wall clocks, whose readings
+            // arrive with a delay.
             early_ms: 400,
-            // Faults can prevent a majority for much longer than an election. Entries proposed before such a period are
-            // applied after it, with their old timestamps.
+            // Faults can prevent a majority for much longer than an election. Entries proposed
+            // before such a period are applied after it, with their old timestamps.
             late_ms: 30_000,
             ..TimeBounds::default()
         },
@@ -148,13 +153,15 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         local_reads: false,
         groups: Vec::new(),
         probe_tubes: None,
-        // Clients of plain tubes may guess job IDs only in runs without managed load, so some seeds have none.
+        // Clients of plain tubes may guess job IDs only in runs without managed load, so some seeds
+        // have none.
         managed: (seed % 11 != 10).then_some(ManagedLoad {
             concurrency: 6,
             all_faults_known: true,
         }),
     };
-    // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed queues.
+    // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed
+    // queues.
     let earlier_level = (2..FEATURE_LEVEL)
         .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
         .filter(|_| seed % 5 == 4);
@@ -214,8 +221,8 @@ fn workload_profile(seed: u64) -> Result<Profile, String> {
     })
 }
 
-/// Runs the phases in order: bootstrap, faults under load, recovery, draining, and reading the final states. Returns
-/// false if the run was aborted.
+/// Runs the phases in order: bootstrap, faults under load, recovery, draining, and reading the
+/// final states. Returns false if the run was aborted.
 fn run_phases(
     config: &RunConfig,
     world: &mut World,
@@ -252,8 +259,8 @@ fn run_phases(
     let injector = nemesis.insert(Nemesis::new(config.seed, world.now));
     let start = world.now;
     let end = start + config.seconds * 1_000;
-    // A run that had no majority for most of the time would be inconclusive, so the fault phase is extended while there
-    // are too few replies.
+    // A run that had no majority for most of the time would be inconclusive, so the fault phase is
+    // extended while there are too few replies.
     let end_max = start + config.seconds * 1_000 * FAULT_PHASE_FACTOR_MAX;
     let too_few_replies =
         || clients.reply_count.load(Ordering::Relaxed) < 2 * acknowledged_min(config);
@@ -313,8 +320,9 @@ fn run_phases(
     record_final_states(world)
 }
 
-/// Every 500 ms, makes one node report an incident of a dead-letter queue, as a slow reader would. The history does not
-/// record these, so the checker still requires that the timeouts of all other queues count as failures.
+/// Every 500 ms, makes one node report an incident of a dead-letter queue, as a slow reader would.
+/// The history does not record these, so the checker still requires that the timeouts of all other
+/// queues count as failures.
 fn report_dead_letter_incidents(world: &World) {
     if !world.now.is_multiple_of(500) {
         return;
@@ -332,7 +340,8 @@ fn report_dead_letter_incidents(world: &World) {
     });
 }
 
-/// Asks the leader to raise the feature level to the newest one. Once it has, reports that level to the managed load.
+/// Asks the leader to raise the feature level to the newest one. Once it has, reports that level to
+/// the managed load.
 fn finish_upgrade(world: &World, load: &Load) {
     let Some(leader) = world.leader().map(|leader| &world.hosts[leader]) else {
         return;
@@ -369,7 +378,8 @@ fn all_ready(world: &mut World) -> bool {
     (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
 }
 
-/// Returns whether the leader reports exactly the initial members, all as voters. The extra node is ignored.
+/// Returns whether the leader reports exactly the initial members, all as voters. The extra node is
+/// ignored.
 fn all_are_voters(world: &World, extra_host: Option<usize>) -> bool {
     let Some(status) = world
         .leader()
@@ -412,7 +422,8 @@ fn all_converged(world: &mut World) -> bool {
             .all(|state| state.1.is_some() && *state == states[0])
 }
 
-/// Records `reason` and the state of all nodes as a violation. Returns false for the caller to pass on.
+/// Records `reason` and the state of all nodes as a violation. Returns false for the caller to pass
+/// on.
 fn abort_run(world: &mut World, reason: &str) -> bool {
     let message = format!("{reason}\n{}", world.describe_nodes());
     world.violations.push(message);

@@ -16,8 +16,8 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use super::Outcome;
 
-/// The CPU time after which a seed is considered to be in an endless loop. Elapsed time would also count waiting on a
-/// busy machine.
+/// The CPU time after which a seed is considered to be in an endless loop. Elapsed time would also
+/// count waiting on a busy machine.
 const SEED_CPU_MAX: Duration = Duration::from_secs(300);
 
 /// The elapsed time after which a seed is considered to be blocked.

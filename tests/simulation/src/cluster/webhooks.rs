@@ -34,8 +34,8 @@ impl Receivers {
         }
     }
 
-    /// Returns the number of requests that a node started at the same instant as its previous request, and to the same
-    /// receiver.
+    /// Returns the number of requests that a node started at the same instant as its previous
+    /// request, and to the same receiver.
     pub(super) fn batched(&self) -> u64 {
         self.batched.load(Ordering::Relaxed)
     }

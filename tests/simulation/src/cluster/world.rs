@@ -1,8 +1,8 @@
-//! The main loop of the simulation. It advances the network, the hosts and the clients, and watches the nodes for
-//! violations.
+//! The main loop of the simulation. It advances the network, the hosts and the clients, and watches
+//! the nodes for violations.
 //!
-//! Hosts are identified by their index in [`World::hosts`]. The initial members come first, followed by any extra node
-//! and duplicates.
+//! Hosts are identified by their index in [`World::hosts`]. The initial members come first,
+//! followed by any extra node and duplicates.
 
 use std::{
     collections::BTreeSet,
@@ -34,15 +34,16 @@ const WINDOW_INTERVAL_MS: u64 = 200;
 /// How often each node's status is checked and recorded in the history.
 const SAMPLE_INTERVAL_MS: u64 = 500;
 
-/// All hosts and the simulated time. Each tick advances the time by one millisecond and runs the hosts one after
-/// another, then the clients.
+/// All hosts and the simulated time. Each tick advances the time by one millisecond and runs the
+/// hosts one after another, then the clients.
 pub(super) struct World {
     pub(super) net: Net,
     pub(super) hosts: Vec<Host>,
     pub(super) clients: Arc<ClientContext>,
     /// The simulated time in milliseconds.
     pub(super) now: u64,
-    /// Descriptions of the violations that were found outside the checker, such as an unexpected stop of a node.
+    /// Descriptions of the violations that were found outside the checker, such as an unexpected
+    /// stop of a node.
     pub(super) violations: Vec<String>,
     /// The hosts whose processes may stop by themselves because of an injected fault.
     pub(super) may_stop: BTreeSet<HostId>,
@@ -91,8 +92,8 @@ impl World {
         Ok(world)
     }
 
-    /// Adds a host with an empty disk and slightly inaccurate clocks, and returns its index. It does not start a
-    /// process.
+    /// Adds a host with an empty disk and slightly inaccurate clocks, and returns its index. It
+    /// does not start a process.
     pub(super) fn add_host(
         &mut self,
         name: &str,
@@ -120,7 +121,8 @@ impl World {
         self.hosts.len() - 1
     }
 
-    /// Adds a host with a copy of another host's disk, and returns its index. It does not start a process.
+    /// Adds a host with a copy of another host's disk, and returns its index. It does not start a
+    /// process.
     pub(super) fn add_duplicate(&mut self, original_index: usize) -> usize {
         let name = format!("copy-{}", self.hosts.len());
         let index = self.add_host(&name, self.clients.nodes.clone(), Vec::new());
@@ -137,7 +139,8 @@ impl World {
         0xA000 + self.last_node_number
     }
 
-    /// Replaces the host's disk with an empty one, which has a new node ID. The host must have no process.
+    /// Replaces the host's disk with an empty one, which has a new node ID. The host must have no
+    /// process.
     pub(super) fn wipe(&mut self, index: usize) {
         let node_id = self.new_node_id();
         self.hosts[index].dir = DataDir::empty(node_id);
@@ -157,7 +160,8 @@ impl World {
         self.record_node_event(&name, NodeEvent::Started);
     }
 
-    /// Kills the host's process, if it has one. Of its unsynced appends, only the first `kept_appends` survive.
+    /// Kills the host's process, if it has one. Of its unsynced appends, only the first
+    /// `kept_appends` survive.
     pub(super) fn kill(&mut self, host: usize, stays_powered: bool, kept_appends: usize) {
         let net = self.net.clone();
         let host = &mut self.hosts[host];
@@ -246,7 +250,8 @@ impl World {
     ) -> bool {
         let deadline = self.now + timeout_ms;
         while self.now < deadline {
-            // Evaluating the condition costs more than an idle tick, so it is done only every 10 ms.
+            // Evaluating the condition costs more than an idle tick, so it is done only every 10
+            // ms.
             if self.now.is_multiple_of(10) && condition(self) {
                 return true;
             }
@@ -275,8 +280,9 @@ impl World {
         }
     }
 
-    /// Records the applied index and digest of the running nodes, except duplicates, in the history. Also checks their
-    /// status for violations, and kills processes that have stopped or failed to boot.
+    /// Records the applied index and digest of the running nodes, except duplicates, in the
+    /// history. Also checks their status for violations, and kills processes that have stopped or
+    /// failed to boot.
     fn sample_nodes(&mut self) {
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
@@ -328,7 +334,8 @@ impl World {
         }
     }
 
-    /// Returns the index of the unfrozen host whose node reports being the leader in the highest term.
+    /// Returns the index of the unfrozen host whose node reports being the leader in the highest
+    /// term.
     pub(super) fn leader(&self) -> Option<usize> {
         let leader_term = |host: &Host| {
             let status = host.status()?;
@@ -339,7 +346,8 @@ impl World {
         terms.max().map(|(_, index)| index)
     }
 
-    /// Returns the indexes of the hosts that have a process and are not frozen, excluding duplicates.
+    /// Returns the indexes of the hosts that have a process and are not frozen, excluding
+    /// duplicates.
     pub(super) fn running_hosts(&self) -> Vec<usize> {
         let is_running =
             |host: &Host| host.process.is_some() && !host.frozen && host.copy_of.is_none();

@@ -15,7 +15,8 @@ pub enum Action {
     SendCommand(usize, usize),
     /// `(node, client)`: the client closes its connection and does not return.
     Disconnect(usize, usize),
-    /// `(node, client)`: the client has half-closed its connection, and the node has read all its input.
+    /// `(node, client)`: the client has half-closed its connection, and the node has read all its
+    /// input.
     HalfClose(usize, usize),
     /// `(node, client)`: the node notices the client's half-close while some input is still unread.
     EarlyHalfClose(usize, usize),
@@ -25,16 +26,18 @@ pub enum Action {
     OpenStream(usize, usize),
     /// A network fault breaks the node's forward stream.
     BreakStream(usize),
-    /// The node closes its forward stream, because the leader no longer serves it, the incarnation has changed, or the
-    /// session table has requested a reset.
+    /// The node closes its forward stream, because the leader no longer serves it, the incarnation
+    /// has changed, or the session table has requested a reset.
     NodeClosesStream(usize),
     /// `(node, stream)`: the leader receives the next batch from that stream of the node.
     AcceptBatch(usize, usize),
-    /// `(node, stream)`: the leader notices that the node has closed the stream, and closes its own end.
+    /// `(node, stream)`: the leader notices that the node has closed the stream, and closes its own
+    /// end.
     LeaderClosesStream(usize, usize),
     /// The leader appends an entry with queued batches.
     Propose(usize),
-    /// `(leader, is_appended)`: a proposal fails. If the flag is set, the entry is in the leader's log nevertheless.
+    /// `(leader, is_appended)`: a proposal fails. If the flag is set, the entry is in the leader's
+    /// log nevertheless.
     FailProposal(usize, bool),
     /// The leader closes the streams of the incarnations that had batches in a failed proposal.
     ResetStreams(usize),
@@ -42,14 +45,15 @@ pub enum Action {
     Commit(usize),
     /// The node applies the next committed entry.
     Apply(usize),
-    /// `(node, entries)`: the node installs a snapshot that is this many entries ahead of its state.
+    /// `(node, entries)`: the node installs a snapshot that is this many entries ahead of its
+    /// state.
     InstallSnapshot(usize, usize),
     /// The node's process crashes.
     Crash(usize),
     /// The crashed node starts with a new incarnation.
     Restart(usize),
-    /// `(node, source, kept)`: the node wins an election. Its log ends with the first `kept` uncommitted entries of the
-    /// node `source`.
+    /// `(node, source, kept)`: the node wins an election. Its log ends with the first `kept`
+    /// uncommitted entries of the node `source`.
     Elect(usize, usize, usize),
     /// The elected leader has applied the entries of earlier terms and starts to serve streams.
     StartServing(usize),
@@ -57,12 +61,13 @@ pub enum Action {
     StepDown(usize),
     /// `(leader, node)`: the leader proposes to open the incarnation that owns the node's stream.
     ProposeOpen(usize, usize),
-    /// `(leader, node, epoch)`: the leader proposes a late `OpenIncarnation` for the node's current epoch or an earlier
-    /// one.
+    /// `(leader, node, epoch)`: the leader proposes a late `OpenIncarnation` for the node's current
+    /// epoch or an earlier one.
     ProposeLateOpen(usize, usize, u64),
     /// `(leader, node)`: the leader receives a reply to a ping and considers the node live.
     MarkLive(usize, usize),
-    /// `(leader, node)`: the leader has had no reply for too long and considers the node unreachable.
+    /// `(leader, node)`: the leader has had no reply for too long and considers the node
+    /// unreachable.
     MarkUnreachable(usize, usize),
     /// `(leader, node)`: the leader proposes to suspend the incarnation of an unreachable node.
     Suspend(usize, usize),
@@ -70,7 +75,8 @@ pub enum Action {
     Resume(usize, usize),
     /// `(leader, node)`: the leader proposes to expire the incarnation of an unreachable node.
     Expire(usize, usize),
-    /// `(leader, node)`: the leader reports that the node's incarnation has ended, and the node fences itself.
+    /// `(leader, node)`: the leader reports that the node's incarnation has ended, and the node
+    /// fences itself.
     ReportEnded(usize, usize),
     /// The node fences itself because it has had no contact with a leader for too long.
     Fence(usize),
@@ -88,17 +94,19 @@ pub enum Action {
     SubmitCleanup(usize),
     /// The node obtains a read index for its waiting polls (reserves with a timeout of zero).
     RequestReadIndex(usize),
-    /// The node rechecks the polls whose read index it has applied, and submits them or replies `TIMED_OUT`.
+    /// The node rechecks the polls whose read index it has applied, and submits them or replies
+    /// `TIMED_OUT`.
     CompletePolls(usize),
     /// `(node, claim)`: the node learns that the session that holds the claimed job still exists.
     HolderExists(usize, usize),
-    /// `(node, claim)`: the node's state machine shows that the holder of the claimed job has lost it or is suspended.
+    /// `(node, claim)`: the node's state machine shows that the holder of the claimed job has lost
+    /// it or is suspended.
     HolderGone(usize, usize),
 }
 
 impl World {
-    /// Returns the actions that can happen next. If `draining` is set, it leaves out faults, time jumps and client
-    /// actions.
+    /// Returns the actions that can happen next. If `draining` is set, it leaves out faults, time
+    /// jumps and client actions.
     pub fn enabled_actions(&self, setup: &Setup, draining: bool) -> Vec<Action> {
         let mut actions = Vec::new();
         for node in 0..NODES {
@@ -309,7 +317,8 @@ impl World {
                 continue;
             }
             for kept in 0..=suffix.len() {
-                // Skip a prefix that the node's own log also has, because that choice gives the same state.
+                // Skip a prefix that the node's own log also has, because that choice gives the
+                // same state.
                 let own_terms = node_state.suffix.iter().take(kept).map(|entry| entry.term);
                 let is_own_prefix = source != node
                     && has_valid_log(node)

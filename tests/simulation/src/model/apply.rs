@@ -1,7 +1,7 @@
 //! Applies entries to the production state machine, optionally with one of its rules dropped.
 //!
-//! The state machine has no switches for these rules. To drop one, this module applies an entry in pieces and edits the
-//! machine's rows in between.
+//! The state machine has no switches for these rules. To drop one, this module applies an entry in
+//! pieces and edits the machine's rows in between.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use trellis_types::{Epoch, IncarnationId, SessionId, Timestamp};
 
 use super::Rule;
 
-/// Applies an entry to a copy of the machine. Fails if dropping the rule produces rows that the machine refuses to
-/// load.
+/// Applies an entry to a copy of the machine. Fails if dropping the rule produces rows that the
+/// machine refuses to load.
 pub(crate) fn apply(
     machine: &Machine,
     entry: &Entry,
@@ -158,8 +158,8 @@ impl Applier {
             let exempt = match item.command {
                 Command::CloseSession { .. } => rule != Rule::ExemptClose,
                 Command::CancelReserve => rule != Rule::ExemptCancelReserve,
-                // If its rule is dropped, this command is skipped whenever a session of the incarnation has a blocked
-                // reserve.
+                // If its rule is dropped, this command is skipped whenever a session of the
+                // incarnation has a blocked reserve.
                 Command::TubeRef { .. } => {
                     rule != Rule::ExemptTubeRef
                         || !self.machine.rows().any(
@@ -183,8 +183,8 @@ impl Applier {
                 skipped_connections.insert(item.connection);
                 if rule == Rule::CancelReserveFirst {
                     self.release_reservations(|holder| holder == session)?;
-                    // Cancel the blocked reserve only now. If it received one of the released jobs, the closed session
-                    // keeps that job.
+                    // Cancel the blocked reserve only now. If it received one of the released jobs,
+                    // the closed session keeps that job.
                     self.set_last_seq(incarnation, seq - 1)?;
                     self.apply_item(batch, item.connection, Command::CancelReserve);
                     statuses.push(CommandStatus::NoReply);
@@ -213,7 +213,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Applies one command as if it were the whole batch. Removes the batch's event and returns the command's status.
+    /// Applies one command as if it were the whole batch. Removes the batch's event and returns the
+    /// command's status.
     fn apply_item(
         &mut self,
         batch: &Batch,
@@ -241,8 +242,9 @@ impl Applier {
         }
     }
 
-    /// Makes the jobs of the matching holders ready, in the order of reservation, without ending the holders' blocked
-    /// reserves. Each job is turned into a delayed job that is due, and a tick is applied.
+    /// Makes the jobs of the matching holders ready, in the order of reservation, without ending
+    /// the holders' blocked reserves. Each job is turned into a delayed job that is due, and a tick
+    /// is applied.
     fn release_reservations(
         &mut self,
         is_released_holder: impl Fn(SessionId) -> bool,

@@ -5,10 +5,11 @@ use super::{Action, Setup, World};
 /// A world that is not quiescent after this many fault-free steps is reported as a livelock.
 const STEPS_MAX: usize = 400;
 
-/// Runs the world until it is quiescent, and appends each action to `trace`. `choose` receives the number of enabled
-/// actions and returns the index of the one to take.
+/// Runs the world until it is quiescent, and appends each action to `trace`. `choose` receives the
+/// number of enabled actions and returns the index of the one to take.
 ///
-/// Returns the message of the first violation, whether it occurs during a step or in the final state.
+/// Returns the message of the first violation, whether it occurs during a step or in the final
+/// state.
 pub(crate) fn drain(
     mut world: World,
     setup: &Setup,

@@ -33,10 +33,11 @@ struct Frame {
     next_action: usize,
 }
 
-/// Visits the reachable states until it finds a violation, has visited `states_max` states, or exceeds `time_limit`.
+/// Visits the reachable states until it finds a violation, has visited `states_max` states, or
+/// exceeds `time_limit`.
 ///
-/// The search is depth first, so only the states on the current path are stored in full. Of the others it keeps a
-/// 64-bit fingerprint.
+/// The search is depth first, so only the states on the current path are stored in full. Of the
+/// others it keeps a 64-bit fingerprint.
 pub fn explore(setup: &Setup, states_max: usize, time_limit: Duration) -> SearchResult {
     let start = Instant::now();
     let mut visited = FxHashSet::default();
@@ -91,8 +92,8 @@ pub fn explore(setup: &Setup, states_max: usize, time_limit: Duration) -> Search
     }
 }
 
-/// Checks the final conditions if the state is quiescent. Otherwise it drains a copy of the state, once in
-/// [`DRAIN_INTERVAL`] states.
+/// Checks the final conditions if the state is quiescent. Otherwise it drains a copy of the state,
+/// once in [`DRAIN_INTERVAL`] states.
 fn check_progress(world: &World, setup: &Setup, result: &mut SearchResult) -> Result<(), String> {
     let is_quiescent = world.enabled_actions(setup, true).is_empty();
     result.quiescent_states += usize::from(is_quiescent);

@@ -1,14 +1,16 @@
 //! The safety invariants of the model.
 //!
-//! [`InvariantChecker`] observes the committed entries and the replies that clients receive, and matches both to the
-//! clients' scripts. It checks that:
+//! [`InvariantChecker`] observes the committed entries and the replies that clients receive, and
+//! matches both to the clients' scripts. It checks that:
 //!
-//! - a session's commands take effect at most once and in order, and none after the session has ended (a reserve whose
-//!   job was revoked, or a command that found its job reserved by another session, may be applied again);
-//! - a reply agrees with the outcome in the log, and a command that was reported as not executed never takes effect;
+//! - a session's commands take effect at most once and in order, and none after the session has
+//!   ended (a reserve whose job was revoked, or a command that found its job reserved by another
+//!   session, may be applied again);
+//! - a reply agrees with the outcome in the log, and a command that was reported as not executed
+//!   never takes effect;
 //! - a reserve that may block gets no job while its incarnation is suspended;
-//! - a session's job is taken over only while its incarnation is suspended, and a closed session has no reservation or
-//!   blocked reserve;
+//! - a session's job is taken over only while its incarnation is suspended, and a closed session
+//!   has no reservation or blocked reserve;
 //! - a job's reserve count includes every delivery to a client, and no acknowledged job is lost.
 //!
 //! An error is a message that starts with the kind of violation, such as `DUPLICATE:`.
@@ -50,17 +52,19 @@ struct SessionRecord {
     /// The command to which the client's next reply belongs.
     next_to_answer: usize,
     outcomes: BTreeMap<usize, ReplySummary>,
-    /// The blocked reserves, oldest first. There can briefly be more than one, if a reserve completes within the batch
-    /// in which the next one blocks.
+    /// The blocked reserves, oldest first. There can briefly be more than one, if a reserve
+    /// completes within the batch in which the next one blocks.
     blocked: VecDeque<usize>,
     /// The commands that failed with an error that promises that they had no effect.
     withdrawn: BTreeSet<usize>,
-    /// The reserves that lost their job before the client received the reply. The node may submit them again.
+    /// The reserves that lost their job before the client received the reply. The node may submit
+    /// them again.
     revoked: BTreeSet<usize>,
-    /// The replies whose job was taken over before the client received them. The node may already have been sending
-    /// them.
+    /// The replies whose job was taken over before the client received them. The node may already
+    /// have been sending them.
     taken_over: BTreeMap<usize, ReplySummary>,
-    /// The command that found its job reserved by another session, until it is applied again or answered.
+    /// The command that found its job reserved by another session, until it is applied again or
+    /// answered.
     pending_claim: Option<usize>,
     /// The reserves that got `TIMED_OUT` without a log entry.
     unlogged_polls: BTreeSet<usize>,
@@ -84,7 +88,8 @@ fn summarize(reply: &CommandReply) -> ReplySummary {
 }
 
 impl InvariantChecker {
-    /// Registers a new session. `first_index` is the position in the client's script at which the session starts.
+    /// Registers a new session. `first_index` is the position in the client's script at which the
+    /// session starts.
     pub(crate) fn on_connected(
         &mut self,
         session: SessionId,
@@ -123,8 +128,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks a committed entry and the state of `machine` after it. The first `timer_events` events of `outcome` were
-    /// caused by timers.
+    /// Checks a committed entry and the state of `machine` after it. The first `timer_events`
+    /// events of `outcome` were caused by timers.
     pub(crate) fn on_committed(
         &mut self,
         setup: &Setup,
@@ -139,8 +144,8 @@ impl InvariantChecker {
             EntryContent::Batches(items) => batches.extend(items),
             EntryContent::Leader(items) => commands = items,
         }
-        // Timers fire before the entry's commands, so they may still give a job to an incarnation that the entry
-        // suspends.
+        // Timers fire before the entry's commands, so they may still give a job to an incarnation
+        // that the entry suspends.
         let (timers, command_events) = outcome
             .events
             .split_at(timer_events.min(outcome.events.len()));
@@ -173,8 +178,8 @@ impl InvariantChecker {
                     seq,
                     status,
                 } => {
-                    // An entry can contain a batch twice. Events follow the order of the entry, so each belongs to the
-                    // first unmatched batch.
+                    // An entry can contain a batch twice. Events follow the order of the entry, so
+                    // each belongs to the first unmatched batch.
                     let index = batches
                         .iter()
                         .position(|batch| (batch.incarnation, batch.seq) == (*incarnation, *seq));
@@ -307,8 +312,8 @@ impl InvariantChecker {
                 summary.1
             ));
         }
-        // The session may be closed later in the same batch. `check_machine` verifies afterwards that a closed session
-        // holds no job.
+        // The session may be closed later in the same batch. `check_machine` verifies afterwards
+        // that a closed session holds no job.
         if let Some(record) = self.sessions.get_mut(&session)
             && let Some(index) = record.blocked.pop_front()
         {
@@ -370,8 +375,8 @@ impl InvariantChecker {
         Ok(())
     }
 
-    /// Checks a reply that a client has received. `outcome_unknown` means that the node closes the connection after the
-    /// reply, because a command may still take effect.
+    /// Checks a reply that a client has received. `outcome_unknown` means that the node closes the
+    /// connection after the reply, because a command may still take effect.
     pub(crate) fn on_reply(
         &mut self,
         setup: &Setup,
@@ -385,7 +390,8 @@ impl InvariantChecker {
         };
         let index = record.next_to_answer;
         record.next_to_answer += 1;
-        // A repeated claim that has timed out may still be applied, but only if the node says so by closing.
+        // A repeated claim that has timed out may still be applied, but only if the node says so by
+        // closing.
         let may_still_apply = outcome_unknown && reply.0 == "INTERNAL_ERROR";
         record
             .pending_claim
@@ -413,8 +419,8 @@ impl InvariantChecker {
                 return Ok(());
             }
             "USING" if *command == ScriptCommand::Use => return Ok(()),
-            // A poll, or a reserve after a half-close, may time out without a log entry. For a poll,
-            // `World::complete_polls` checks that this was justified.
+            // A poll, or a reserve after a half-close, may time out without a log entry. For a
+            // poll, `World::complete_polls` checks that this was justified.
             "TIMED_OUT"
                 if (*command == ScriptCommand::Poll
                     || (half_closed && *command == ScriptCommand::Reserve))
@@ -424,8 +430,8 @@ impl InvariantChecker {
                 record.unlogged_polls.insert(index);
                 return Ok(());
             }
-            // The reserve got a job after the client had half-closed. The node replies `TIMED_OUT` and releases the job
-            // when the session ends.
+            // The reserve got a job after the client had half-closed. The node replies `TIMED_OUT`
+            // and releases the job when the session ends.
             "TIMED_OUT" if half_closed && outcome.is_some_and(|reply| reply.0 == "RESERVED") => {
                 return Ok(());
             }
@@ -444,8 +450,8 @@ impl InvariantChecker {
         Ok(())
     }
 
-    /// Forgets the node's ended incarnations that are more than two epochs before `current_epoch`. Their batches are
-    /// assumed to be no longer in flight.
+    /// Forgets the node's ended incarnations that are more than two epochs before `current_epoch`.
+    /// Their batches are assumed to be no longer in flight.
     pub(crate) fn forget_old_incarnations(
         &mut self,
         node: trellis_types::NodeId,
@@ -458,11 +464,11 @@ impl InvariantChecker {
 }
 
 impl SessionRecord {
-    /// Records that the session has lost `job`, and returns the index of the command that reserved it, which may now be
-    /// applied again.
+    /// Records that the session has lost `job`, and returns the index of the command that reserved
+    /// it, which may now be applied again.
     ///
-    /// Returns `None` if there is no such command or the client has already received its reply. In the latter case, a
-    /// revocation is caught by the check of the job's reserve count.
+    /// Returns `None` if there is no such command or the client has already received its reply. In
+    /// the latter case, a revocation is caught by the check of the job's reserve count.
     fn on_revoked(&mut self, job: u64) -> Option<usize> {
         let is_reservation = |(_, reply): &(&usize, &ReplySummary)| **reply == ("RESERVED", job);
         let (&index, _) = self.outcomes.iter().rev().find(is_reservation)?;
@@ -474,9 +480,9 @@ impl SessionRecord {
         Some(index)
     }
 
-    /// Returns the index of `command` in the client's script. A put carries the index in its body, and a reserve that
-    /// may block carries it in its timeout. Any other command is matched to the next one of its kind that may still be
-    /// applied.
+    /// Returns the index of `command` in the client's script. A put carries the index in its body,
+    /// and a reserve that may block carries it in its timeout. Any other command is matched to the
+    /// next one of its kind that may still be applied.
     fn script_index(&self, setup: &Setup, command: &Command) -> Option<usize> {
         let script = &setup.scripts[self.node][self.client];
         let find_next = |is_match: &dyn Fn(ScriptCommand) -> bool| {
@@ -517,8 +523,8 @@ impl SessionRecord {
         }
     }
 
-    /// Checks that the command at `index` is not applied twice or ahead of an earlier command, and records it as
-    /// applied.
+    /// Checks that the command at `index` is not applied twice or ahead of an earlier command, and
+    /// records it as applied.
     fn check_order(
         &mut self,
         setup: &Setup,
@@ -555,8 +561,9 @@ impl SessionRecord {
             if !item.is_logged() && *item != ScriptCommand::Poll {
                 continue;
             }
-            // The error for a timed-out command can be queued after a `RESERVED` reply that awaits the delivery lease.
-            // Only then may the log skip a command whose client has no error yet.
+            // The error for a timed-out command can be queued after a `RESERVED` reply that awaits
+            // the delivery lease. Only then may the log skip a command whose client has no error
+            // yet.
             let is_queued = self
                 .outcomes
                 .get(&self.next_to_answer)

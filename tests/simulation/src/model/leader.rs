@@ -37,9 +37,9 @@ impl World {
         }
     }
 
-    /// Appends a leader command. If it opens an incarnation while the node has an open one, the entry first suspends
-    /// that one and revokes its undelivered reservations. If that one is older, the entry also orphans its other
-    /// reservations.
+    /// Appends a leader command. If it opens an incarnation while the node has an open one, the
+    /// entry first suspends that one and revokes its undelivered reservations. If that one is
+    /// older, the entry also orphans its other reservations.
     pub(super) fn propose_command(&mut self, leader: usize, command: LeaderCommand) {
         let mut commands = Vec::new();
         if let LeaderCommand::OpenIncarnation(incarnation) = command
@@ -59,8 +59,8 @@ impl World {
         self.append(leader, EntryContent::Leader(commands));
     }
 
-    /// Proposes to suspend or expire the node's open incarnation. The same entry revokes the reservations that were
-    /// made after its delivery lease expired.
+    /// Proposes to suspend or expire the node's open incarnation. The same entry revokes the
+    /// reservations that were made after its delivery lease expired.
     pub(super) fn suspend_or_expire(
         &mut self,
         leader: usize,
@@ -78,8 +78,8 @@ impl World {
         }
     }
 
-    /// Revokes the delivery lease, and returns the commands that suspend the incarnation and revoke its later
-    /// reservations.
+    /// Revokes the delivery lease, and returns the commands that suspend the incarnation and revoke
+    /// its later reservations.
     fn suspend_and_revoke(
         &mut self,
         leader: usize,
@@ -124,11 +124,11 @@ impl World {
         }
     }
 
-    /// Returns the leader's leases after its next ping to the node, the incarnation that receives the ping, and the
-    /// term and expiry of the lease in it.
+    /// Returns the leader's leases after its next ping to the node, the incarnation that receives
+    /// the ping, and the term and expiry of the lease in it.
     ///
-    /// Returns `None` unless the lease is newer than the node's and the node has applied the index that the lease
-    /// requires.
+    /// Returns `None` unless the lease is newer than the node's and the node has applied the index
+    /// that the lease requires.
     pub(super) fn next_lease(
         &self,
         leader: usize,
@@ -164,8 +164,8 @@ impl World {
         ))
     }
 
-    /// If `leader` leads the term of the entry that it has just applied, reports the entry's resumes to its delivery
-    /// leases.
+    /// If `leader` leads the term of the entry that it has just applied, reports the entry's
+    /// resumes to its delivery leases.
     pub(super) fn on_leader_applied(&mut self, leader: usize, committed: &CommittedEntry) {
         let node_state = &mut self.nodes[leader];
         let Some(leadership) = &mut node_state.leadership else {
@@ -278,8 +278,8 @@ impl World {
             }
         }
         let (machine, outcome) = apply::apply(&self.committed_machine, &entry, setup.dropped_rule)?;
-        // Count the events that timers cause, by applying only a tick to a copy. They precede the events of the entry's
-        // commands.
+        // Count the events that timers cause, by applying only a tick to a copy. They precede the
+        // events of the entry's commands.
         let timer_events = if self
             .committed_machine
             .next_due()
@@ -311,8 +311,8 @@ impl World {
             events: outcome.events,
             machine: self.committed_machine.clone(),
         }));
-        // A node without sessions applies at once. The timing cannot affect a client, and this reduces the number of
-        // states.
+        // A node without sessions applies at once. The timing cannot affect a client, and this
+        // reduces the number of states.
         for node in 0..NODES {
             while self.nodes[node].applied < self.log_len()
                 && (setup.is_idle(node)

@@ -12,7 +12,8 @@ pub struct MutationResult {
     pub caught_by: Option<String>,
     /// The seed of the random walk that found the violation.
     pub seed: Option<u64>,
-    /// The number of states visited if a scenario found the violation, and otherwise the number of walks.
+    /// The number of states visited if a scenario found the violation, and otherwise the number of
+    /// walks.
     pub attempts: u64,
     /// The number of steps in those states or walks.
     pub steps: u64,
@@ -21,8 +22,8 @@ pub struct MutationResult {
     pub violation: Option<Violation>,
 }
 
-/// Drops `rule` and searches for a violation: first by random walks for `time_limit`, then in each scenario for the
-/// same time.
+/// Drops `rule` and searches for a violation: first by random walks for `time_limit`, then in each
+/// scenario for the same time.
 pub fn run_mutation(rule: Rule, seed: u64, time_limit: Duration) -> MutationResult {
     let start = Instant::now();
     let walk_result = walk(seed, Some(rule), u64::MAX, time_limit);

@@ -1,4 +1,5 @@
-//! The work that follows each step, the completion of polls, and the conditions that a quiescent world must meet.
+//! The work that follows each step, the completion of polls, and the conditions that a quiescent
+//! world must meet.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use super::{
 };
 
 impl World {
-    /// Runs the node's pending effects until none remain: delivers replies to clients, queues new polls, and starts a
-    /// new incarnation if the node is fenced.
+    /// Runs the node's pending effects until none remain: delivers replies to clients, queues new
+    /// polls, and starts a new incarnation if the node is fenced.
     pub(super) fn run_effects(&mut self, node: usize, setup: &Setup) -> Result<(), String> {
         loop {
             let log_len = self.log_len();
@@ -133,7 +134,8 @@ impl World {
         Ok(())
     }
 
-    /// Completes the polls whose read index the node has applied, and checks that each `TIMED_OUT` is linearizable.
+    /// Completes the polls whose read index the node has applied, and checks that each `TIMED_OUT`
+    /// is linearizable.
     pub(super) fn complete_polls(&mut self, node: usize, setup: &Setup) -> Result<(), String> {
         let skips_read_index = setup.drops(Rule::PollReadIndex);
         let log_len = self.log_len();
@@ -172,7 +174,8 @@ impl World {
             .collect();
         table.time_out_polls(timed_out, node_state.now);
         for (started_at, tubes) in tubes {
-            // `TIMED_OUT` is correct only if no job was ready at some point between the request and the reply.
+            // `TIMED_OUT` is correct only if no job was ready at some point between the request and
+            // the reply.
             let earliest = started_at.max(self.trimmed);
             if (earliest..=log_len).all(|len| self.machine_at(len).would_reserve(&tubes)) {
                 return Err(format!(
@@ -183,8 +186,8 @@ impl World {
         Ok(())
     }
 
-    /// Removes the entries that every node has applied, the streams that are closed at both ends, and the checker's
-    /// record of old incarnations.
+    /// Removes the entries that every node has applied, the streams that are closed at both ends,
+    /// and the checker's record of old incarnations.
     pub(super) fn trim(&mut self) {
         for node in 0..NODES {
             let served: Vec<bool> = self.nodes[node]
@@ -213,8 +216,9 @@ impl World {
         }
     }
 
-    /// Checks a quiescent world. Each node must have an open incarnation and no unfinished request except blocked
-    /// reserves, and its sessions and tube references must agree with the committed state.
+    /// Checks a quiescent world. Each node must have an open incarnation and no unfinished request
+    /// except blocked reserves, and its sessions and tube references must agree with the committed
+    /// state.
     pub fn check_quiescent(&self) -> Result<(), String> {
         for node in 0..NODES {
             self.check_node_quiescent(node)

@@ -4,15 +4,16 @@ use clap::ValueEnum;
 
 /// A rule of the protocol (design 5 to 7). Dropping it must cause a violation.
 ///
-/// The `apply` module drops the rules of the state machine. Those of the session table are dropped through the node's
-/// `model` feature, and those of the leader and its streams in the model's own transitions.
+/// The `apply` module drops the rules of the state machine. Those of the session table are dropped
+/// through the node's `model` feature, and those of the leader and its streams in the model's own
+/// transitions.
 ///
 /// Two rules are not listed, because other rules mask their absence:
 ///
-/// - A leader that steps down discards its queued batches. The state machine would skip duplicates and reject gaps
-///   anyway.
-/// - When an incarnation ends, its blocked reserves are removed before its reservations are released. It is suspended
-///   first, so they would get no job anyway.
+/// - A leader that steps down discards its queued batches. The state machine would skip duplicates
+///   and reject gaps anyway.
+/// - When an incarnation ends, its blocked reserves are removed before its reservations are
+///   released. It is suspended first, so they would get no job anyway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
 pub enum Rule {
     /// Once a batch has been sent to a leader, its sequence number and bytes never change.
@@ -52,7 +53,8 @@ pub enum Rule {
     /// `CloseSession` removes the session's blocked reserve before it releases its reservations.
     #[value(alias = "close-wait-first")]
     CancelReserveFirst,
-    /// When a proposal fails, the streams of all incarnations with a batch in it are reset, not only the first.
+    /// When a proposal fails, the streams of all incarnations with a batch in it are reset, not
+    /// only the first.
     #[value(alias = "doubt-every")]
     ResetAllStreams,
     /// When a proposal fails, the streams that contributed to it are reset.
@@ -60,7 +62,8 @@ pub enum Rule {
     ResetStreams,
     /// A new stream first resends all unapplied batches.
     ResendAll,
-    /// A reserve that a half-closed session submits after its `CancelReserve` has a timeout of zero.
+    /// A reserve that a half-closed session submits after its `CancelReserve` has a timeout of
+    /// zero.
     HalfClosedPolls,
     /// A node fences itself when a snapshot replaces its state.
     SnapshotFences,

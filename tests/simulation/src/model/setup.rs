@@ -11,11 +11,11 @@ use super::Rule;
 pub const NODES: usize = 2;
 /// The number of clients per node.
 pub const CLIENTS: usize = 2;
-/// The timeout, in seconds, of a reserve at index 0 of a script. The checker recovers a reserve's index from its
-/// timeout.
+/// The timeout, in seconds, of a reserve at index 0 of a script. The checker recovers a reserve's
+/// index from its timeout.
 pub(crate) const TIMEOUT_BASE: u32 = 10_000;
-/// The increase of a reserve's timeout per script index, in seconds. A resubmitted reserve has only the remainder of
-/// its timeout, so the step must be large enough for the checker to round it up.
+/// The increase of a reserve's timeout per script index, in seconds. A resubmitted reserve has only
+/// the remainder of its timeout, so the step must be large enough for the checker to round it up.
 pub(crate) const TIMEOUT_STEP: u32 = 1_000;
 /// A jump of cluster time that is longer than a delivery lease.
 pub(crate) const SHORT_JUMP_MS: u64 = 1_000;
@@ -39,8 +39,8 @@ pub enum ScriptCommand {
 }
 
 impl ScriptCommand {
-    /// Builds the request for position `index` of a client's script. A put encodes the index in its body, and
-    /// [`Self::Reserve`] in its timeout.
+    /// Builds the request for position `index` of a client's script. A put encodes the index in its
+    /// body, and [`Self::Reserve`] in its timeout.
     pub(crate) fn request(self, node: usize, client: usize, index: usize) -> Request {
         match self {
             Self::Put => Request::Put {
@@ -132,8 +132,8 @@ impl Setup {
         self.dropped_rule == Some(rule)
     }
 
-    /// Returns whether the node's clients have no commands and the setup allows no snapshots. The time at which such a
-    /// node applies an entry does not matter.
+    /// Returns whether the node's clients have no commands and the setup allows no snapshots. The
+    /// time at which such a node applies an entry does not matter.
     pub(crate) fn is_idle(&self, node: usize) -> bool {
         self.scripts[node].iter().all(Vec::is_empty) && self.faults.snapshots == 0
     }

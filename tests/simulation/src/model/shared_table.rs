@@ -8,8 +8,8 @@ use std::{
 
 use trellis_node::model::ModelSessionTable;
 
-/// A session table that cloned worlds share until one of them changes it. Most steps change at most one table, so this
-/// saves copying and hashing the other.
+/// A session table that cloned worlds share until one of them changes it. Most steps change at most
+/// one table, so this saves copying and hashing the other.
 #[derive(Clone)]
 pub(crate) struct SharedTable {
     table: Arc<ModelSessionTable>,

@@ -18,7 +18,8 @@ use super::{
 const PAST_COMMIT_TIMEOUT_MS: u64 = 6_000;
 
 impl World {
-    /// Executes an enabled action and the effects that follow from it. Returns an error if an invariant is violated.
+    /// Executes an enabled action and the effects that follow from it. Returns an error if an
+    /// invariant is violated.
     pub fn step(&mut self, action: Action, setup: &Setup) -> Result<(), String> {
         match action {
             Action::SendCommand(node, client) => self.send_command(node, client, setup),
@@ -60,7 +61,8 @@ impl World {
             Action::Restart(node) => self.restart(node, setup),
             Action::Elect(node, source, kept) => self.elect(node, source, kept),
             Action::StartServing(leader) => {
-                // A leader serves only after it has committed its term's first entry, which the model does not store.
+                // A leader serves only after it has committed its term's first entry, which the
+                // model does not store.
                 for (other, node_state) in self.nodes.iter_mut().enumerate() {
                     if other != leader && !node_state.log_diverged {
                         node_state.discard_conflicting_entries();
@@ -317,8 +319,8 @@ impl World {
                 .events
                 .iter()
                 .any(|event| matches!(event, Event::Ended(ended) if Some(*ended) == incarnation));
-            // The node may close a session that loses a withheld reservation, if commands after the reserve were
-            // already submitted.
+            // The node may close a session that loses a withheld reservation, if commands after the
+            // reserve were already submitted.
             let lost_reservation = committed.events.iter().any(|event| {
                 matches!(event, Event::Revoked { session, .. } | Event::TakenOver { session, .. } if Some(session.incarnation) == incarnation)
             });
@@ -345,8 +347,8 @@ impl World {
         node_state.machine = machine;
     }
 
-    /// Crashes the node. Its state machine moves to the end of the committed log at once, because replaying entries
-    /// after a restart produces no replies.
+    /// Crashes the node. Its state machine moves to the end of the committed log at once, because
+    /// replaying entries after a restart produces no replies.
     fn crash(&mut self, node: usize) {
         self.faults_left.crashes -= 1;
         self.end_stream(node);
@@ -382,8 +384,8 @@ impl World {
 }
 
 impl Client {
-    /// Resets the connection state. Unless the client has half-closed or departed, it may reconnect and continue its
-    /// script.
+    /// Resets the connection state. Unless the client has half-closed or departed, it may reconnect
+    /// and continue its script.
     pub(super) fn on_connection_lost(&mut self) {
         *self = Self {
             connection: None,

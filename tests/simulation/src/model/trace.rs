@@ -20,8 +20,8 @@ pub fn violation_kind(message: &str) -> &str {
 }
 
 impl Violation {
-    /// Shortens the trace by removing chunks of decreasing length, as long as a replay still ends in the same kind of
-    /// violation.
+    /// Shortens the trace by removing chunks of decreasing length, as long as a replay still ends
+    /// in the same kind of violation.
     pub(crate) fn shrink(mut self) -> Self {
         let kind = violation_kind(&self.message).to_owned();
         let mut chunk_len = self.actions.len();
@@ -51,8 +51,8 @@ impl Violation {
     }
 }
 
-/// Executes those of `actions` that are enabled when their turn comes, then drains the world. If an invariant is
-/// violated, returns the executed actions and the message.
+/// Executes those of `actions` that are enabled when their turn comes, then drains the world. If an
+/// invariant is violated, returns the executed actions and the message.
 fn replay(setup: &Setup, actions: &[Action]) -> Option<(Vec<Action>, String)> {
     let mut world = World::new(setup);
     let mut trace = Vec::new();

@@ -21,8 +21,8 @@ pub struct WalkResult {
     pub violation: Option<(u64, Violation)>,
 }
 
-/// Takes random walks with consecutive seeds, starting at `seed`. Each seed also determines its walk's setup. Stops at
-/// the first violation, after `walks_max` walks, or after `time_limit`.
+/// Takes random walks with consecutive seeds, starting at `seed`. Each seed also determines its
+/// walk's setup. Stops at the first violation, after `walks_max` walks, or after `time_limit`.
 pub fn walk(
     seed: u64,
     dropped_rule: Option<Rule>,
@@ -53,8 +53,8 @@ pub fn walk(
     result
 }
 
-/// Takes one walk and then drains the world. Returns the actions, the message of a violation if there was one, and the
-/// setup.
+/// Takes one walk and then drains the world. Returns the actions, the message of a violation if
+/// there was one, and the setup.
 fn walk_once(seed: u64, dropped_rule: Option<Rule>) -> (Vec<Action>, Option<String>, Setup) {
     let mut random = StdRng::seed_from_u64(seed);
     let setup = random_setup(&mut random, dropped_rule);

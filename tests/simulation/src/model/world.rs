@@ -20,8 +20,8 @@ use super::{
 
 /// One state of the model: the nodes with their streams and clients, and the log.
 ///
-/// Raft is reduced to one committed log and a suffix of uncommitted entries on each node. A new leader starts with a
-/// prefix of some node's suffix.
+/// Raft is reduced to one committed log and a suffix of uncommitted entries on each node. A new
+/// leader starts with a prefix of some node's suffix.
 #[derive(Clone)]
 pub struct World {
     pub(crate) nodes: [Node; NODES],
@@ -69,7 +69,8 @@ pub(crate) struct Node {
     pub(crate) machine: Arc<Machine>,
     /// The uncommitted entries that follow the committed log on this node.
     pub(crate) suffix: VecDeque<UncommittedEntry>,
-    /// Set on a deposed leader that has not stepped down, once a later leader has committed an entry that it lacks.
+    /// Set on a deposed leader that has not stepped down, once a later leader has committed an
+    /// entry that it lacks.
     pub(crate) log_diverged: bool,
     pub(crate) leadership: Option<Leadership>,
     pub(crate) streams: Vec<Stream>,
@@ -77,9 +78,11 @@ pub(crate) struct Node {
     pub(crate) polls: Vec<WaitingPoll>,
     /// The node's monotonic clock, in milliseconds. Only a commit timeout advances it.
     pub(crate) now: u64,
-    /// Whether something has happened that justifies closing the node's sessions with `CloseReason::Fenced`.
+    /// Whether something has happened that justifies closing the node's sessions with
+    /// `CloseReason::Fenced`.
     pub(crate) may_fence: bool,
-    /// The latest incarnation that was open. It identifies the sessions whose last outputs are delivered after fencing.
+    /// The latest incarnation that was open. It identifies the sessions whose last outputs are
+    /// delivered after fencing.
     pub(crate) last_open: IncarnationId,
 }
 
@@ -91,8 +94,8 @@ pub(crate) struct Leadership {
     pub(crate) serving: bool,
     pub(crate) batcher: ModelBatcher,
     pub(crate) leases: ModelDeliveryLeases,
-    /// The resumes that are proposed but not applied, each with the lease's revocation counter at the time of the
-    /// proposal.
+    /// The resumes that are proposed but not applied, each with the lease's revocation counter at
+    /// the time of the proposal.
     pub(crate) pending_resumes: Vec<(IncarnationId, u64)>,
     /// Whether the leader considers each node live.
     pub(crate) live: [bool; NODES],
@@ -113,7 +116,8 @@ pub(crate) struct Stream {
     pub(crate) sender_open: bool,
     /// Whether the leader's end is open.
     pub(crate) receiver_open: bool,
-    /// The session table's reset counter when the stream was opened. The node closes the stream if the counter changes.
+    /// The session table's reset counter when the stream was opened. The node closes the stream if
+    /// the counter changes.
     pub(crate) resets_at_open: u64,
 }
 
@@ -131,8 +135,8 @@ pub(crate) struct Client {
     pub(crate) departed: bool,
 }
 
-/// A poll (a reserve with a timeout of zero) that waits for a read index, so that it can be answered without a log
-/// entry.
+/// A poll (a reserve with a timeout of zero) that waits for a read index, so that it can be
+/// answered without a log entry.
 #[derive(Clone)]
 pub(crate) struct WaitingPoll {
     pub(crate) poll: PendingPoll,
@@ -166,7 +170,8 @@ pub(crate) fn entry_fingerprint(entry: &Entry) -> u64 {
 }
 
 impl World {
-    /// Creates the initial state. Both nodes have an open incarnation and a stream to node 0, which leads term 1.
+    /// Creates the initial state. Both nodes have an open incarnation and a stream to node 0, which
+    /// leads term 1.
     pub fn new(setup: &Setup) -> Self {
         let mut machine = Machine::new();
         let set_level = LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL));
@@ -275,7 +280,8 @@ impl World {
                 Some(committed) => committed.machine.clone(),
                 None => self.committed_machine.clone(),
             },
-            // The entry has been trimmed, so use the machine of a node that has applied exactly that far.
+            // The entry has been trimmed, so use the machine of a node that has applied exactly
+            // that far.
             None => self
                 .nodes
                 .iter()
@@ -284,8 +290,8 @@ impl World {
         }
     }
 
-    /// Hashes the state that determines future behavior. Log positions are hashed relative to the end of the log, so
-    /// that equivalent states match.
+    /// Hashes the state that determines future behavior. Log positions are hashed relative to the
+    /// end of the log, so that equivalent states match.
     pub fn fingerprint(&self) -> u64 {
         let mut hash = DefaultHasher::new();
         let hash = &mut hash;
@@ -309,7 +315,8 @@ impl World {
 }
 
 impl Node {
-    /// Discards the uncommitted entries, because another node has committed an entry that conflicts with them.
+    /// Discards the uncommitted entries, because another node has committed an entry that conflicts
+    /// with them.
     pub(super) fn discard_conflicting_entries(&mut self) {
         self.suffix.clear();
         self.log_diverged = self.leadership.is_some();

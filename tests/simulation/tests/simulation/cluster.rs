@@ -1,6 +1,7 @@
 //! A short run of the cluster simulation. `make sim SEEDS=1..500` runs the full one.
 //!
-//! These tests start the `trellis-sim` binary, because a seed is deterministic only in a new process.
+//! These tests start the `trellis-sim` binary, because a seed is deterministic only in a new
+//! process.
 
 use std::{
     path::Path,
@@ -61,8 +62,8 @@ fn a_seed_reproduces_its_history_byte_for_byte() {
 
 #[test]
 fn the_first_seeds_pass() {
-    // These seeds also guard against a leader that proposes ticks in a busy loop after losing its majority, which would
-    // stop simulated time.
+    // These seeds also guard against a leader that proposes ticks in a busy loop after losing its
+    // majority, which would stop simulated time.
     assert!(
         run_seeds("1..4", "moved_sessions") > 0,
         "the proxy moved no session"
@@ -71,7 +72,8 @@ fn the_first_seeds_pass() {
 
 #[test]
 fn more_seeds_pass() {
-    // About one seed in three sends a batch of webhooks, so only this test runs enough seeds to expect one.
+    // About one seed in three sends a batch of webhooks, so only this test runs enough seeds to
+    // expect one.
     assert!(
         run_seeds("5..12", "batched_webhooks") > 0,
         "no seed sent webhooks in a batch"
@@ -111,8 +113,8 @@ fn a_run_without_faults_is_inconclusive() {
     );
 }
 
-/// The checker's own tests use short histories. Here it must find one violation among thousands of replies, in a run
-/// with faults and unknown outcomes.
+/// The checker's own tests use short histories. Here it must find one violation among thousands of
+/// replies, in a run with faults and unknown outcomes.
 #[test]
 fn the_checker_finds_one_violation_injected_into_a_valid_history() {
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -153,7 +155,8 @@ fn middle_delete(history: &[Record]) -> (usize, JobId) {
     deletes[deletes.len() / 2]
 }
 
-/// Removes the operations that name or return a deleted job, so that it appears to vanish after its put.
+/// Removes the operations that name or return a deleted job, so that it appears to vanish after its
+/// put.
 fn lose_job(mut history: Vec<Record>) -> Vec<Record> {
     let (_, lost) = middle_delete(&history);
     let op_on_lost_job = |record: &Record| match record {

@@ -1,5 +1,5 @@
-//! A short run of the model checker: bounded searches, a few thousand random walks, and each dropped rule. `make model`
-//! runs the full check.
+//! A short run of the model checker: bounded searches, a few thousand random walks, and each
+//! dropped rule. `make model` runs the full check.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ fn random_walks_find_no_violation() {
     assert_eq!(result.walks, 5_000);
 }
 
-/// A poll that is applied while an earlier reserve is revoked must not be taken for a repetition of that reserve.
+/// A poll that is applied while an earlier reserve is revoked must not be taken for a repetition of
+/// that reserve.
 #[test]
 fn a_poll_is_told_apart_from_a_revoked_reserve() {
     if let Some((_, violation)) = walk(84_050, None, 1, TIME_LIMIT).violation {

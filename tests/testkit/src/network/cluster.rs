@@ -16,8 +16,8 @@ use crate::process::{LaunchConfig, NodeProcess};
 /// How long each node may take to accept clients.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster with one network namespace per node, so that a node can be partitioned while its process keeps running.
-/// Requires root. Dropping it removes the processes, namespaces and data.
+/// A cluster with one network namespace per node, so that a node can be partitioned while its
+/// process keeps running. Requires root. Dropping it removes the processes, namespaces and data.
 pub struct NamespaceCluster {
     // Declared first, so that the processes are killed before their namespaces are removed.
     nodes: Vec<NodeProcess>,
@@ -33,8 +33,8 @@ impl NamespaceCluster {
         Network::is_supported()
     }
 
-    /// Starts `nodes` nodes and waits until each accepts clients. If one does not, the error includes the end of its
-    /// log.
+    /// Starts `nodes` nodes and waits until each accepts clients. If one does not, the error
+    /// includes the end of its log.
     pub fn start(binary: &Path, nodes: u8) -> io::Result<Self> {
         Self::start_with(binary, nodes, |_| Vec::new())
     }
@@ -82,7 +82,8 @@ impl NamespaceCluster {
         self.nodes[usize::from(node)].launch.clients
     }
 
-    /// Drops all packets to and from the node, except on its loopback interface. Neither side gets a connection reset.
+    /// Drops all packets to and from the node, except on its loopback interface. Neither side gets
+    /// a connection reset.
     pub fn partition(&self, node: u8) -> io::Result<()> {
         for (hook, direction) in [(Hook::Output, "-o"), (Hook::Input, "-i")] {
             let rule = ["!", direction, "lo", "-j", "DROP"]

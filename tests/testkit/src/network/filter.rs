@@ -22,8 +22,8 @@ impl Hook {
     }
 }
 
-/// A chain of iptables rules in one host. It stays in effect until [`Filter::remove`] is called or the host is removed;
-/// dropping this value does not remove it.
+/// A chain of iptables rules in one host. It stays in effect until [`Filter::remove`] is called or
+/// the host is removed; dropping this value does not remove it.
 #[derive(Debug)]
 pub struct Filter {
     host: u8,
@@ -32,8 +32,8 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Installs `rules` in `host`. Each rule is a list of iptables arguments: a match and a target. `name` must be
-    /// unique among the filters of this host and hook.
+    /// Installs `rules` in `host`. Each rule is a list of iptables arguments: a match and a target.
+    /// `name` must be unique among the filters of this host and hook.
     pub fn install(
         network: &Network,
         host: u8,

@@ -1,11 +1,12 @@
 //! Virtual networks in which tests can drop packets between running processes. Requires root.
 //!
-//! A [`Network`] is a Linux bridge with a subnet `10.231.x.0/24`. Each *host* is a network namespace that is attached
-//! to the bridge through a veth pair, and is identified by the last byte of its first address. The test process stays
-//! in the root namespace, and has its own address on the bridge. A [`Filter`] applies iptables rules inside one host.
+//! A [`Network`] is a Linux bridge with a subnet `10.231.x.0/24`. Each *host* is a network
+//! namespace that is attached to the bridge through a veth pair, and is identified by the last byte
+//! of its first address. The test process stays in the root namespace, and has its own address on
+//! the bridge. A [`Filter`] applies iptables rules inside one host.
 //!
-//! The names of interfaces and namespaces contain the creator's PID, so a later run can remove those that a killed test
-//! left.
+//! The names of interfaces and namespaces contain the creator's PID, so a later run can remove
+//! those that a killed test left.
 
 mod cluster;
 mod filter;
@@ -41,8 +42,8 @@ const ROOT_HOST: u8 = 254;
 /// A bridge and the hosts that are attached to it. Dropping it removes them all.
 #[derive(Debug)]
 pub struct Network {
-    /// The prefix of this network's interface and namespace names, which distinguishes them from those of other
-    /// networks.
+    /// The prefix of this network's interface and namespace names, which distinguishes them from
+    /// those of other networks.
     prefix: String,
     /// The third byte of all addresses: the `x` in `10.231.x.0/24`.
     subnet: u8,
@@ -125,8 +126,8 @@ impl Network {
             .iter()
             .map(|(name, address)| format!("{address} {name}\n"));
         let text: String = lines.collect();
-        // Overwrite the file in place. It is bind-mounted into running processes, which would not see a renamed
-        // replacement.
+        // Overwrite the file in place. It is bind-mounted into running processes, which would not
+        // see a renamed replacement.
         fs::write(dir.join("hosts"), format!("127.0.0.1 localhost\n{text}"))
     }
 
@@ -141,8 +142,8 @@ impl Network {
         }
     }
 
-    /// Returns a command that runs `program` inside `host`. `ip netns exec` replaces itself with the program, so
-    /// signals to the child reach it.
+    /// Returns a command that runs `program` inside `host`. `ip netns exec` replaces itself with
+    /// the program, so signals to the child reach it.
     pub fn command(&self, host: u8, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = crate::process::clean_command(Path::new("ip"));
         command.args(["netns", "exec", &self.namespace(host)]);
@@ -150,8 +151,8 @@ impl Network {
         command
     }
 
-    /// Runs a command inside `host` and returns its standard output. If it fails, the error includes its standard
-    /// error.
+    /// Runs a command inside `host` and returns its standard output. If it fails, the error
+    /// includes its standard error.
     pub fn run(&self, host: u8, args: &[&str]) -> io::Result<String> {
         let namespace = self.namespace(host);
         let mut ip_args = vec!["netns", "exec", &namespace];
@@ -183,8 +184,8 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for host in std::mem::take(&mut *self.hosts()) {
-            // The kernel removes a namespace's interfaces asynchronously. Deleting the veth pair first takes effect at
-            // once.
+            // The kernel removes a namespace's interfaces asynchronously. Deleting the veth pair
+            // first takes effect at once.
             let _ = ip(&["link", "del", &self.veth(host)]);
             let _ = ip(&["netns", "del", &self.namespace(host)]);
             let _ = fs::remove_dir_all(self.config_dir(host));
@@ -228,8 +229,8 @@ fn remove_stale_networks() {
             .chars()
             .take_while(char::is_ascii_digit)
             .collect();
-        // In this module's names, a PID and a letter follow the prefix. Other names belong to other programs and must
-        // stay.
+        // In this module's names, a PID and a letter follow the prefix. Other names belong to other
+        // programs and must stay.
         let rest = name.get(PREFIX.len() + pid.len()..).unwrap_or_default();
         let ours = !pid.is_empty() && rest.starts_with(|c: char| c.is_ascii_lowercase());
         ours && !Path::new("/proc").join(&pid).exists()

@@ -20,11 +20,12 @@ use crate::poll_until;
 /// How long a cluster may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long `trellis local` may take to stop before it is killed. It also limits the wait for the ports of killed
-/// nodes.
+/// How long `trellis local` may take to stop before it is killed. It also limits the wait for the
+/// ports of killed nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the path of the binary under test: `TRELLIS_BIN`, or the `trellis` in the running test's build directory.
+/// Returns the path of the binary under test: `TRELLIS_BIN`, or the `trellis` in the running test's
+/// build directory.
 pub fn trellis_binary() -> io::Result<PathBuf> {
     if let Some(path) = env::var_os("TRELLIS_BIN") {
         return Ok(path.into());
@@ -40,7 +41,8 @@ pub fn trellis_binary() -> io::Result<PathBuf> {
     })
 }
 
-/// The options of a [`Cluster`]. The default is one node of the binary under test, which is not restarted if it exits.
+/// The options of a [`Cluster`]. The default is one node of the binary under test, which is not
+/// restarted if it exits.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ClusterBuilder {
@@ -83,8 +85,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Starts the cluster and waits until `trellis local` prints "cluster ready". If it does not, the error includes
-    /// its output and log.
+    /// Starts the cluster and waits until `trellis local` prints "cluster ready". If it does not,
+    /// the error includes its output and log.
     pub fn start(self) -> io::Result<Cluster> {
         let base_port = free_base_port_for(self.nodes_per_group * self.groups)?;
         let dir = TempDir::with_prefix("trellis-cluster-")?;
@@ -151,7 +153,8 @@ impl Cluster {
         Self::builder().binary(binary).nodes(nodes).start()
     }
 
-    /// Sends SIGKILL to all nodes, then restarts the cluster with the same ports and data, and waits until it is ready.
+    /// Sends SIGKILL to all nodes, then restarts the cluster with the same ports and data, and
+    /// waits until it is ready.
     pub fn kill_all_and_restart(&mut self) -> io::Result<()> {
         // Kill `trellis local` first, so that it cannot restart a node.
         self.local.kill()?;
@@ -240,8 +243,8 @@ impl Cluster {
         self.signal(node, Signal::KILL)
     }
 
-    /// Sends SIGSTOP and waits until the node has stopped. Its sockets stay open, but it no longer reads or writes
-    /// them.
+    /// Sends SIGSTOP and waits until the node has stopped. Its sockets stay open, but it no longer
+    /// reads or writes them.
     pub fn freeze(&self, node: u16) -> io::Result<()> {
         super::freeze(self.pid(node)?)
     }
@@ -280,7 +283,8 @@ impl Drop for Cluster {
         if matches!(self.local.try_wait(), Ok(None)) {
             let _ = self.local.kill();
             let _ = self.local.wait();
-            // The nodes may have outlived `trellis local`. Their PIDs were read just now from this cluster's own files.
+            // The nodes may have outlived `trellis local`. Their PIDs were read just now from this
+            // cluster's own files.
             for pid in pids {
                 let _ = kill_process(pid, Signal::KILL);
             }

@@ -4,10 +4,11 @@ use std::{fs, path::Path, process::Command};
 
 use crate::wait_until;
 
-/// Copies `from` to `to` as a volume snapshot would: the copy shows the directory at one instant. Panics if the
-/// directory keeps changing for 30 s.
+/// Copies `from` to `to` as a volume snapshot would: the copy shows the directory at one instant.
+/// Panics if the directory keeps changing for 30 s.
 ///
-/// A copy during which the node wrote or renamed a file is repeated. Freezing the node instead could cause an election.
+/// A copy during which the node wrote or renamed a file is repeated. Freezing the node instead
+/// could cause an election.
 pub(super) fn copy_dir(from: &Path, to: &Path) {
     let listing = || run(Command::new("ls").args(["-liR", "--full-time"]).arg(from));
     wait_until("a consistent copy of the data directory", || {

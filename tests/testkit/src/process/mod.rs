@@ -22,8 +22,8 @@ pub use proxy::ProxyProcess;
 pub use server::{Server, ServerCommand};
 pub use small_machines::ResourceLimitedCluster;
 
-/// Returns a command that inherits no `TRELLIS_*` environment variables. The server reads those as settings, but some
-/// are meant for the tests.
+/// Returns a command that inherits no `TRELLIS_*` environment variables. The server reads those as
+/// settings, but some are meant for the tests.
 pub fn clean_command(program: &std::path::Path) -> std::process::Command {
     let mut command = std::process::Command::new(program);
     for (name, _) in std::env::vars_os() {

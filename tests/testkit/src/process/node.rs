@@ -22,7 +22,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct LaunchConfig {
     /// The path of the `trellis` binary.
     pub binary: PathBuf,
-    /// A command that is put before the binary, such as `ip netns exec NAME`. If it is empty, the binary runs directly.
+    /// A command that is put before the binary, such as `ip netns exec NAME`. If it is empty, the
+    /// binary runs directly.
     pub wrapper: Vec<String>,
     /// The node's name.
     pub name: String,
@@ -36,7 +37,8 @@ pub struct LaunchConfig {
     pub data_dir: PathBuf,
     /// The file to which standard error is appended.
     pub log: PathBuf,
-    /// `NAME=HOST:PORT` of each node, for `--initial-members`. The flag is omitted if this is empty.
+    /// `NAME=HOST:PORT` of each node, for `--initial-members`. The flag is omitted if this is
+    /// empty.
     pub initial_members: Vec<String>,
     /// Additional arguments for `trellis serve`.
     pub flags: Vec<String>,
@@ -45,7 +47,8 @@ pub struct LaunchConfig {
 }
 
 impl LaunchConfig {
-    /// Returns a command that runs the binary through the wrapper, with the node's variables and no arguments.
+    /// Returns a command that runs the binary through the wrapper, with the node's variables and no
+    /// arguments.
     pub fn command(&self) -> Command {
         let wrapper = self.wrapper.iter().map(Path::new);
         let mut argv = wrapper.chain([&*self.binary]);
@@ -54,8 +57,8 @@ impl LaunchConfig {
         command
     }
 
-    /// Configures a node with clients on `port`, peers on `port + 1` and the admin port on `port + 2`. Its log file is
-    /// next to the data directory.
+    /// Configures a node with clients on `port`, peers on `port + 1` and the admin port on
+    /// `port + 2`. Its log file is next to the data directory.
     pub fn at(ip: Ipv4Addr, port: u16, binary: &Path, name: String, data_dir: PathBuf) -> Self {
         let at = |port| SocketAddr::from((ip, port));
         Self {
@@ -97,8 +100,8 @@ impl NodeProcess {
         }
     }
 
-    /// Starts the process, and fails if it is already running. The process gets SIGTERM when the calling thread exits
-    /// (`--die-with-parent`).
+    /// Starts the process, and fails if it is already running. The process gets SIGTERM when the
+    /// calling thread exits (`--die-with-parent`).
     pub fn start(&mut self) -> io::Result<()> {
         let is_running = self.is_alive();
         let launch = &self.launch;
@@ -135,7 +138,8 @@ impl NodeProcess {
         Ok(())
     }
 
-    /// Whether the process is running or frozen. If it has exited, this reaps it and stores its exit status.
+    /// Whether the process is running or frozen. If it has exited, this reaps it and stores its
+    /// exit status.
     pub fn is_alive(&mut self) -> bool {
         let Some(child) = &mut self.child else {
             return false;
@@ -150,8 +154,8 @@ impl NodeProcess {
         }
     }
 
-    /// Returns the exit code of the latest process, or `None` if it is still running, was ended by a signal, or never
-    /// started.
+    /// Returns the exit code of the latest process, or `None` if it is still running, was ended by
+    /// a signal, or never started.
     pub fn exit_code(&mut self) -> Option<i32> {
         if self.is_alive() {
             return None;
@@ -180,7 +184,8 @@ impl NodeProcess {
         self.wait_for_exit(KILL_TIMEOUT)
     }
 
-    /// Waits for the process to exit and returns its status. Fails after `timeout`, or if it was never started.
+    /// Waits for the process to exit and returns its status. Fails after `timeout`, or if it was
+    /// never started.
     pub fn wait_for_exit(&mut self, timeout: Duration) -> io::Result<ExitStatus> {
         let name = self.launch.name.clone();
         poll_until(timeout, Duration::from_millis(5), || {
@@ -196,8 +201,8 @@ impl NodeProcess {
             .ok_or_else(|| io::Error::other(format!("{name} was never started")))
     }
 
-    /// Waits until the client port accepts connections. Fails with the end of the log if the process exits or `timeout`
-    /// passes.
+    /// Waits until the client port accepts connections. Fails with the end of the log if the
+    /// process exits or `timeout` passes.
     pub fn wait_until_serving(&mut self, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         loop {

@@ -20,8 +20,8 @@ use crate::{Client, admin::status, wait_until};
 pub struct Nodes {
     /// The nodes, whether they are running or not.
     pub nodes: Vec<NodeProcess>,
-    /// Whether [`Self::start_node`] passes all nodes in `--initial-members`. If false, the test supplies the members
-    /// through flags or variables.
+    /// Whether [`Self::start_node`] passes all nodes in `--initial-members`. If false, the test
+    /// supplies the members through flags or variables.
     pub list_initial_members: bool,
     // Declared last, so that the directory is removed after the processes are killed.
     _dir: TempDir,
@@ -59,8 +59,8 @@ impl Nodes {
         }
     }
 
-    /// Prepares a second set of nodes with copies of the current data directories, on different ports. None of them is
-    /// started.
+    /// Prepares a second set of nodes with copies of the current data directories, on different
+    /// ports. None of them is started.
     pub fn copy(&self) -> Self {
         let copies = Self::prepare(self.nodes.len() as u16, &self.nodes[0].launch.binary);
         for (from, to) in self.nodes.iter().zip(&copies.nodes) {
@@ -82,8 +82,8 @@ impl Nodes {
         self.wait_until_ready();
     }
 
-    /// Starts one node without waiting for it. Its initial members are the current [`Self::members`], unless
-    /// `list_initial_members` is false.
+    /// Starts one node without waiting for it. Its initial members are the current
+    /// [`Self::members`], unless `list_initial_members` is false.
     pub fn start_node(&mut self, node: usize) {
         let members = if self.list_initial_members {
             self.members()
@@ -112,7 +112,8 @@ impl Nodes {
         self.nodes[node].signal(signal).expect("a running node");
     }
 
-    /// Sends SIGTERM and waits for the process to exit. Panics if the node is not running, or after 30 s.
+    /// Sends SIGTERM and waits for the process to exit. Panics if the node is not running, or after
+    /// 30 s.
     pub fn stop(&mut self, node: usize) -> ExitStatus {
         self.signal(node, rustix::process::Signal::TERM);
         self.wait_for_exit(node)

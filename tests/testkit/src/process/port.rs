@@ -1,8 +1,8 @@
 //! Allocates loopback ports that do not collide between concurrent test processes.
 //!
-//! A server binds its port some time after the test has chosen it, and again after a restart. Each block of ports is
-//! therefore protected by a [`ResourceLock`], which other test processes respect even while nothing listens on the
-//! ports.
+//! A server binds its port some time after the test has chosen it, and again after a restart. Each
+//! block of ports is therefore protected by a [`ResourceLock`], which other test processes respect
+//! even while nothing listens on the ports.
 
 use std::{
     collections::VecDeque,
@@ -14,20 +14,20 @@ use std::{
 
 use crate::reservation::ResourceLock;
 
-/// The ports lie below the kernel's default ephemeral range, so that no outgoing connection takes one before the server
-/// binds it.
+/// The ports lie below the kernel's default ephemeral range, so that no outgoing connection takes
+/// one before the server binds it.
 const FIRST_PORT: u16 = 20_000;
 const LAST_PORT: u16 = 32_000;
 
 /// Ports are reserved in blocks of this size, enough for three nodes.
 const BLOCK_SIZE: u16 = 30;
 
-/// How many of its latest reservations a process keeps, so that a test that starts hundreds of servers in turn does
-/// not exhaust the range.
+/// How many of its latest reservations a process keeps, so that a test that starts hundreds of
+/// servers in turn does not exhaust the range.
 const RESERVATIONS_MAX: usize = 64;
 
-/// Reserves a free port on loopback. It stays reserved while nothing listens on it, so its server can be restarted. A
-/// process keeps only its latest 64 reservations.
+/// Reserves a free port on loopback. It stays reserved while nothing listens on it, so its server
+/// can be restarted. A process keeps only its latest 64 reservations.
 pub fn free_port() -> io::Result<u16> {
     reserve_blocks(1)
 }
@@ -46,7 +46,8 @@ fn reserve_blocks(blocks: u16) -> io::Result<u16> {
     static RESERVED: Mutex<VecDeque<(u16, Vec<ResourceLock>)>> = Mutex::new(VecDeque::new());
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     let count = (LAST_PORT - FIRST_PORT) / BLOCK_SIZE;
-    // Starting at the pid makes it unlikely that a test reuses the ports of one that has just ended.
+    // Starting at the pid makes it unlikely that a test reuses the ports of one that has just
+    // ended.
     let start = reserved
         .back()
         .map_or((process::id() % u32::from(count)) as u16, |(block, _)| {
@@ -78,8 +79,8 @@ fn try_reserve(base: u16, blocks: u16) -> io::Result<Option<Vec<ResourceLock>>> 
     Ok(reservations.filter(|_| ports.all(is_free)))
 }
 
-/// Whether the process `pid` listens on this IPv4 port. Connecting would not prove that, because another process may
-/// have taken the port.
+/// Whether the process `pid` listens on this IPv4 port. Connecting would not prove that, because
+/// another process may have taken the port.
 pub(super) fn is_listening(pid: u32, port: u16) -> bool {
     let Ok(table) = fs::read_to_string("/proc/net/tcp") else {
         return false;
@@ -91,7 +92,8 @@ pub(super) fn is_listening(pid: u32, port: u16) -> bool {
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
         .map(|link| link.to_string_lossy().into_owned())
         .collect();
-    // The columns are: sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode. State `0A` is LISTEN.
+    // The columns are: sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode.
+    // State `0A` is LISTEN.
     table.lines().skip(1).any(|line| {
         let mut columns = line.split_whitespace();
         let local = columns.nth(1).unwrap_or_default();
@@ -108,7 +110,8 @@ mod tests {
 
     use super::*;
 
-    /// On a busy machine, an outgoing connection could take an ephemeral port before the node binds it.
+    /// On a busy machine, an outgoing connection could take an ephemeral port before the node binds
+    /// it.
     #[test]
     fn ports_are_outside_the_ephemeral_range() {
         let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").expect("a range");

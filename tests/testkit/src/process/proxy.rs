@@ -24,7 +24,8 @@ pub struct ProxyProcess {
 }
 
 impl ProxyProcess {
-    /// Starts a proxy for `nodes` with further `flags`, and waits until it listens. Panics if it does not.
+    /// Starts a proxy for `nodes` with further `flags`, and waits until it listens. Panics if it
+    /// does not.
     pub fn start(
         binary: &Path,
         nodes: impl IntoIterator<Item = impl Display>,
@@ -64,7 +65,8 @@ impl ProxyProcess {
         fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
-    /// Returns the value of a metric, whose name is given without the prefix `trellis_proxy_`. Panics if there is none.
+    /// Returns the value of a metric, whose name is given without the prefix `trellis_proxy_`.
+    /// Panics if there is none.
     pub fn metric(&self, name: &str) -> u64 {
         let (metrics, prefix) = (
             get(self.admin_address, "/metrics"),
@@ -77,7 +79,8 @@ impl ProxyProcess {
         value.unwrap_or_else(|| panic!("no metric {name} in:\n{metrics}"))
     }
 
-    /// Returns the resident memory in bytes, without the pages of the executable, whose size depends on the build.
+    /// Returns the resident memory in bytes, without the pages of the executable, whose size
+    /// depends on the build.
     pub fn memory(&self) -> io::Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.0.id()))?;
         let kibibytes = status.lines().find_map(|line| {

@@ -1,4 +1,5 @@
-//! A single server that is configured with beanstalkd's flags: either beanstalkd itself or one Trellis node.
+//! A single server that is configured with beanstalkd's flags: either beanstalkd itself or one
+//! Trellis node.
 
 use std::{
     ffi::OsString,
@@ -28,7 +29,8 @@ pub struct ServerCommand {
     pub program: PathBuf,
     /// The arguments before the flags: `serve` for Trellis, none for beanstalkd.
     pub leading_args: Vec<OsString>,
-    /// beanstalkd flags. Give `-b` without a value; the server's temporary data directory is supplied for it.
+    /// beanstalkd flags. Give `-b` without a value; the server's temporary data directory is
+    /// supplied for it.
     pub flags: Vec<String>,
     /// Whether to pass `-b` with the data directory even if `flags` lacks it.
     pub always_persistent: bool,
@@ -46,7 +48,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the server on a free port and waits until it listens. If it does not, the error includes its log.
+    /// Starts the server on a free port and waits until it listens. If it does not, the error
+    /// includes its log.
     pub fn start(command: ServerCommand) -> io::Result<Self> {
         let mut tries = 0;
         loop {
@@ -64,15 +67,16 @@ impl Server {
             };
             match server.wait_until_listening() {
                 Ok(()) => return Ok(server),
-                // The server exited, perhaps because another process took the port before it could bind. Retry on a new
-                // port.
+                // The server exited, perhaps because another process took the port before it could
+                // bind. Retry on a new port.
                 Err(_) if tries < 3 && matches!(server.child.try_wait(), Ok(Some(_))) => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Puts `trellis proxy` in front of a Trellis server, so that [`Self::address`] is that of the proxy.
+    /// Puts `trellis proxy` in front of a Trellis server, so that [`Self::address`] is that of the
+    /// proxy.
     pub fn behind_proxy(mut self) -> io::Result<Self> {
         self.proxy = Some(ProxyProcess::start(
             &self.command.program,
@@ -93,8 +97,8 @@ impl Server {
         self.child.id()
     }
 
-    /// Returns the data directory, which is removed when this value is dropped. A server that runs without `-b` does
-    /// not use it.
+    /// Returns the data directory, which is removed when this value is dropped. A server that runs
+    /// without `-b` does not use it.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
@@ -122,8 +126,8 @@ impl Server {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// Kills the server and starts it again with the same port and data directory. `flags`, if given, replace its
-    /// flags.
+    /// Kills the server and starts it again with the same port and data directory. `flags`, if
+    /// given, replace its flags.
     pub fn restart(&mut self, flags: Option<&[String]>) -> io::Result<()> {
         self.kill()?;
         if let Some(flags) = flags {

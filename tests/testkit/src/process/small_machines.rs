@@ -14,8 +14,8 @@ const CGROUP_V1_MEMORY_ROOT: &str = "/sys/fs/cgroup/memory";
 /// The mount point of the unified hierarchy under cgroup v2.
 const CGROUP_V2_ROOT: &str = "/sys/fs/cgroup";
 
-/// Three nodes, each with a limit on its disk size or its memory. Requires root. Dropping it removes the processes,
-/// mounts and cgroups.
+/// Three nodes, each with a limit on its disk size or its memory. Requires root. Dropping it
+/// removes the processes, mounts and cgroups.
 pub struct ResourceLimitedCluster {
     /// The nodes. With a disk limit, each data directory is a separate tmpfs mount.
     pub nodes: Nodes,
@@ -43,8 +43,8 @@ impl ResourceLimitedCluster {
         Ok(machines)
     }
 
-    /// Starts a cluster in which each node has `mib` MiB of memory. The limit is set on the parent of the node's own
-    /// cgroup.
+    /// Starts a cluster in which each node has `mib` MiB of memory. The limit is set on the parent
+    /// of the node's own cgroup.
     pub fn with_memory(binary: &Path, mib: u64) -> io::Result<Self> {
         let mut machines = Self::prepare(binary);
         let (root, limit_file) = if Path::new(CGROUP_V1_MEMORY_ROOT).is_dir() {

@@ -45,7 +45,8 @@ pub(super) fn wait_for_status(
         .map_err(|error| format!("{address}: {error}"))
 }
 
-/// Records the node's status periodically until the run stops. Returns at once if the node has no admin port.
+/// Records the node's status periodically until the run stops. Returns at once if the node has no
+/// admin port.
 pub(super) fn sample_status(shared: &RunContext<RealEnvironment>, node: usize) {
     let Some(admin) = shared.environment.nodes[node].admin else {
         return;

@@ -20,8 +20,8 @@ use super::{
 /// The pause between connection attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(30);
 
-/// A client that records its connections, requests and replies in the history. After a failure it moves to the next
-/// node.
+/// A client that records its connections, requests and replies in the history. After a failure it
+/// moves to the next node.
 pub(super) struct RecordingClient<P: Environment> {
     shared: Arc<RunContext<P>>,
     number: u32,
@@ -46,8 +46,8 @@ impl<P: Environment> RecordingClient<P> {
         self.node = (self.node + 1) % self.shared.nodes.len().max(1);
     }
 
-    /// Connects unless it is connected already. If the attempt fails, it selects the next node for the following one
-    /// and returns false.
+    /// Connects unless it is connected already. If the attempt fails, it selects the next node for
+    /// the following one and returns false.
     pub(super) async fn connect(&mut self) -> bool {
         if self.connection.is_some() {
             return true;
@@ -75,15 +75,16 @@ impl<P: Environment> RecordingClient<P> {
 
     pub(super) fn close(&mut self, by: ClosedBy) {
         if let Some((number, connection)) = self.connection.take() {
-            // Take the timestamp before closing, so that it is no later than the end of the session on the server.
+            // Take the timestamp before closing, so that it is no later than the end of the session
+            // on the server.
             let t = self.shared.now();
             drop(connection);
             self.shared.recorder.closed(t, number, by);
         }
     }
 
-    /// Sends `call`, and records it with its outcome. Returns `None` if there is no reply; the client is then
-    /// disconnected.
+    /// Sends `call`, and records it with its outcome. Returns `None` if there is no reply; the
+    /// client is then disconnected.
     pub(super) async fn request(&mut self, call: &Call) -> Option<Reply> {
         let shared = self.shared.clone();
         let (number, connection) = self.connection.as_mut()?;
@@ -152,8 +153,8 @@ pub async fn run_client<P: Environment>(shared: Arc<RunContext<P>>, number: u32)
     client.close(ClosedBy::Client);
 }
 
-/// Keeps a connection to `node` that watches all tubes of the workload. An empty tube without references would be
-/// deleted, and its pause with it.
+/// Keeps a connection to `node` that watches all tubes of the workload. An empty tube without
+/// references would be deleted, and its pause with it.
 pub async fn keep_tubes_alive<P: Environment>(shared: Arc<RunContext<P>>, node: usize) {
     let tubes = shared.workload.profile().all_tubes();
     while !shared.is_stopped() {

@@ -47,7 +47,8 @@ impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    /// Pipelines `requests` in one write. It times out if the socket does not accept all bytes within `time_limit`.
+    /// Pipelines `requests` in one write. It times out if the socket does not accept all bytes
+    /// within `time_limit`.
     pub(super) async fn send(
         &mut self,
         requests: &[Request],

@@ -1,4 +1,5 @@
-//! Converts between the calls and replies of the checker's history and the messages of the beanstalkd protocol.
+//! Converts between the calls and replies of the checker's history and the messages of the
+//! beanstalkd protocol.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,8 +7,9 @@ use trellis_checker::history::{Body, Call, JobState, JobStats, Reply, TubeStats}
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{self, Request};
 
-/// How long a client waits for a reply, in addition to a reserve's own timeout, before it closes the connection. This
-/// exceeds the time after which a node without a majority replies with an error (design 9).
+/// How long a client waits for a reply, in addition to a reserve's own timeout, before it closes
+/// the connection. This exceeds the time after which a node without a majority replies with an
+/// error (design 9).
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Returns how long a client waits for the reply to `call`.

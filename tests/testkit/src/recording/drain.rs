@@ -1,7 +1,7 @@
 //! Empties the workload's tubes at the end of a run, to check that no job is stuck.
 //!
-//! Several clients reserve and delete jobs. A supervisor unpauses tubes, kicks delayed and buried jobs, and polls until
-//! the tubes are empty.
+//! Several clients reserve and delete jobs. A supervisor unpauses tubes, kicks delayed and buried
+//! jobs, and polls until the tubes are empty.
 
 use std::{
     sync::{
@@ -26,8 +26,8 @@ const DRAINERS: u32 = 6;
 /// A bound for `kick` that covers every job.
 const KICK_ALL: u32 = u32::MAX;
 
-/// Reserves and deletes all jobs within `timeout`, and records the result. Returns `None` if the tubes became empty,
-/// and otherwise a description of what remains.
+/// Reserves and deletes all jobs within `timeout`, and records the result. Returns `None` if the
+/// tubes became empty, and otherwise a description of what remains.
 pub async fn drain<P: Environment>(
     shared: Arc<RunContext<P>>,
     timeout: Duration,
@@ -81,8 +81,8 @@ async fn reserve_and_delete<P: Environment>(
     client.close(ClosedBy::Client);
 }
 
-/// Calls [`unblock_tube`] for each tube until all are empty. If the deadline passes first, returns a description of
-/// what remains.
+/// Calls [`unblock_tube`] for each tube until all are empty. If the deadline passes first, returns
+/// a description of what remains.
 async fn supervise<P: Environment>(
     shared: &Arc<RunContext<P>>,
     deadline: Instant,
@@ -113,8 +113,8 @@ async fn supervise<P: Environment>(
 
 /// If the tube has jobs, unpauses it and kicks its delayed or buried jobs.
 ///
-/// Returns `None` if a request got no reply, `Some(None)` if the tube is empty or does not exist, and otherwise its
-/// statistics or the unexpected reply as text.
+/// Returns `None` if a request got no reply, `Some(None)` if the tube is empty or does not exist,
+/// and otherwise its statistics or the unexpected reply as text.
 async fn unblock_tube<P: Environment>(
     client: &mut RecordingClient<P>,
     tube: &TubeName,

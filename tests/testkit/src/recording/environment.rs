@@ -24,10 +24,11 @@ use trellis_types::{GroupId, JobId, limits};
 
 use super::webhook::{Endpoint, Responder};
 
-/// A larger jump between observed job IDs means that IDs were skipped. No run assigns this many without a client of the
-/// plain tubes seeing one.
+/// A larger jump between observed job IDs means that IDs were skipped. No run assigns this many
+/// without a client of the plain tubes seeing one.
 const GAP_MIN: u64 = 1_000_000;
-/// The IDs at each end of a gap that may belong to managed messages, or to puts with an unknown outcome.
+/// The IDs at each end of a gap that may belong to managed messages, or to puts with an unknown
+/// outcome.
 const GAP_MARGIN: u64 = 1_000;
 
 /// The network and clocks of a run, either real or simulated.
@@ -35,8 +36,8 @@ pub trait Environment: Send + Sync + 'static {
     /// A client's end of a connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send;
 
-    /// Connects to the beanstalkd port of the node with this index. The future may never complete, so the caller must
-    /// apply a timeout.
+    /// Connects to the beanstalkd port of the node with this index. The future may never complete,
+    /// so the caller must apply a timeout.
     fn connect(&self, node: usize) -> ConnectFuture<Self::Stream>;
 
     /// Connects to `trellis proxy`, if the workload client with this number uses it.
@@ -70,7 +71,8 @@ pub struct RunContext<P> {
     pub workload: Workload,
     /// The nodes' names in the history, by node index.
     pub nodes: Vec<String>,
-    /// Set at the end of the load, to stop the workload's clients of plain tubes and the status samplers.
+    /// Set at the end of the load, to stop the workload's clients of plain tubes and the status
+    /// samplers.
     pub stopped: AtomicBool,
     /// The number of replies that the clients of plain tubes have recorded.
     pub reply_count: AtomicU64,
@@ -78,7 +80,8 @@ pub struct RunContext<P> {
     highest_ids: Mutex<BTreeMap<GroupId, JobId>>,
     /// Ranges of IDs that a restore or recovery has skipped.
     skipped_ids: Mutex<Vec<Range<u64>>>,
-    /// All job IDs that those clients have put or reserved. It is `None` if the run has no managed load.
+    /// All job IDs that those clients have put or reserved. It is `None` if the run has no managed
+    /// load.
     plain_ids: Option<Mutex<BTreeSet<JobId>>>,
 }
 
@@ -132,7 +135,8 @@ impl<P: Environment> RunContext<P> {
         }
     }
 
-    /// Whether a guessed ID might belong to a managed message, which clients of plain tubes must not touch.
+    /// Whether a guessed ID might belong to a managed message, which clients of plain tubes must
+    /// not touch.
     pub(super) fn may_be_managed(&self, job: JobId) -> bool {
         self.plain_ids.as_ref().is_some_and(|plain| {
             !plain
@@ -142,7 +146,8 @@ impl<P: Environment> RunContext<P> {
         })
     }
 
-    /// Returns the highest observed job ID of group 0 (0 if there is none), and that of each other group that has one.
+    /// Returns the highest observed job ID of group 0 (0 if there is none), and that of each other
+    /// group that has one.
     pub(super) fn highest_ids(&self) -> (JobId, Vec<JobId>) {
         let highest = self
             .highest_ids

@@ -15,7 +15,8 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Environment, RunContext, connection::Connection, convert::Yaml};
 
-/// How many IDs are read beyond the highest one that a client saw. Puts with an unknown outcome may have used them.
+/// How many IDs are read beyond the highest one that a client saw. Puts with an unknown outcome may
+/// have used them.
 const ID_MARGIN: u64 = 64;
 
 /// The number of `stats-job` requests that are sent together.
@@ -24,8 +25,8 @@ const PIPELINE_DEPTH: usize = 128;
 /// The timeout for one reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads the statistics of the plain tubes and their jobs from `node`, trying each job ID that may have been assigned.
-/// After an error it starts again, until `timeout` has passed.
+/// Reads the statistics of the plain tubes and their jobs from `node`, trying each job ID that may
+/// have been assigned. After an error it starts again, until `timeout` has passed.
 pub async fn final_state<P: Environment>(
     shared: &RunContext<P>,
     node: usize,
@@ -109,8 +110,8 @@ async fn try_read<P: Environment>(
     })
 }
 
-/// Pipelines `stats-job` for `ids` and adds the jobs that exist to `jobs`. Returns the IDs to retry: those that got
-/// `INTERNAL_ERROR`, as when no leader is reachable.
+/// Pipelines `stats-job` for `ids` and adds the jobs that exist to `jobs`. Returns the IDs to
+/// retry: those that got `INTERNAL_ERROR`, as when no leader is reachable.
 async fn read_jobs<S: AsyncRead + AsyncWrite + Unpin>(
     connection: &mut Connection<S>,
     ids: &[u64],

@@ -1,12 +1,15 @@
-//! Runs the checker's workload against a cluster, and records the history that the checker verifies.
+//! Runs the checker's workload against a cluster, and records the history that the checker
+//! verifies.
 //!
-//! Clients record when they send each request of the workload, and its reply or that its outcome is unknown. They reach
-//! the nodes and the clock through an [`Environment`], so the same code runs on real sockets and in the simulation.
-//! *Plain tubes* are those that the beanstalkd workload uses, as opposed to the queues of the [`managed`] load.
+//! Clients record when they send each request of the workload, and its reply or that its outcome is
+//! unknown. They reach the nodes and the clock through an [`Environment`], so the same code runs on
+//! real sockets and in the simulation. *Plain tubes* are those that the beanstalkd workload uses,
+//! as opposed to the queues of the [`managed`] load.
 //!
-//! A [`Recording`] drives these clients against real nodes. Its owner starts it, injects faults and reports them with
-//! [`Recording::record_nemesis`], heals them, and calls [`Recording::drain_and_finish`]. That stops the load, deletes
-//! the remaining jobs, and records each node's final state.
+//! A [`Recording`] drives these clients against real nodes. Its owner starts it, injects faults and
+//! reports them with [`Recording::record_nemesis`], heals them, and calls
+//! [`Recording::drain_and_finish`]. That stops the load, deletes the remaining jobs, and records
+//! each node's final state.
 
 mod admin;
 mod client;
@@ -58,8 +61,9 @@ pub struct Recording {
 }
 
 impl Recording {
-    /// Starts the workload that `header` names against `nodes`, and writes its history to `file`. Each node also gets a
-    /// connection that keeps the tubes alive, and a thread that samples its status if it has an admin port.
+    /// Starts the workload that `header` names against `nodes`, and writes its history to `file`.
+    /// Each node also gets a connection that keeps the tubes alive, and a thread that samples its
+    /// status if it has an admin port.
     pub fn start(file: &Path, header: Header, nodes: Vec<NodeAddress>) -> io::Result<Self> {
         let apis = ApiConfig {
             addresses: Vec::new(),
@@ -69,8 +73,8 @@ impl Recording {
         Self::start_managed(file, header, nodes, apis)
     }
 
-    /// Like [`Self::start`], and also runs the managed load that the header describes. That load requires at least one
-    /// API address.
+    /// Like [`Self::start`], and also runs the managed load that the header describes. That load
+    /// requires at least one API address.
     pub fn start_managed(
         file: &Path,
         header: Header,
@@ -129,13 +133,14 @@ impl Recording {
         self.shared.reply_count.load(Ordering::Relaxed)
     }
 
-    /// Returns the highest job ID of group 0 that a client of plain tubes has put or reserved, or 0 if there is none.
+    /// Returns the highest job ID of group 0 that a client of plain tubes has put or reserved, or 0
+    /// if there is none.
     pub fn highest_job_id(&self) -> trellis_types::JobId {
         self.shared.highest_ids().0
     }
 
-    /// Records that a fault begins or ends now. `fault` is its number in the list of faults, and `effect` says whether
-    /// it was observed to take effect.
+    /// Records that a fault begins or ends now. `fault` is its number in the list of faults, and
+    /// `effect` says whether it was observed to take effect.
     pub fn record_nemesis(
         &self,
         fault: u32,
@@ -147,8 +152,8 @@ impl Recording {
         self.record_nemesis_at(self.now(), fault, description, nodes, stage, effect);
     }
 
-    /// Like [`Self::record_nemesis`], for the earlier time `t`. Whether a fault took effect may be known only
-    /// afterwards.
+    /// Like [`Self::record_nemesis`], for the earlier time `t`. Whether a fault took effect may be
+    /// known only afterwards.
     pub fn record_nemesis_at(
         &self,
         t: Nanos,
@@ -175,8 +180,8 @@ impl Recording {
         self.shared.recorder.write(&Record::Node { t, node, event });
     }
 
-    /// Stops the load. Each client of plain tubes waits for its outstanding reply or its timeout, and disconnects.
-    /// Managed scenarios that have started keep running.
+    /// Stops the load. Each client of plain tubes waits for its outstanding reply or its timeout,
+    /// and disconnects. Managed scenarios that have started keep running.
     pub fn stop(&mut self) {
         self.managed.stop();
         self.shared.stopped.store(true, Ordering::Relaxed);
@@ -190,8 +195,8 @@ impl Recording {
 
     /// Stops the load, drains the tubes, records each node's final state and flushes the history.
     ///
-    /// Fails if a node does not respond or the history cannot be written. An incomplete drain is only recorded, for the
-    /// checker to report.
+    /// Fails if a node does not respond or the history cannot be written. An incomplete drain is
+    /// only recorded, for the checker to report.
     pub fn drain_and_finish(&mut self) -> Result<(), String> {
         self.stop();
         self.drain(Duration::from_secs(120));
@@ -199,9 +204,11 @@ impl Recording {
         self.finish().map_err(|error| error.to_string())
     }
 
-    /// Deletes all remaining jobs within `timeout`, records the result, and returns whether the tubes became empty.
+    /// Deletes all remaining jobs within `timeout`, records the result, and returns whether the
+    /// tubes became empty.
     ///
-    /// It then waits up to [`managed::COMPLETION_TIMEOUT`] for the running scenarios, and cancels the rest.
+    /// It then waits up to [`managed::COMPLETION_TIMEOUT`] for the running scenarios, and cancels
+    /// the rest.
     pub fn drain(&self, timeout: Duration) -> bool {
         let remaining = self.runtime.block_on(drain(self.shared.clone(), timeout));
         // The checker reports scenarios that do not complete.
@@ -213,8 +220,8 @@ impl Recording {
         remaining.is_none()
     }
 
-    /// Reads and records the final state of each node, except those in `excluded`, which are no longer members. Fails
-    /// if a node does not respond within `timeout`.
+    /// Reads and records the final state of each node, except those in `excluded`, which are no
+    /// longer members. Fails if a node does not respond within `timeout`.
     pub fn record_final_states(&self, excluded: &[&str], timeout: Duration) -> Result<(), String> {
         let nodes = self.shared.environment.nodes.iter().enumerate();
         let members = nodes.filter(|(_, node)| !excluded.contains(&node.name.as_str()));
@@ -238,7 +245,8 @@ impl Recording {
         Ok(())
     }
 
-    /// Cancels the remaining scenarios and flushes the history. Fails if any write to it has failed.
+    /// Cancels the remaining scenarios and flushes the history. Fails if any write to it has
+    /// failed.
     pub fn finish(&self) -> io::Result<()> {
         self.scenarios.abort();
         self.shared.recorder.finish()

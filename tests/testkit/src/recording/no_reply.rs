@@ -7,7 +7,8 @@ use trellis_checker::history::ClosedBy;
 pub(super) enum NoReplyError {
     /// The time limit passed.
     TimedOut,
-    /// The connection was closed or failed, or the server violated the protocol. The string gives the cause.
+    /// The connection was closed or failed, or the server violated the protocol. The string gives
+    /// the cause.
     Closed(String),
 }
 

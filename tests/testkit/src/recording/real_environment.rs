@@ -34,8 +34,8 @@ pub struct ApiConfig {
 }
 
 impl ApiConfig {
-    /// Returns the environment variables that make a node serve its API at `address` without authentication, and allow
-    /// webhooks to `receiver`.
+    /// Returns the environment variables that make a node serve its API at `address` without
+    /// authentication, and allow webhooks to `receiver`.
     pub fn variables(address: SocketAddr, receiver: Ipv4Addr) -> [(String, String); 3] {
         [
             ("TRELLIS_API_LISTEN".to_owned(), address.to_string()),

@@ -26,8 +26,8 @@ impl Default for TubeSelection {
 impl TubeSelection {
     /// Returns the requests that must precede `call` to select its tubes.
     ///
-    /// The selection is updated at once. The caller must abandon the connection unless each reply passes
-    /// [`Self::check_reply`].
+    /// The selection is updated at once. The caller must abandon the connection unless each reply
+    /// passes [`Self::check_reply`].
     #[must_use]
     pub(super) fn requests_before(&mut self, call: &Call) -> Vec<Request> {
         match call {
@@ -46,8 +46,8 @@ impl TubeSelection {
         }
     }
 
-    /// Returns the requests that make the connection watch exactly `tubes`. Like [`Self::requests_before`], it updates
-    /// the selection at once.
+    /// Returns the requests that make the connection watch exactly `tubes`. Like
+    /// [`Self::requests_before`], it updates the selection at once.
     #[must_use]
     pub(super) fn watch(&mut self, tubes: &[TubeName]) -> Vec<Request> {
         let watched = std::mem::replace(&mut self.watched, tubes.to_vec());

@@ -1,4 +1,5 @@
-//! The interface between a webhook receiver and the network, real or simulated, that delivers its requests.
+//! The interface between a webhook receiver and the network, real or simulated, that delivers its
+//! requests.
 
 use std::{pin::Pin, sync::Arc};
 

@@ -16,7 +16,8 @@ pub enum Check {
     NotFound,
     /// The reply has exactly these keys in this order, followed only by `trellis-*` keys.
     Keys(Vec<String>),
-    /// Exactly these keys, in this order, have values in double quotes. `trellis-*` keys are ignored.
+    /// Exactly these keys, in this order, have values in double quotes. `trellis-*` keys are
+    /// ignored.
     Quoted(Vec<String>),
 }
 
@@ -27,7 +28,8 @@ pub enum ExpectedValue {
     Word(String),
     /// A number within these inclusive bounds.
     Range(u64, u64),
-    /// A variable's value plus an offset. An unbound variable captures the value instead, and `$_` matches anything.
+    /// A variable's value plus an offset. An unbound variable captures the value instead, and `$_`
+    /// matches anything.
     Variable(String, i64),
     /// This many lowercase hexadecimal digits. The syntax is `hex(16)`.
     Hex(usize),
@@ -74,7 +76,8 @@ impl Check {
             .collect()
     }
 
-    /// Checks the body of a reply, where `None` stands for `NOT_FOUND`. The error describes the mismatch.
+    /// Checks the body of a reply, where `None` stands for `NOT_FOUND`. The error describes the
+    /// mismatch.
     pub(crate) fn verify(&self, yaml: Option<&str>, bindings: &mut Bindings) -> Result<(), String> {
         let yaml = match (self, yaml) {
             (Self::NotFound, None) => return Ok(()),

@@ -141,7 +141,8 @@ impl Fixture {
         self.server()?.drain()
     }
 
-    /// Drops all connections, kills the server and restarts it on the same data. `flags`, if given, replace its flags.
+    /// Drops all connections, kills the server and restarts it on the same data. `flags`, if given,
+    /// replace its flags.
     pub(super) fn restart(&mut self, flags: Option<&[String]>) -> io::Result<()> {
         self.connections.clear();
         self.server()?.restart(flags)
@@ -155,14 +156,15 @@ impl Fixture {
 /// Starts a dedicated server with the flags that a script specifies.
 type StartServer = Box<dyn Fn(&[String]) -> io::Result<Server> + Sync + Send>;
 
-/// A server configuration to run scripts against: a shared server, a way to start dedicated servers, or both.
+/// A server configuration to run scripts against: a shared server, a way to start dedicated
+/// servers, or both.
 pub struct Backend {
     /// The name that reports show.
     pub name: String,
     /// Selects the expected replies where the servers differ.
     pub server_kind: ServerKind,
-    /// The addresses of the shared server, or of several nodes of one cluster. If this is empty, every script gets a
-    /// dedicated server.
+    /// The addresses of the shared server, or of several nodes of one cluster. If this is empty,
+    /// every script gets a dedicated server.
     pub addresses: Vec<SocketAddr>,
     /// Starts a dedicated server. If this is `None`, the scripts that need one are skipped.
     pub start_server: Option<StartServer>,

@@ -1,5 +1,5 @@
-//! Protocol scripts: exchanges between named clients and a server, written as text in `.talk` files. The same scripts
-//! run against Trellis and beanstalkd.
+//! Protocol scripts: exchanges between named clients and a server, written as text in `.talk`
+//! files. The same scripts run against Trellis and beanstalkd.
 //!
 //! ```text
 //! talk: the job with the smallest priority value comes first
@@ -15,8 +15,8 @@
 //! ann stats-job $b: state=reserved pri=10 time-left=58..60
 //! ```
 //!
-//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/protocol/README.md` describes the
-//! syntax.
+//! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/protocol/README.md`
+//! describes the syntax.
 
 mod check;
 mod fixture;
@@ -43,9 +43,11 @@ pub struct Script {
     pub title: String,
     /// The value of `$t`: a tube name that is unique to this script.
     pub tube: String,
-    /// The numbers of the edge cases in `docs/internals/beanstalkd-protocol.md` that its comments cite.
+    /// The numbers of the edge cases in `docs/internals/beanstalkd-protocol.md` that its comments
+    /// cite.
     pub edges: BTreeSet<u32>,
-    /// Set by `@alone`. No other script may use the server meanwhile, because this one checks server-wide counters.
+    /// Set by `@alone`. No other script may use the server meanwhile, because this one checks
+    /// server-wide counters.
     pub alone: bool,
     /// Set by `@fresh`. The script needs a dedicated server, started with these flags.
     pub fresh_flags: Option<Vec<String>>,
@@ -86,8 +88,8 @@ pub enum AppliesTo {
     Beanstalkd,
 }
 
-/// One step of a script, with its source line. A shorthand such as `works on` yields several steps with the same source
-/// line.
+/// One step of a script, with its source line. A shorthand such as `works on` yields several steps
+/// with the same source line.
 #[derive(Clone, Debug)]
 pub struct Line {
     /// The line number in the file, starting at 1.
@@ -120,12 +122,14 @@ pub enum Event {
         body: Option<Template>,
         /// How many times in a row the reply is expected.
         times: usize,
-        /// The expected delay since the client's last command. After an [`Event::MarkTime`], the lower bound is
-        /// measured from that mark instead. With `None`, only the general reply timeout applies.
+        /// The expected delay since the client's last command. After an [`Event::MarkTime`], the
+        /// lower bound is measured from that mark instead. With `None`, only the general reply
+        /// timeout applies.
         after: Option<Duration>,
     },
-    /// `from here`: the lower bound of the next `(after …)` is measured from this moment. This is for a timer that the
-    /// server starts at some point between this line and the client's last command.
+    /// `from here`: the lower bound of the next `(after …)` is measured from this moment. This is
+    /// for a timer that the server starts at some point between this line and the client's last
+    /// command.
     MarkTime,
     /// The clients must receive nothing for a period.
     ExpectSilence {
@@ -168,8 +172,8 @@ pub enum Event {
     },
     /// The server gets SIGUSR1, which starts drain mode.
     Drain,
-    /// The server is killed and restarted on the same data, with new flags if any are given. All connections are
-    /// closed.
+    /// The server is killed and restarted on the same data, with new flags if any are given. All
+    /// connections are closed.
     Restart(Option<Vec<String>>),
     /// The server process is paused for this long.
     Stall(Duration),

@@ -118,8 +118,8 @@ fn parse_edges(comment: &str) -> Vec<u32> {
     edges
 }
 
-/// The parser's position relative to a `@differs` or `@age` block: `None` outside one, and `Some(None)` before the
-/// block names a server.
+/// The parser's position relative to a `@differs` or `@age` block: `None` outside one, and
+/// `Some(None)` before the block names a server.
 type Block = Option<Option<AppliesTo>>;
 
 fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> Result<(), String> {
@@ -151,8 +151,8 @@ fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> R
     Ok(())
 }
 
-/// Parses one line. The shorthands `uses`, `watches only` and `works on` expand to several events, and any other line
-/// yields one.
+/// Parses one line. The shorthands `uses`, `watches only` and `works on` expand to several events,
+/// and any other line yields one.
 fn parse_events(text: &str) -> Result<Vec<Event>, SyntaxError> {
     let (client, rest) = text.split_once(' ').unwrap_or((text, ""));
     let exchange = |command: &str, reply: String| -> Result<[Event; 2], SyntaxError> {

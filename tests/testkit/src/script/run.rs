@@ -1,7 +1,7 @@
 //! Runs one protocol script and compares the server's replies with the expected ones.
 //!
-//! A single thread executes the lines in order, with one connection per named client. The first mismatch ends the
-//! script.
+//! A single thread executes the lines in order, with one connection per named client. The first
+//! mismatch ends the script.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,8 +15,8 @@ use super::{
     template::Bindings,
 };
 
-/// How long to wait for a reply that is expected at once, or for an `eventually` check to pass. It is generous because
-/// the machine may be busy.
+/// How long to wait for a reply that is expected at once, or for an `eventually` check to pass. It
+/// is generous because the machine may be busy.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause between two attempts of an `eventually` check.
@@ -294,7 +294,8 @@ impl Runner<'_> {
         Ok(self.client_state(client)?.buffer.drain(..length).collect())
     }
 
-    /// Reads once into the client's buffer. Fails if the connection is already closed or the deadline has passed.
+    /// Reads once into the client's buffer. Fails if the connection is already closed or the
+    /// deadline has passed.
     fn read_more(&mut self, client: &str, deadline: Duration) -> Result<(), StepError> {
         let remaining = deadline.saturating_sub(self.fixture.now());
         let closed = self.client_state(client)?.closed;
@@ -390,7 +391,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Fails if a client's buffer contains bytes that no line has consumed. It does not read the sockets again.
+    /// Fails if a client's buffer contains bytes that no line has consumed. It does not read the
+    /// sockets again.
     fn check_no_extra_output(&mut self) -> Result<(), StepError> {
         for (client, state) in &self.clients {
             if !state.buffer.is_empty() {
@@ -403,8 +405,8 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Waits until the connections of earlier scripts have closed. The polling client stays connected, because its
-    /// disconnect would change the counters during the script.
+    /// Waits until the connections of earlier scripts have closed. The polling client stays
+    /// connected, because its disconnect would change the counters during the script.
     fn wait_until_alone(&mut self) -> Result<(), StepError> {
         let checks = Check::parse_all("current-connections=1")?;
         self.query(

@@ -12,10 +12,12 @@ use std::{
 
 use super::{Backend, Failure, Script, run::run};
 
-/// How many scripts of the first phase run concurrently. It can be high because scripts mostly wait.
+/// How many scripts of the first phase run concurrently. It can be high because scripts mostly
+/// wait.
 const CONCURRENT_SCRIPTS_MAX: usize = 48;
 
-/// How many `@fresh` scripts run concurrently. It is low because starting their servers is expensive.
+/// How many `@fresh` scripts run concurrently. It is low because starting their servers is
+/// expensive.
 const CONCURRENT_SERVERS_MAX: usize = 6;
 
 /// The results of running scripts against one backend.
@@ -52,8 +54,8 @@ impl fmt::Display for Report {
     }
 }
 
-/// Runs `scripts` in three phases: the ordinary ones concurrently, then the `@fresh` ones concurrently on dedicated
-/// servers, and then the `@alone` ones one at a time.
+/// Runs `scripts` in three phases: the ordinary ones concurrently, then the `@fresh` ones
+/// concurrently on dedicated servers, and then the `@alone` ones one at a time.
 pub fn run_suite(backend: &Backend, scripts: &[Script]) -> Report {
     let start = Instant::now();
     let report = Mutex::new(Report {

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, fmt};
 
 /// A sequence of literal bytes and variables such as `$job` or `$job+1`.
 ///
-/// The source form supports the escapes `\r \n \t \0 \s` (space) and `\\ \$ \{ \| \xNN`, and repetition: `{ab*3}` is
-/// `ababab`.
+/// The source form supports the escapes `\r \n \t \0 \s` (space) and `\\ \$ \{ \| \xNN`, and
+/// repetition: `{ab*3}` is `ababab`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template(Vec<Piece>);
 
@@ -29,7 +29,8 @@ impl fmt::Display for SyntaxError {
 pub(crate) type Bindings = BTreeMap<String, String>;
 
 impl Template {
-    /// Parses the source form. Fails on an invalid escape, an unfinished repetition, or a `$` without a name.
+    /// Parses the source form. Fails on an invalid escape, an unfinished repetition, or a `$`
+    /// without a name.
     pub fn parse(source: &str) -> Result<Self, SyntaxError> {
         let mut template = Self::default();
         let mut rest = source;
@@ -110,8 +111,8 @@ impl Template {
         Ok(bytes)
     }
 
-    /// Whether `received` matches the template. An unbound variable captures one word and is added to `bindings`. `$_`
-    /// matches any word without capturing it.
+    /// Whether `received` matches the template. An unbound variable captures one word and is added
+    /// to `bindings`. `$_` matches any word without capturing it.
     pub(crate) fn matches(
         &self,
         received: &[u8],
@@ -193,8 +194,8 @@ fn parse_escape(rest: &str) -> Result<(u8, usize), SyntaxError> {
     Ok((byte, 2))
 }
 
-/// Parses `{text*3}` at the start of `rest`. Returns the inner template, the count, and the number of source bytes
-/// consumed. Repetitions cannot be nested.
+/// Parses `{text*3}` at the start of `rest`. Returns the inner template, the count, and the number
+/// of source bytes consumed. Repetitions cannot be nested.
 fn parse_repetition(rest: &str) -> Result<(Template, usize, usize), SyntaxError> {
     let unfinished = || SyntaxError(format!("unfinished repetition at {rest:?}"));
     let end = rest.find('}').ok_or_else(unfinished)?;

@@ -1,8 +1,10 @@
-//! `cargo xtask seeded-bugs`: tests the tests, by applying one known bug at a time and checking that a test fails.
+//! `cargo xtask seeded-bugs`: tests the tests, by applying one known bug at a time and checking
+//! that a test fails.
 //!
-//! Each bug is a patch in `tests/mutations` that names the test written to expose it. The bug is *caught* if that test
-//! passes without the patch, and fails or hangs with it. A patch that does not apply or compile is an error. Patches
-//! are applied to a scratch copy of the sources, never to the checkout.
+//! Each bug is a patch in `tests/mutations` that names the test written to expose it. The bug is
+//! *caught* if that test passes without the patch, and fails or hangs with it. A patch that does
+//! not apply or compile is an error. Patches are applied to a scratch copy of the sources, never to
+//! the checkout.
 
 pub(crate) mod patch;
 mod report;
@@ -85,7 +87,8 @@ pub(crate) fn run(root: &Path, args: &[String]) -> anyhow::Result<bool> {
         ensure!(exists, "there is no {}/{name}.patch", patch::DIRECTORY);
     }
     patches.retain(|patch| options.bugs.is_empty() || options.bugs.contains(&patch.name));
-    // If consecutive patches change the same crate, one build covers both the revert and the next patch.
+    // If consecutive patches change the same crate, one build covers both the revert and the next
+    // patch.
     patches.sort_by(|a, b| a.first_file.cmp(&b.first_file));
 
     let scratch = Scratch::open(root, &tree)?;

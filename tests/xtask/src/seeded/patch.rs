@@ -38,7 +38,8 @@ pub(crate) struct Patch {
     pub(super) first_file: String,
 }
 
-/// Returns the name of the bug if `path`, which is relative to the workspace root, is that of a patch.
+/// Returns the name of the bug if `path`, which is relative to the workspace root, is that of a
+/// patch.
 pub(crate) fn bug_name(path: &str) -> Option<&str> {
     path.strip_prefix(DIRECTORY)?
         .strip_prefix('/')?
@@ -72,7 +73,8 @@ impl Patch {
     /// Runs `git apply` with `options` on the sources in `root`, which need not be a repository.
     pub(crate) fn git_apply(&self, root: &Path, options: &[&str]) -> anyhow::Result<()> {
         let output = crate::command(root, "git")
-            // In a subdirectory of another repository, Git would skip the patch's files and report success.
+            // In a subdirectory of another repository, Git would skip the patch's files and report
+            // success.
             .env("GIT_CEILING_DIRECTORIES", root.parent().unwrap_or(root))
             .env_remove("GIT_DIR")
             .env_remove("GIT_WORK_TREE")

@@ -25,8 +25,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Opens the file that `SEEDED_RESULTS` names, or else `results.jsonl` in `dir`. Results are appended, and the
-    /// latest line for a bug supersedes earlier ones.
+    /// Opens the file that `SEEDED_RESULTS` names, or else `results.jsonl` in `dir`. Results are
+    /// appended, and the latest line for a bug supersedes earlier ones.
     pub(super) fn open(root: &Path, dir: &Path, bugs_defined: usize) -> anyhow::Result<Self> {
         let path = std::env::var_os("SEEDED_RESULTS")
             .map_or_else(|| dir.join("results.jsonl"), Into::into);

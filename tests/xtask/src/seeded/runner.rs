@@ -49,7 +49,8 @@ pub(super) struct Outcome {
 pub(super) enum Verdict {
     Passed,
     Failed(Failure),
-    /// A whole suite timed out, which can happen on a busy machine, or did too little work for the checker.
+    /// A whole suite timed out, which can happen on a busy machine, or did too little work for the
+    /// checker.
     Inconclusive,
 }
 
@@ -62,7 +63,8 @@ pub(super) struct Failure {
 }
 
 impl Check<'_> {
-    /// Returns the name under which results are listed: that of the suite, or of the test's package.
+    /// Returns the name under which results are listed: that of the suite, or of the test's
+    /// package.
     pub(super) fn label(&self) -> &str {
         match self {
             Self::Test { package, .. } => package,
@@ -179,7 +181,8 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// Builds the tests of `packages`, and returns the command line that runs those that match `filter`.
+/// Builds the tests of `packages`, and returns the command line that runs those that match
+/// `filter`.
 fn build_tests<'a>(
     scratch: &Scratch,
     packages: &[&'a str],
@@ -207,7 +210,8 @@ fn build_program(scratch: &Scratch, name: &str) -> anyhow::Result<PathBuf> {
     Ok(scratch.program(name))
 }
 
-/// Runs a build. Its output is shown only if it fails, because many patches cause warnings about unused code.
+/// Runs a build. Its output is shown only if it fails, because many patches cause warnings about
+/// unused code.
 fn cargo(scratch: &Scratch, args: &[&str]) -> anyhow::Result<()> {
     let output = scratch
         .command("sh")
@@ -224,7 +228,8 @@ fn cargo(scratch: &Scratch, args: &[&str]) -> anyhow::Result<()> {
 
 /// Finds the first failed test and its panic message in the output of nextest.
 fn test_failure(lines: &[&str]) -> Failure {
-    // A status line looks like `FAIL [ 0.1s] (1/2) BINARY TEST`. After a crash, it starts with the signal's name.
+    // A status line looks like `FAIL [ 0.1s] (1/2) BINARY TEST`. After a crash, it starts with the
+    // signal's name.
     let test = lines
         .iter()
         .filter(|line| {
@@ -249,8 +254,8 @@ fn test_failure(lines: &[&str]) -> Failure {
 
 /// Finds the violation in the output of the simulation, the disk scenarios or the model checker.
 fn program_failure(name: &str, args: &[&str], lines: &[&str]) -> Failure {
-    // The simulation starts a violation with `VIOLATION` and later names the seed. The disk scenarios print
-    // `reason:`. The model checker prints its violation after the replay command.
+    // The simulation starts a violation with `VIOLATION` and later names the seed. The disk
+    // scenarios print `reason:`. The model checker prints its violation after the replay command.
     let violation = lines
         .iter()
         .position(|line| line.starts_with("VIOLATION "))

@@ -1,12 +1,14 @@
 //! The scratch copy of the sources, in which patches are applied and built.
 //!
-//! Cargo identifies a crate by its path within the workspace, and decides by file times whether to rebuild it. Two
-//! copies of the sources that share a target directory would therefore use each other's artifacts. The scratch copy
-//! shares only those of the dependencies:
-//! - It compiles the workspace's crates through a wrapper, which Cargo includes in the names of their artifacts.
+//! Cargo identifies a crate by its path within the workspace, and decides by file times whether to
+//! rebuild it. Two copies of the sources that share a target directory would therefore use each
+//! other's artifacts. The scratch copy shares only those of the dependencies:
+//! - It compiles the workspace's crates through a wrapper, which Cargo includes in the names of
+//!   their artifacts.
 //! - Programs, whose names are fixed, go to its own target directory.
 //!
-//! Within the copy, every change to a file sets its time to the present, so Cargo notices both a patch and its revert.
+//! Within the copy, every change to a file sets its time to the present, so Cargo notices both a
+//! patch and its revert.
 
 use std::{
     collections::BTreeSet,
@@ -36,7 +38,8 @@ pub(super) struct Scratch {
 }
 
 impl Scratch {
-    /// Brings the copy up to date with the checkout. This also removes a patch that an interrupted run has left.
+    /// Brings the copy up to date with the checkout. This also removes a patch that an interrupted
+    /// run has left.
     pub(super) fn open(root: &Path, tree: &Tree) -> anyhow::Result<Self> {
         let build_cache = cache_path(root, "BUILD_CACHE")?;
         let dir = build_cache.join("seeded-bugs");
@@ -89,7 +92,8 @@ fn cache_path(root: &Path, variable: &str) -> anyhow::Result<PathBuf> {
     Ok(root.join(String::from_utf8(output.stdout)?))
 }
 
-/// Makes `to` contain exactly the files `paths` of `from`. Unchanged files keep their times, and so are not rebuilt.
+/// Makes `to` contain exactly the files `paths` of `from`. Unchanged files keep their times, and so
+/// are not rebuilt.
 fn mirror(from: &Path, to: &Path, paths: &BTreeSet<&Path>) -> anyhow::Result<()> {
     remove_unlisted(to, to, paths)?;
     for path in paths {
@@ -105,7 +109,8 @@ fn mirror(from: &Path, to: &Path, paths: &BTreeSet<&Path>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Removes the files below `dir` whose paths relative to `root` are not in `paths`, and the directories left empty.
+/// Removes the files below `dir` whose paths relative to `root` are not in `paths`, and the
+/// directories left empty.
 fn remove_unlisted(root: &Path, dir: &Path, paths: &BTreeSet<&Path>) -> anyhow::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -1,7 +1,9 @@
-//! `cargo xtask test`: runs tiers of the test suite with cargo-nextest, and ends with one line of totals.
+//! `cargo xtask test`: runs tiers of the test suite with cargo-nextest, and ends with one line of
+//! totals.
 //!
-//! nextest cannot skip a test at run time, and counts the tests of other tiers as skipped. This command probes what the
-//! tests require, excludes those that cannot run, and reports only them as skipped.
+//! nextest cannot skip a test at run time, and counts the tests of other tiers as skipped. This
+//! command probes what the tests require, excludes those that cannot run, and reports only them as
+//! skipped.
 
 mod report;
 mod tiers;
@@ -18,7 +20,8 @@ use tiers::{TIERS, Test, Tiers};
 
 const TIERS_FILE: &str = "tests/tiers.toml";
 
-/// The number of nextest thread slots per core. `.config/nextest.toml` sets how many slots each test takes.
+/// The number of nextest thread slots per core. `.config/nextest.toml` sets how many slots each
+/// test takes.
 const SLOTS_PER_CORE: usize = 7;
 
 /// Runs the selected tests. Returns false if any failed, or was skipped while `CI` is set.
@@ -30,7 +33,8 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
         selected.push(tier);
         args = &args[1..];
     }
-    // nextest would run the union of the user's filterset and that of the tiers, instead of their intersection.
+    // nextest would run the union of the user's filterset and that of the tiers, instead of their
+    // intersection.
     ensure!(
         !args
             .iter()
@@ -96,8 +100,8 @@ fn list(root: &Path) -> Result<Vec<Test>> {
     Ok(tests.collect())
 }
 
-/// Removes the groups that cannot run from `wanted`, and sets up the others. Returns the number of removed tests by
-/// reason.
+/// Removes the groups that cannot run from `wanted`, and sets up the others. Returns the number of
+/// removed tests by reason.
 fn exclude_unmet<'a>(
     root: &Path,
     tiers: &'a Tiers,

@@ -26,7 +26,8 @@ impl Report {
     }
 }
 
-/// Parses `Summary [ 1.2s] 5/7 tests run: 3 passed (1 slow), 2 timed out, 0 skipped` into passed and failed tests.
+/// Parses `Summary [ 1.2s] 5/7 tests run: 3 passed (1 slow), 2 timed out, 0
+/// skipped` into passed and failed tests.
 fn parse_summary(line: &str) -> Option<(usize, usize)> {
     let (_, summary) = line.strip_prefix("Summary [")?.split_once("] ")?;
     let number_before = |word: &str| -> Option<usize> {

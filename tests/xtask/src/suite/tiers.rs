@@ -59,7 +59,8 @@ impl Tiers {
         Ok(tiers)
     }
 
-    /// Returns the index of each test's group, if it has one. Fails if a pattern is stale or overlaps another.
+    /// Returns the index of each test's group, if it has one. Fails if a pattern is stale or
+    /// overlaps another.
     pub(super) fn assign(&self, tests: &[Test]) -> Result<Vec<Option<usize>>> {
         let mut assigned = vec![None; tests.len()];
         for (index, group) in self.groups.iter().enumerate() {
@@ -85,8 +86,8 @@ impl Tiers {
         group.map_or(TIERS[0], |index| &self.groups[index].tier)
     }
 
-    /// Builds the nextest filterset for the groups that `runs` accepts. `None` stands for the tests that are in no
-    /// group.
+    /// Builds the nextest filterset for the groups that `runs` accepts. `None` stands for the tests
+    /// that are in no group.
     pub(super) fn filter(&self, runs: impl Fn(Option<usize>) -> bool) -> String {
         let includes_rest = runs(None);
         let exceptions: String = (0..self.groups.len())

@@ -1,5 +1,6 @@
-//! Checks that citations of `docs/internals/design.md` and `docs/internals/beanstalkd-protocol.md` refer to numbers that exist there. Examples are
-//! `design 5.2`, `P4`, `protocol 5.3` and `edges 2, 7-9`.
+//! Checks that citations of `docs/internals/design.md` and `docs/internals/beanstalkd-protocol.md`
+//! refer to numbers that exist there. Examples are `design 5.2`, `P4`, `protocol 5.3` and
+//! `edges 2, 7-9`.
 
 use std::collections::BTreeSet;
 
@@ -56,8 +57,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Returns the numbers that a document defines: those of headings, those in bold at the start of a paragraph, and those
-/// of list items, which count as edge cases.
+/// Returns the numbers that a document defines: those of headings, those in bold at the start of a
+/// paragraph, and those of list items, which count as edge cases.
 fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(CitationKind, String)> {
     let numbers = document.lines().filter_map(|(_, line)| {
         if let Some(bold) = line.strip_prefix("**") {
@@ -82,8 +83,9 @@ fn defined_numbers(document: &SourceFile, kind: CitationKind) -> BTreeSet<(Citat
         .collect()
 }
 
-/// Returns the words of a file's comments, or all words of a Markdown file, with their line numbers. A line without a
-/// comment yields an empty word, so a citation can continue on the next line but not across code.
+/// Returns the words of a file's comments, or all words of a Markdown file, with their line
+/// numbers. A line without a comment yields an empty word, so a citation can continue on the next
+/// line but not across code.
 fn comment_words<'a>(file: &'a SourceFile) -> Vec<(usize, &'a str)> {
     let comment = |line: &'a str| match file.path.rsplit('.').next().unwrap_or_default() {
         "md" => Some(line),
@@ -118,8 +120,8 @@ fn citations<'a>(words: &[(usize, &'a str)]) -> Vec<(usize, CitationKind, &'a st
         else {
             continue;
         };
-        // Read a list of numbers such as `5.1, 1.6 to 1.8 and 7`. Any other word, or punctuation other than a comma,
-        // ends it.
+        // Read a list of numbers such as `5.1, 1.6 to 1.8 and 7`. Any other word, or punctuation
+        // other than a comma, ends it.
         for (line, word) in words.iter().skip(index + 1) {
             if matches!(*word, "and" | "or" | "to") {
                 continue;

@@ -61,7 +61,8 @@ fn shortest_cycle<'a>(graph: &Graph<'a>, start: &'a str) -> Option<Vec<&'a str>>
 mod tests {
     use super::*;
 
-    /// Checks a crate in which `b` depends on `a`. The arguments are appended to `lib.rs` and `a.rs`.
+    /// Checks a crate in which `b` depends on `a`. The arguments are appended to `lib.rs` and
+    /// `a.rs`.
     fn findings(lib: &str, a: &str) -> Vec<String> {
         let tree = Tree::from_files(&[
             (

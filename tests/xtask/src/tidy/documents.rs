@@ -1,5 +1,5 @@
-//! Checks that the required documents exist, that relative links in Markdown files name an existing file and heading,
-//! and that the exit codes are documented.
+//! Checks that the required documents exist, that relative links in Markdown files name an existing
+//! file and heading, and that the exit codes are documented.
 
 use super::{Finding, Tree};
 
@@ -50,7 +50,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Returns whether the target of a link in `document` exists, including the heading that it may name.
+/// Returns whether the target of a link in `document` exists, including the heading that it may
+/// name.
 fn exists(tree: &Tree, document: &str, target: &str) -> bool {
     let (path, fragment) = target.split_once('#').unwrap_or((target, ""));
     let path = match path {
@@ -65,7 +66,8 @@ fn exists(tree: &Tree, document: &str, target: &str) -> bool {
     tree.contains(&path) || tree.files.iter().any(|file| file.path.starts_with(&dir))
 }
 
-/// Returns whether a page has an explicit anchor of this name, or a heading that GitHub gives it to.
+/// Returns whether a page has an explicit anchor of this name, or a heading that GitHub gives it
+/// to.
 fn has_anchor(page: &str, name: &str) -> bool {
     let prose = page.split("```").step_by(2).flat_map(str::lines);
     let mut anchors = prose.filter(|line| line.starts_with('#')).map(|heading| {
@@ -76,8 +78,8 @@ fn has_anchor(page: &str, name: &str) -> bool {
     anchors.any(|anchor| anchor == name) || page.contains(&format!("<a id=\"{name}\">"))
 }
 
-/// Checks that `docs/reference/signals-and-exit-codes.md` has a table row for each exit code of the CLI. The settings reference is generated,
-/// so it needs no such check.
+/// Checks that `docs/reference/signals-and-exit-codes.md` has a table row for each exit code of the
+/// CLI. The settings reference is generated, so it needs no such check.
 fn check_exit_codes(tree: &Tree, findings: &mut Vec<Finding>) {
     let document = "docs/reference/signals-and-exit-codes.md";
     let find_file = |path: &str| tree.files.iter().find(|file| file.path == path);

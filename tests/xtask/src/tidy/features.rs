@@ -1,5 +1,6 @@
-//! Checks that `tests/features` enables the same dependency features as the whole workspace, so that all dev builds
-//! share their compiled dependencies, and that the server on its own is built without test features.
+//! Checks that `tests/features` enables the same dependency features as the whole workspace, so
+//! that all dev builds share their compiled dependencies, and that the server on its own is built
+//! without test features.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -35,7 +36,8 @@ fn find_test_features(server: &str) -> Vec<Finding> {
     findings
 }
 
-/// Runs `cargo tree`, which prints one line per use of a package: `name version (path)|features|library|`.
+/// Runs `cargo tree`, which prints one line per use of a package:
+/// `name version (path)|features|library|`.
 fn resolve(root: &Path, selection: &[&str]) -> anyhow::Result<String> {
     let output = crate::cargo(root)
         .args(["tree", "--locked", "--prefix=none"])
@@ -61,8 +63,8 @@ fn compare(workspace: &str, unified: &str) -> Vec<Finding> {
     missing.into_iter().map(finding).collect()
 }
 
-/// Returns the package and features of each line. Packages without a library are left out, because they cannot be
-/// dependencies.
+/// Returns the package and features of each line. Packages without a library are left out, because
+/// they cannot be dependencies.
 fn libraries(tree: &str) -> BTreeSet<(&str, &str)> {
     let fields = tree.lines().map(|line| line.split('|').collect::<Vec<_>>());
     fields

@@ -1,4 +1,5 @@
-//! The HTTP API and Adf only translate requests. Commands and routing between groups belong to the service.
+//! The HTTP API and Adf only translate requests. Commands and routing between groups belong to the
+//! service.
 
 use super::{Finding, Tree};
 

@@ -1,8 +1,9 @@
 //! Builds the import graph between the files of one crate.
 //!
-//! A file depends on the file that defines an item that it imports or names by a path. Module declarations and
-//! re-exports are not dependencies themselves, and `#[cfg(test)]` modules are skipped. The analysis is syntactic: it
-//! does not see method calls or items that a macro defines, and it applies a `use` in a function to the whole module.
+//! A file depends on the file that defines an item that it imports or names by a path. Module
+//! declarations and re-exports are not dependencies themselves, and `#[cfg(test)]` modules are
+//! skipped. The analysis is syntactic: it does not see method calls or items that a macro defines,
+//! and it applies a `use` in a function to the whole module.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,8 +95,9 @@ impl<'a> Crate<'a> {
         }
     }
 
-    /// Returns the file that defines the item at `path`, as seen from the module `scope`. Returns `None` for a module
-    /// or an item of another crate. `pending` lists the lookups in progress, because imports can be circular.
+    /// Returns the file that defines the item at `path`, as seen from the module `scope`. Returns
+    /// `None` for a module or an item of another crate. `pending` lists the lookups in progress,
+    /// because imports can be circular.
     fn resolve(&self, scope: &[String], path: &[String], pending: &[Path]) -> Option<&'a str> {
         let (name, rest) = path.split_first()?;
         let qualified = join(scope, name);

@@ -1,5 +1,5 @@
-//! Checks that a crate depends only on crates of lower layers (`docs/ARCHITECTURE.md`), and that certain libraries are
-//! used only in their designated places.
+//! Checks that a crate depends only on crates of lower layers (`docs/ARCHITECTURE.md`), and that
+//! certain libraries are used only in their designated places.
 
 use super::{Finding, SourceFile, Tree};
 
@@ -146,8 +146,8 @@ fn check_manifest(manifest: &SourceFile, findings: &mut Vec<Finding>) {
             return findings.push(error(format!("not TOML: {}", parse_error.message())));
         }
     };
-    // Skip workspace manifests. A fuzz target is its own workspace, because it is built with another toolchain and
-    // flags.
+    // Skip workspace manifests. A fuzz target is its own workspace, because it is built with
+    // another toolchain and flags.
     if !table.contains_key("package") || table.contains_key("workspace") {
         return;
     }

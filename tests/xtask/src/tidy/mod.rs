@@ -1,7 +1,7 @@
 //! `cargo xtask tidy`: checks the project's conventions.
 //!
-//! Each rule has its own module, whose `check` function returns [`Finding`]s. There is no separate list of exceptions:
-//! to allow something, change the rule.
+//! Each rule has its own module, whose `check` function returns [`Finding`]s. There is no separate
+//! list of exceptions: to allow something, change the rule.
 
 mod citations;
 mod cycles;

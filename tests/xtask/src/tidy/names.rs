@@ -1,4 +1,5 @@
-//! Rejects vague names, such as `util` or `SessionManager`, for files, directories, modules and types.
+//! Rejects vague names, such as `util` or `SessionManager`, for files, directories, modules and
+//! types.
 
 use super::{Finding, Tree};
 

@@ -1,5 +1,5 @@
-//! Checks the protobuf files: field numbers must be unique within a message, and the package name must start with
-//! `trellis`.
+//! Checks the protobuf files: field numbers must be unique within a message, and the package name
+//! must start with `trellis`.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use super::{Finding, Tree};
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in tree.with_suffix(".proto") {
-        // The stack of open blocks. A oneof shares the numbers of its message, while a nested message has its own.
+        // The stack of open blocks. A oneof shares the numbers of its message, while a nested
+        // message has its own.
         let mut scopes: Vec<Scope> = Vec::new();
         for (number, line) in file.code_lines() {
             let code = line.trim();

@@ -1,4 +1,5 @@
-//! Keeps the seeded bugs in step with the code: every patch in `tests/mutations` must apply, and its test must exist.
+//! Keeps the seeded bugs in step with the code: every patch in `tests/mutations` must apply, and
+//! its test must exist.
 
 use std::path::Path;
 
@@ -62,7 +63,8 @@ diff --git a/a/lib.rs b/a/lib.rs
 +const SYNC: bool = false;
 ";
 
-    /// Returns the findings for a patch, in sources that are unpacked inside an unrelated repository.
+    /// Returns the findings for a patch, in sources that are unpacked inside an unrelated
+    /// repository.
     fn findings(patch: &str) -> String {
         let files = [
             ("a/Cargo.toml", "[package]\nname = \"a\"\n"),

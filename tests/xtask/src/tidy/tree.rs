@@ -5,7 +5,8 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// The tracked files and the untracked files that Git does not ignore. A file that is not valid UTF-8 has empty text.
+/// The tracked files and the untracked files that Git does not ignore. A file that is not valid
+/// UTF-8 has empty text.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     pub(crate) files: Vec<SourceFile>,
@@ -52,7 +53,8 @@ impl Tree {
         }
         let mut files = Vec::new();
         for path in String::from_utf8_lossy(&listed.stdout).split_terminator('\0') {
-            // Skip a file that cannot be read, such as one that was deleted but is still in the index.
+            // Skip a file that cannot be read, such as one that was deleted but is still in the
+            // index.
             let Ok(bytes) = std::fs::read(root.join(path)) else {
                 continue;
             };
@@ -99,8 +101,8 @@ impl SourceFile {
             .map(|(index, line)| (index + 1, line))
     }
 
-    /// Like [`lines`](Self::lines), but without `//` comments. A `//` inside a string also cuts the line, so a rule can
-    /// miss something after it.
+    /// Like [`lines`](Self::lines), but without `//` comments. A `//` inside a string also cuts the
+    /// line, so a rule can miss something after it.
     pub(crate) fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.lines()
             .map(|(number, line)| (number, line.split("//").next().unwrap_or_default()))

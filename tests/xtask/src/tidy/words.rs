@@ -1,5 +1,6 @@
-//! Rejects text that should not be committed, such as debugging macros, conflict markers and machine-specific paths. It
-//! also checks that the root file of each crate in `crates/` starts with a module comment.
+//! Rejects text that should not be committed, such as debugging macros, conflict markers and
+//! machine-specific paths. It also checks that the root file of each crate in `crates/` starts with
+//! a module comment.
 
 use super::{Finding, Tree};
 

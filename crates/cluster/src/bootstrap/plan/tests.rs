@@ -168,7 +168,8 @@ fn a_waiting_node_reports_a_peer_bound_to_a_cluster_that_is_not_running() {
 #[test]
 fn an_empty_node_never_initializes_if_a_cluster_exists() {
     let existing = member_response("n1", &["n0", "n1", "n2"]);
-    // The membership lists its ID: it was bound during the bootstrap, and has not received the first entry yet.
+    // The membership lists its ID: it was bound during the bootstrap, and has not received the
+    // first entry yet.
     assert_eq!(
         config("n2").next_step(&round(Some(X), vec![existing.clone()])),
         BootstrapStep::AlreadyMember(X)
@@ -291,7 +292,8 @@ fn a_bind_request_with_other_initial_members_is_refused() {
     );
 }
 
-/// A restored cluster's membership has one node. The others are known only from that node's `initial_members`.
+/// A restored cluster's membership has one node. The others are known only from that node's
+/// `initial_members`.
 #[test]
 fn a_node_that_a_restored_cluster_awaits_joins_automatically() {
     let restored = HelloResponse {

@@ -1,8 +1,11 @@
-//! Compares the decoder with tungstenite on seeded streams of valid and mutated frames, split at random.
+//! Compares the decoder with tungstenite on seeded streams of valid and mutated frames, split at
+//! random.
 //!
-//! Both must yield the same messages and accept the same streams. They differ only in when they detect an error:
+//! Both must yield the same messages and accept the same streams. They differ only in when they
+//! detect an error:
 //! - The decoder rejects a frame by its header, whereas tungstenite first waits for the payload.
-//! - tungstenite validates text fragment by fragment, whereas the decoder validates the whole message.
+//! - tungstenite validates text fragment by fragment, whereas the decoder validates the whole
+//!   message.
 //!
 //! Both parse headers with tungstenite's `FrameHeader`, so this does not test that parser.
 
@@ -74,7 +77,8 @@ fn compare(seed: u64, rng: &mut StdRng, bytes: &[u8]) -> End {
         (expected, expected_end) = decode_with_tungstenite(&complete_last_frame(bytes));
     }
     if expected_end == End::InvalidText {
-        // Until the invalid message ends, the decoder still yields the control frames between its fragments.
+        // Until the invalid message ends, the decoder still yields the control frames between its
+        // fragments.
         let extra = messages.split_off(expected.len().min(messages.len()));
         let is_data = |message: &Message| matches!(message, Message::Text(_) | Message::Binary(_));
         assert!(
@@ -176,8 +180,8 @@ impl Write for ReadOnly<'_> {
     }
 }
 
-/// Appends the missing payload of the last frame, as bytes that unmask to zeros. tungstenite must have run out of input
-/// on `bytes`, which implies that no frame is longer than the limit.
+/// Appends the missing payload of the last frame, as bytes that unmask to zeros. tungstenite must
+/// have run out of input on `bytes`, which implies that no frame is longer than the limit.
 fn complete_last_frame(bytes: &[u8]) -> Vec<u8> {
     let (mut cursor, mut completed) = (Cursor::new(bytes), bytes.to_vec());
     while let Ok(Some((header, length))) = FrameHeader::parse(&mut cursor) {
@@ -189,8 +193,9 @@ fn complete_last_frame(bytes: &[u8]) -> Vec<u8> {
     completed
 }
 
-/// Returns the frames of a few fragmented messages, with control frames between them. They are valid, except for an
-/// occasional payload just above its limit, forbidden close code or invalid text.
+/// Returns the frames of a few fragmented messages, with control frames between them. They are
+/// valid, except for an occasional payload just above its limit, forbidden close code or invalid
+/// text.
 fn random_frames(rng: &mut StdRng) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     for _ in 0..rng.random_range(1..=4) {
@@ -235,7 +240,8 @@ fn random_ping_or_pong(rng: &mut StdRng) -> Vec<u8> {
     encode(rng, FINAL | opcode, &payload)
 }
 
-/// Favors the lengths at which the header's format changes, memory is reserved, or the message is too large.
+/// Favors the lengths at which the header's format changes, memory is reserved, or the message is
+/// too large.
 fn random_length(rng: &mut StdRng) -> usize {
     let boundary = match rng.random_range(0..400) {
         0 => MESSAGE_BYTES_MAX,

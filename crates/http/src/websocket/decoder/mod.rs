@@ -34,7 +34,8 @@ pub(crate) enum ReadError {
 pub(super) enum DecodeResult {
     Message(Message),
     NeedInput,
-    /// The caller must reserve this many bytes and pass the permit to [`Decoder::grant`] before decoding can continue.
+    /// The caller must reserve this many bytes and pass the permit to [`Decoder::grant`] before
+    /// decoding can continue.
     NeedMemory(usize),
 }
 
@@ -70,8 +71,8 @@ impl Decoder {
                 }
             };
             let (start, count) = (message.bytes.len(), frame.remaining.min(input.len()));
-            // Memory is reserved only once the data arrives, so that a client cannot hold it by announcing a frame and
-            // sending nothing.
+            // Memory is reserved only once the data arrives, so that a client cannot hold it by
+            // announcing a frame and sending nothing.
             if start + count > UNBUDGETED_BYTES {
                 let size = if frame.is_final {
                     start + frame.remaining
@@ -106,8 +107,8 @@ impl Decoder {
         }
     }
 
-    /// Reads the next frame header. Returns `None` if a data frame has started. A control frame is consumed only when
-    /// it is complete.
+    /// Reads the next frame header. Returns `None` if a data frame has started. A control frame is
+    /// consumed only when it is complete.
     fn start_frame(&mut self, input: &mut BytesMut) -> Result<Option<DecodeResult>, ReadError> {
         let mut cursor = Cursor::new(&input[..]);
         let parsed = FrameHeader::parse(&mut cursor).map_err(|_| ReadError::Invalid)?;
@@ -206,7 +207,8 @@ fn unmask(bytes: &mut [u8], mask: [u8; 4]) {
 pub(super) mod tests {
     use super::*;
 
-    /// Encodes a masked client frame. `first` is its first byte: the final bit, the extension bits and the opcode.
+    /// Encodes a masked client frame. `first` is its first byte: the final bit, the extension bits
+    /// and the opcode.
     pub(in crate::websocket) fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
         let mask = [1, 2, 3, 4];
         let header = FrameHeader {

@@ -1,5 +1,5 @@
-//! Relays backups between groups, so that one admin port serves the backups of all groups. The routing table has only
-//! peer addresses, and the other groups' admin ports may listen on loopback.
+//! Relays backups between groups, so that one admin port serves the backups of all groups. The
+//! routing table has only peer addresses, and the other groups' admin ports may listen on loopback.
 
 use std::{future::ready, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
-//! Opens group sessions on nodes of other groups. All clients of this node share one *link*, a gRPC stream, to each
-//! such node, and concurrent messages are batched.
+//! Opens group sessions on nodes of other groups. All clients of this node share one *link*, a gRPC
+//! stream, to each such node, and concurrent messages are batched.
 //!
-//! New sessions in a group use the same node until its link is lost or it drains. When a link is lost, each of its
-//! sessions receives a final event, and the routers decide whether to retry.
+//! New sessions in a group use the same node until its link is lost or it drains. When a link is
+//! lost, each of its sessions receives a final event, and the routers decide whether to retry.
 //!
 //! Lock order: the pool, then the sessions of a link.
 
@@ -38,8 +38,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A batch is sent once it has reached this size. A single message may be larger.
 pub(super) const BATCH_BYTES: usize = 256 * 1024;
 
-/// A handle to a session in another group. Dropping it ends the session; requests already sent are still
-/// executed.
+/// A handle to a session in another group. Dropping it ends the session; requests already sent are
+/// still executed.
 pub(crate) struct RemoteSession {
     link: Arc<Link>,
     id: u64,
@@ -59,7 +59,8 @@ impl RemoteSession {
         }
     }
 
-    /// Ends the session because the client's connection broke. Its reserved messages count as failed.
+    /// Ends the session because the client's connection broke. Its reserved messages count as
+    /// failed.
     pub(crate) fn disconnect(mut self) {
         self.disconnected = true;
     }
@@ -90,8 +91,8 @@ impl Drop for RemoteSession {
     }
 }
 
-/// Opens a session on a node of `group`. Requests are buffered until the node accepts the stream. If it never does,
-/// none of them is executed.
+/// Opens a session on a node of `group`. Requests are buffered until the node accepts the stream.
+/// If it never does, none of them is executed.
 pub(crate) fn open(
     data_plane: &DataPlane,
     group: Option<&GroupEntry>,

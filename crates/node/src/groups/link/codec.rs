@@ -1,5 +1,6 @@
-//! Converts the messages of group sessions to and from protobuf. A beanstalkd command is embedded in its usual text
-//! form. Decoding returns `None` for a message that this version does not understand.
+//! Converts the messages of group sessions to and from protobuf. A beanstalkd command is embedded
+//! in its usual text form. Decoding returns `None` for a message that this version does not
+//! understand.
 
 use bytes::{Bytes, BytesMut};
 use trellis_queue::{JobView, ServerView, TubeView};
@@ -291,8 +292,8 @@ fn encode_reply(reply: SessionReply) -> pb::SessionReply {
     }
 }
 
-/// Decodes a reply. An unknown one becomes an internal error, because dropping it would match later replies to the
-/// wrong requests.
+/// Decodes a reply. An unknown one becomes an internal error, because dropping it would match later
+/// replies to the wrong requests.
 fn decode_reply(reply: pb::SessionReply) -> SessionReply {
     let job = JobId(reply.number);
     let body = PinnedBody::from_bytes(reply.body);

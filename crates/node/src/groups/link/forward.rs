@@ -1,5 +1,5 @@
-//! Forwards HTTP API requests and worker connections to the group that owns the resource. The receiving node handles
-//! them itself, so nothing is forwarded twice. See ADR 0014.
+//! Forwards HTTP API requests and worker connections to the group that owns the resource. The
+//! receiving node handles them itself, so nothing is forwarded twice. See ADR 0014.
 
 use std::{
     error::Error,
@@ -46,16 +46,16 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// How long a node may take to accept a forwarded worker.
 const WORKER_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of frames that are buffered from a worker. It exceeds the number of batches that a worker can have
-/// reserved.
+/// The number of frames that are buffered from a worker. It exceeds the number of batches that a
+/// worker can have reserved.
 const FROM_WORKER_FRAMES: usize = 256;
 
-/// The maximum size of a worker's frames that wait for its session. This is several times the size of the results of
-/// all its batches.
+/// The maximum size of a worker's frames that wait for its session. This is several times the size
+/// of the results of all its batches.
 const FROM_WORKER_BYTES: usize = 4 * 1024 * 1024;
 
-/// The number of frames that are buffered for a worker. It is low because a frame can be megabytes in size and no
-/// memory budget covers it.
+/// The number of frames that are buffered for a worker. It is low because a frame can be megabytes
+/// in size and no memory budget covers it.
 const TO_WORKER_FRAMES: usize = 1;
 
 /// The sending and receiving halves of a worker's stream to another group.
@@ -70,7 +70,8 @@ pub enum ForwardError {
     /// No node of the group is reachable and serving. The request was not executed.
     #[error("no node of that shard responds")]
     Unreachable,
-    /// The group runs a version that does not accept forwarded requests. The request was not executed.
+    /// The group runs a version that does not accept forwarded requests. The request was not
+    /// executed.
     #[error("the nodes of that shard run an older version")]
     Unsupported,
     /// The request may or may not have been executed.
@@ -91,8 +92,8 @@ impl Groups {
         let _ = self.forwarding.api.set(api);
     }
 
-    /// Forwards an HTTP API request to another group. It tries the group's nodes in turn, but does not repeat a write
-    /// that may have been executed.
+    /// Forwards an HTTP API request to another group. It tries the group's nodes in turn, but does
+    /// not repeat a write that may have been executed.
     pub async fn forward(
         &self,
         to: GroupId,
@@ -120,7 +121,8 @@ impl Groups {
         Err(last_error)
     }
 
-    /// Opens a worker stream to another group, trying its nodes in turn. A failed attempt has no effect.
+    /// Opens a worker stream to another group, trying its nodes in turn. A failed attempt has no
+    /// effect.
     pub async fn forward_worker(
         &self,
         group: GroupId,
@@ -163,8 +165,8 @@ impl Groups {
     }
 }
 
-/// Returns a group's addresses in the order in which to try them. The first one depends on this node's ID, which
-/// spreads the load.
+/// Returns a group's addresses in the order in which to try them. The first one depends on this
+/// node's ID, which spreads the load.
 pub(crate) fn rotated_addresses(
     node_id: NodeId,
     group: &GroupEntry,
@@ -273,7 +275,8 @@ impl ForwardedResponse {
     }
 }
 
-/// Handles a request forwarded by a node of another group. Processing is canceled if that node drops the call.
+/// Handles a request forwarded by a node of another group. Processing is canceled if that node
+/// drops the call.
 pub(super) async fn serve_request(
     groups: &Groups,
     request: ForwardedRequest,
@@ -288,8 +291,8 @@ pub(super) async fn serve_request(
     Ok(stream::iter(chunks.map(Ok)).boxed())
 }
 
-/// Returns the API for forwarded requests. A node that is not serving clients refuses at once, so that the sender tries
-/// another one.
+/// Returns the API for forwarded requests. A node that is not serving clients refuses at once, so
+/// that the sender tries another one.
 fn api(groups: &Groups) -> Result<&Arc<dyn PeerApi>, Status> {
     let is_open = groups.data_plane.incarnation().is_some();
     let api = groups.forwarding.api.get().filter(|_| is_open);
@@ -317,8 +320,8 @@ pub(super) async fn serve_worker(
     Ok(ReceiverStream::new(to_worker).map(Ok).boxed())
 }
 
-/// Reads a worker's frames as they arrive, because unread ones would use up the HTTP/2 window of the shared connection.
-/// The stream ends if more than [`FROM_WORKER_BYTES`] are waiting.
+/// Reads a worker's frames as they arrive, because unread ones would use up the HTTP/2 window of
+/// the shared connection. The stream ends if more than [`FROM_WORKER_BYTES`] are waiting.
 fn read_ahead(mut frames: Streaming<WorkerUpstream>) -> BoxStream<'static, WorkerUpstream> {
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
@@ -340,7 +343,8 @@ fn read_ahead(mut frames: Streaming<WorkerUpstream>) -> BoxStream<'static, Worke
         .boxed()
 }
 
-/// Splits a response into gRPC messages. The first carries the metadata and the total length of the body.
+/// Splits a response into gRPC messages. The first carries the metadata and the total length of the
+/// body.
 fn chunks(mut response: ForwardedChunk) -> impl Iterator<Item = ForwardedChunk> {
     response.body_bytes = response.body.len() as u64;
     let mut rest = response

@@ -1,4 +1,5 @@
-//! The gRPC service that nodes of other groups call. It checks the caller and dispatches the request.
+//! The gRPC service that nodes of other groups call. It checks the caller and dispatches the
+//! request.
 
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
@@ -13,7 +14,8 @@ use crate::groups::{Groups, admin::route_change, lineage::Lineage, rollout, tabl
 pub(crate) struct LinkService(pub(crate) Groups);
 
 impl LinkService {
-    /// Accepts callers from this cluster, and from the groups in the routing table unless this cluster was replaced.
+    /// Accepts callers from this cluster, and from the groups in the routing table unless this
+    /// cluster was replaced.
     fn check_caller(&self, metadata: &MetadataMap) -> Result<(), Status> {
         self.check(metadata, |lineage, theirs| {
             lineage.trusts(theirs) && !lineage.is_superseded()
@@ -95,7 +97,8 @@ impl Link for LinkService {
         &self,
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptReply>, Status> {
-        // Any cluster may read the status. One without a routing table accepts any table, so that it can be added.
+        // Any cluster may read the status. One without a routing table accepts any table, so that
+        // it can be added.
         let has_table = with_machine(&self.0.context, |machine| machine.routing().is_some());
         if request.get_ref().table.is_some() && has_table != Some(false) {
             self.check(request.metadata(), Lineage::trusts)?;

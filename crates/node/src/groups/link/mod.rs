@@ -1,8 +1,9 @@
 //! Communication between nodes of different groups.
 //!
-//! A *link* is one gRPC stream that multiplexes the group sessions of many clients. `client` and `server` are its two
-//! ends, `codec` is its format, and `pool` holds a node's outgoing links. `session` implements a group session, both
-//! behind a link and in the home group. `forward` carries HTTP API traffic, and `grpc` receives all incoming calls.
+//! A *link* is one gRPC stream that multiplexes the group sessions of many clients. `client` and
+//! `server` are its two ends, `codec` is its format, and `pool` holds a node's outgoing links.
+//! `session` implements a group session, both behind a link and in the home group. `forward`
+//! carries HTTP API traffic, and `grpc` receives all incoming calls.
 
 mod backup;
 pub(super) mod client;

@@ -1,4 +1,5 @@
-//! The interfaces to the higher layers that handle forwarded requests and backups, and the state that forwarding keeps.
+//! The interfaces to the higher layers that handle forwarded requests and backups, and the state
+//! that forwarding keeps.
 
 use std::{
     collections::HashMap,
@@ -28,13 +29,14 @@ pub trait PeerApi: Send + Sync + 'static {
     ) -> BoxFuture<'static, ()>;
 }
 
-/// The chunks of a backup, each about 1 MiB at most unless it has a large body. The last one marks it as complete.
+/// The chunks of a backup, each about 1 MiB at most unless it has a large body. The last one marks
+/// it as complete.
 pub type BackupChunks = mpsc::Receiver<Vec<u8>>;
 
 /// The source of backups.
 pub trait Backups: Send + Sync + 'static {
-    /// Starts a backup that includes all acknowledged writes. With `stale`, this node's own state is enough. Dropping
-    /// the receiver cancels the backup.
+    /// Starts a backup that includes all acknowledged writes. With `stale`, this node's own state
+    /// is enough. Dropping the receiver cancels the backup.
     fn start(&self, stale: bool) -> BoxFuture<'static, Result<BackupChunks, AdminError>>;
 
     /// Records the time at which a client reported that it has stored a backup.
@@ -46,7 +48,8 @@ pub trait Backups: Send + Sync + 'static {
 pub(crate) struct Forwarding {
     pub(super) api: OnceLock<Arc<dyn PeerApi>>,
     pub(super) backups: OnceLock<Arc<dyn Backups>>,
-    /// Connections to nodes of other groups, by address. They are separate from those that carry group sessions.
+    /// Connections to nodes of other groups, by address. They are separate from those that carry
+    /// group sessions.
     pub(super) channels: Mutex<HashMap<String, PeerChannel>>,
     /// Incremented when a node does not respond, so that the next request starts with another node.
     pub(super) rotation: AtomicUsize,

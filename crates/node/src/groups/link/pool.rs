@@ -22,8 +22,8 @@ pub(crate) struct LinkPool(pub(super) Mutex<LinkPoolState>);
 pub(super) struct LinkPoolState {
     /// The open links, by node address.
     pub(super) links: HashMap<String, Arc<Link>>,
-    /// For each group, an offset into its addresses. It is incremented when a node is lost or drains, so that the next
-    /// session uses another one.
+    /// For each group, an offset into its addresses. It is incremented when a node is lost or
+    /// drains, so that the next session uses another one.
     pub(super) rotations: HashMap<GroupId, usize>,
 }
 
@@ -69,8 +69,8 @@ impl Link {
         is_idle
     }
 
-    /// Delivers events to their sessions. Returns whether the remote node closed one with `Drained`, which means that
-    /// new sessions should use another node.
+    /// Delivers events to their sessions. Returns whether the remote node closed one with
+    /// `Drained`, which means that new sessions should use another node.
     pub(super) fn dispatch(&self, batch: pb::LinkEventBatch) -> bool {
         let mut sessions = self.sessions.lock();
         let Some(sessions) = &mut *sessions else {

@@ -1,7 +1,8 @@
-//! The server end of a link. It hosts the group sessions that a node of another group multiplexes over one stream.
+//! The server end of a link. It hosts the group sessions that a node of another group multiplexes
+//! over one stream.
 //!
-//! A session opens with its first message. If the stream breaks, the other node's clients may still be working on their
-//! jobs, so their reservations are orphaned or kept for a grace period.
+//! A session opens with its first message. If the stream breaks, the other node's clients may still
+//! be working on their jobs, so their reservations are orphaned or kept for a grace period.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -25,10 +26,10 @@ use crate::{
     session::{Phase, SessionTable},
 };
 
-/// How long sessions outlive a broken stream if their reservations cannot be orphaned for at least as long. The other
-/// node needs up to four seconds from the loss of contact to disconnect its clients, and their jobs must not be
-/// reassigned before that. This node notices the loss after two seconds at the earliest, which makes five in total
-/// (ADR 0013).
+/// How long sessions outlive a broken stream if their reservations cannot be orphaned for at least
+/// as long. The other node needs up to four seconds from the loss of contact to disconnect its
+/// clients, and their jobs must not be reassigned before that. This node notices the loss after two
+/// seconds at the earliest, which makes five in total (ADR 0013).
 const GRACE_MS: u64 = 3_000;
 
 /// The ID of a session on this link, and one of its events.
@@ -37,7 +38,8 @@ type SessionEvent = (u64, GroupEvent);
 struct ServedSessions {
     data_plane: DataPlane,
     events: mpsc::UnboundedSender<SessionEvent>,
-    /// `None` marks a session that was refused or has ended. The other node has been notified, or soon will be.
+    /// `None` marks a session that was refused or has ended. The other node has been notified, or
+    /// soon will be.
     by_id: HashMap<u64, Option<GroupSession>>,
 }
 
@@ -68,8 +70,9 @@ pub(crate) fn serve(
                 Ok(None) => return,
                 Err(_) => {
                     sessions.data_plane.report_incident();
-                    // If the reservations will be orphaned for long enough, end the sessions now. Their workers can
-                    // then take them over at once through another node (ADR 0021).
+                    // If the reservations will be orphaned for long enough, end the sessions now.
+                    // Their workers can then take them over at once through another node
+                    // (ADR 0021).
                     let table = |table: &mut SessionTable| {
                         table.orphans_reservations() && table.orphan_ms >= GRACE_MS
                     };
@@ -132,8 +135,8 @@ impl ServedSessions {
     }
 }
 
-/// Returns the callback that queues a session's events, splitting long lists of replies. Send errors are ignored,
-/// because the inbound stream also reports that the peer is gone.
+/// Returns the callback that queues a session's events, splitting long lists of replies. Send
+/// errors are ignored, because the inbound stream also reports that the peer is gone.
 fn event_callback(events: &mpsc::UnboundedSender<SessionEvent>, session: u64) -> EventCallback {
     let events = events.clone();
     Arc::new(move |event| match event {

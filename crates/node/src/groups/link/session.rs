@@ -1,8 +1,8 @@
-//! A group session: the session that represents a routed client in one group. It runs on the client's own node for the
-//! home group, and behind a link for any other.
+//! A group session: the session that represents a routed client in one group. It runs on the
+//! client's own node for the home group, and behind a link for any other.
 //!
-//! It wraps an ordinary [`Session`] and adds polls, with which a router finds out whether the group has a job without
-//! reserving it.
+//! It wraps an ordinary [`Session`] and adds polls, with which a router finds out whether the group
+//! has a job without reserving it.
 
 use std::{
     net::IpAddr,
@@ -31,8 +31,8 @@ pub(crate) struct GroupSession {
 }
 
 impl GroupSession {
-    /// Opens a session. `client` is the reply queue of the client's connection, if that is on this node. Fails if the
-    /// node is not serving clients or has reached its session limit.
+    /// Opens a session. `client` is the reply queue of the client's connection, if that is on this
+    /// node. Fails if the node is not serving clients or has reached its session limit.
     pub(crate) fn open(
         data_plane: &DataPlane,
         client: Option<Arc<ReplyQueue>>,
@@ -59,7 +59,8 @@ impl GroupSession {
         })
     }
 
-    /// Ends the session because the client's connection broke. Its reserved messages count as failed.
+    /// Ends the session because the client's connection broke. Its reserved messages count as
+    /// failed.
     pub(crate) fn disconnect(mut self) {
         self.session.drop_is_disconnect = true;
     }
@@ -141,8 +142,8 @@ async fn poll(
         return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
     }
     if tubes.is_empty() {
-        // This poll only checks the session's reservations. A local read is enough, because this node has applied every
-        // reservation that it has reported.
+        // This poll only checks the session's reservations. A local read is enough, because this
+        // node has applied every reservation that it has reported.
         let now = data_plane.cluster_time().unwrap_or_default();
         return data_plane.with_machine(|machine| availability(machine, session, &tubes, now));
     }

@@ -35,14 +35,16 @@ impl ModelBatcher {
         !self.0.queue.is_empty()
     }
 
-    /// Removes the next entry and completes it at once, so that the limits on entries in flight do not apply.
+    /// Removes the next entry and completes it at once, so that the limits on entries in flight do
+    /// not apply.
     pub fn next_entry(&mut self) -> Option<(Vec<Bytes>, Vec<IncarnationId>)> {
         let entry = self.0.next_entry()?;
         self.0.on_entry_completed();
         Some((entry.batches, entry.incarnations))
     }
 
-    /// Hashes the state that determines future behavior. Stream IDs are left out, so that equivalent states match.
+    /// Hashes the state that determines future behavior. Stream IDs are left out, so that
+    /// equivalent states match.
     pub fn fingerprint(&self, hash: &mut impl Hasher) {
         let mut cursors: Vec<_> = self
             .0

@@ -4,7 +4,8 @@ use trellis_types::{IncarnationId, Timestamp};
 
 use crate::leader::DeliveryLeases;
 
-/// A public wrapper that the model checker can clone and hash. Each method delegates to the one of the same name.
+/// A public wrapper that the model checker can clone and hash. Each method delegates to the one of
+/// the same name.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct ModelDeliveryLeases(DeliveryLeases);
 

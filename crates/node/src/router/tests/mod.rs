@@ -1,5 +1,5 @@
-//! Tests of routers against two groups, with real session tables and state machines. They use a manual clock and no
-//! tasks.
+//! Tests of routers against two groups, with real session tables and state machines. They use a
+//! manual clock and no tasks.
 
 mod drain;
 mod random;
@@ -26,7 +26,8 @@ use crate::{
 const HOME: GroupId = GroupId(0);
 const REMOTE: GroupId = GroupId(1);
 
-/// Two groups and their clients. Initially, the tubes that match `away*` belong to the remote group.
+/// Two groups and their clients. Initially, the tubes that match `away*` belong to the remote
+/// group.
 struct ShardedFixture {
     groups: BTreeMap<GroupId, SessionFixture>,
     clients: Vec<TestClient>,
@@ -160,8 +161,8 @@ impl ShardedFixture {
         self.run_until_idle();
     }
 
-    /// Stalls the client's node. With `session_is_lost`, the remote group also ends the client's session and releases
-    /// its jobs.
+    /// Stalls the client's node. With `session_is_lost`, the remote group also ends the client's
+    /// session and releases its jobs.
     fn freeze(&mut self, index: usize, session_is_lost: bool) {
         let client = &mut self.clients[index];
         client.is_frozen = true;

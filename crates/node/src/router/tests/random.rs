@@ -1,4 +1,5 @@
-//! A randomized test of routers. Workers reserve and settle jobs while links break, nodes stall and tubes move.
+//! A randomized test of routers. Workers reserve and settle jobs while links break, nodes stall and
+//! tubes move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -263,8 +264,8 @@ impl std::fmt::Debug for WorkerModel {
     }
 }
 
-/// Checks that a reserve yields at most one job, that no two running workers have the same job, that no job is lost,
-/// and that no job stays ready while a worker waits for it.
+/// Checks that a reserve yields at most one job, that no two running workers have the same job,
+/// that no job is lost, and that no job stays ready while a worker waits for it.
 #[test]
 fn each_job_has_at_most_one_worker_under_random_faults() {
     let seeds = match std::env::var("SEED") {

@@ -1,4 +1,5 @@
-//! Tests of commands and reserves that span two groups, while tubes move and groups stall or are lost.
+//! Tests of commands and reserves that span two groups, while tubes move and groups stall or are
+//! lost.
 
 use trellis_wire::beanstalk::Request;
 
@@ -105,7 +106,8 @@ fn losing_a_group_disconnects_only_clients_with_jobs_there() {
     );
 }
 
-/// A stalled node resumes and finds a job for its client, which the group has since given to another worker.
+/// A stalled node resumes and finds a job for its client, which the group has since given to
+/// another worker.
 #[test]
 fn a_job_that_was_reassigned_during_a_stall_is_not_delivered() {
     for tubes in [&["away"] as &[_], &["away", "here"]] {
@@ -158,7 +160,8 @@ fn reserves_do_not_keep_waiting_for_a_stalled_group() {
         fixture.advance(50);
         fixture.send(worker, [Request::Reserve]);
     }
-    // The remote group responds again and has the oldest job. A worker that keeps reserving soon gets it.
+    // The remote group responds again and has the oldest job. A worker that keeps reserving soon
+    // gets it.
     fixture.remote_is_stalled = false;
     for _ in 0..25 {
         fixture.advance(50);

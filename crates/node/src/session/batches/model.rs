@@ -16,8 +16,8 @@ impl BatchQueue {
         !self.deferred.is_empty()
     }
 
-    /// Hashes the state that determines future behavior. Batch IDs are hashed relative to the latest one, so that
-    /// states that differ only in their absolute IDs are equal.
+    /// Hashes the state that determines future behavior. Batch IDs are hashed relative to the
+    /// latest one, so that states that differ only in their absolute IDs are equal.
     pub(crate) fn fingerprint(&self, start: Instant, hash: &mut impl Hasher) {
         let offset = |oldest: Option<Instant>| oldest.map(|oldest| oldest.duration_since(start));
         (self.last_seq, self.last_id - self.last_sent_id).hash(hash);
@@ -50,8 +50,8 @@ impl BatchQueue {
         self.last_id + 1 - id
     }
 
-    /// Breaks the design on purpose: sends what may be sent, then merges all batches in flight under the first one's
-    /// sequence number. Returns the merged batch's ID and items.
+    /// Breaks the design on purpose: sends what may be sent, then merges all batches in flight
+    /// under the first one's sequence number. Returns the merged batch's ID and items.
     pub(crate) fn merge_inflight(
         &mut self,
         incarnation: IncarnationId,

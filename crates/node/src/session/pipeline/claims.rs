@@ -1,10 +1,11 @@
 //! Commands for jobs that this session has not reserved (ADR 0021).
 //!
-//! A `delete`, `release`, `bury`, `touch` or `reserve-job` of such a job may come from a worker that has reconnected.
-//! From feature level 4 it is therefore submitted as a [`Command::Claim`], which can take over the worker's earlier
-//! reservation. If a session of another node has the job, the claim waits until that session is known to exist or to be
-//! gone. In the latter case it is submitted again. Later commands must not overtake it, so they either join the same
-//! batch, where the state machine skips them, or stay queued.
+//! A `delete`, `release`, `bury`, `touch` or `reserve-job` of such a job may come from a worker
+//! that has reconnected. From feature level 4 it is therefore submitted as a [`Command::Claim`],
+//! which can take over the worker's earlier reservation. If a session of another node has the job,
+//! the claim waits until that session is known to exist or to be gone. In the latter case it is
+//! submitted again. Later commands must not overtake it, so they either join the same batch, where
+//! the state machine skips them, or stay queued.
 
 use trellis_queue::{Command, Feature};
 use trellis_types::{JobId, SessionId};
@@ -13,8 +14,9 @@ use trellis_wire::beanstalk::Request;
 use super::SessionState;
 use crate::{SessionReply, session::Outbound};
 
-/// The size limit of [`SessionState::reserved_jobs`], from which expired reservations are not removed. Evicting a job
-/// is safe: a command for it is then submitted as a claim, which only limits pipelining.
+/// The size limit of [`SessionState::reserved_jobs`], from which expired reservations are not
+/// removed. Evicting a job is safe: a command for it is then submitted as a claim, which only
+/// limits pipelining.
 const TRACKED_JOBS_MAX: usize = 1_024;
 
 impl SessionState {
@@ -25,8 +27,8 @@ impl SessionState {
             && job.is_some_and(|job| !self.reserved_jobs.contains(&job))
     }
 
-    /// Requeues a claim and the requests after it, because `holder` has the job. The claim then waits for a read that
-    /// checks whether `holder` still exists.
+    /// Requeues a claim and the requests after it, because `holder` has the job. The claim then
+    /// waits for a read that checks whether `holder` still exists.
     pub(crate) fn await_holder(
         &mut self,
         index: usize,
@@ -37,7 +39,8 @@ impl SessionState {
         self.slots[index].holder = Some(holder);
     }
 
-    /// Requeues the claim at `index` for submission, because the job's holder no longer prevents it.
+    /// Requeues the claim at `index` for submission, because the job's holder no longer prevents
+    /// it.
     pub(crate) fn retry_claim(&mut self, index: usize, outbound: &mut Outbound) {
         self.on_skipped(index, outbound);
         self.slots[index].holder = None;

@@ -54,7 +54,8 @@ impl SessionState {
         self.action_with_tubes(index, &self.used, &self.watched)
     }
 
-    /// Returns the action for the request at `index`, given these tubes. A routed request carries its own.
+    /// Returns the action for the request at `index`, given these tubes. A routed request carries
+    /// its own.
     fn action_with_tubes(&self, index: usize, used: &TubeName, watched: &[TubeName]) -> SlotAction {
         let slot = &self.slots[index];
         let request = match &slot.request {
@@ -149,8 +150,8 @@ impl SessionState {
         }
     }
 
-    /// Returns the command, timeout start and size of a request in the unsent batch `batch_id`, so that it can be
-    /// encoded again. Returns `None` if the request is no longer in that batch.
+    /// Returns the command, timeout start and size of a request in the unsent batch `batch_id`, so
+    /// that it can be encoded again. Returns `None` if the request is no longer in that batch.
     pub(crate) fn unsent_command(
         &self,
         index: usize,
@@ -163,7 +164,8 @@ impl SessionState {
             } if submitted_in == batch_id => {}
             _ => return None,
         }
-        // `use` and `watch` are submitted as tube references rather than as requests, so they do not get here.
+        // `use` and `watch` are submitted as tube references rather than as requests, so they do
+        // not get here.
         let SlotAction::Submit(command) = self.action_at_submission(index) else {
             return None;
         };
@@ -171,8 +173,8 @@ impl SessionState {
         Some((slot.wrap(command), slot.waiting_since, bytes))
     }
 
-    /// Returns the action that the request at `index` had when it was submitted. Later changes to the used and watched
-    /// tubes are reverted on a copy.
+    /// Returns the action that the request at `index` had when it was submitted. Later changes to
+    /// the used and watched tubes are reverted on a copy.
     fn action_at_submission(&self, index: usize) -> SlotAction {
         let mut used = &self.used;
         let mut watched = Cow::Borrowed(&self.watched);

@@ -25,7 +25,8 @@ impl SessionState {
             || (!is_only_refused && self.slots.iter().any(|slot| may_reserve(&slot.request)))
     }
 
-    /// Returns the first request if it is a reserve that ended without a job during a drain. Its reply is withheld.
+    /// Returns the first request if it is a reserve that ended without a job during a drain. Its
+    /// reply is withheld.
     pub(crate) fn refused_reserve(&self) -> Option<&SessionRequest> {
         if self.quiet_since.is_none() || self.has_hung_up || self.closing {
             return None;

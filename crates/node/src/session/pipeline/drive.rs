@@ -1,4 +1,5 @@
-//! Starts a session's queued requests, in order. Each is answered locally, started as a read or added to a batch.
+//! Starts a session's queued requests, in order. Each is answered locally, started as a read or
+//! added to a batch.
 
 use std::time::Instant;
 
@@ -70,8 +71,8 @@ impl SessionState {
         }) {
             return false;
         }
-        // Requests wait while a kick chunk is in flight. The kick itself waits while it is throttled, unless the
-        // session is closing.
+        // Requests wait while a kick chunk is in flight. The kick itself waits while it is
+        // throttled, unless the session is closing.
         let kick_progress = self.slots[index].kick_progress;
         if self.kick_inflight || (kick_progress.is_throttled(context.now) && !self.closing) {
             return false;
@@ -96,7 +97,8 @@ impl SessionState {
             SlotAction::Submit(Command::Put { .. }) if timed_out => {
                 RequestState::Done(SessionReply::Draining)
             }
-            // The earlier chunks have taken effect, so the client gets their total rather than an error.
+            // The earlier chunks have taken effect, so the client gets their total rather than an
+            // error.
             SlotAction::Submit(Command::KickChunk { .. })
                 if (timed_out || self.closing) && kick_progress.kicked > 0 =>
             {
@@ -201,9 +203,11 @@ impl SessionState {
         outbound.push(&item, pending, Some(waiting_since), bytes)
     }
 
-    /// Submits the worker's protocol and address, once per session, if the feature level supports that.
+    /// Submits the worker's protocol and address, once per session, if the feature level supports
+    /// that.
     fn identify(&mut self, outbound: &mut Outbound) {
-        // While `blocking_batch` is set, an extra item could push the request itself into the next batch.
+        // While `blocking_batch` is set, an extra item could push the request itself into the next
+        // batch.
         if self.identified
             || !outbound.has(Feature::WorkerIdentity)
             || self.blocking_batch.is_some()
@@ -268,7 +272,8 @@ impl SessionState {
         }
         let added = !self.watched.contains(&tube);
         if added && self.watched.len() >= limits::WATCH_NAMES_MAX_DEFAULT {
-            // Every reserve carries the whole watch list, so the list must stay within a reserve's limit.
+            // Every reserve carries the whole watch list, so the list must stay within a reserve's
+            // limit.
             return RequestState::Done(SessionReply::OutOfMemory);
         }
         if added {
@@ -308,8 +313,8 @@ impl SessionState {
         state
     }
 
-    /// Completes the request with `reply` if the tube's replicated reference is confirmed. Otherwise submits the
-    /// reference, and the request waits for it.
+    /// Completes the request with `reply` if the tube's replicated reference is confirmed.
+    /// Otherwise submits the reference, and the request waits for it.
     fn ensure_tube_ref(
         &mut self,
         index: usize,
@@ -390,8 +395,8 @@ fn reserves_job(command: &Command, is_claim: bool) -> bool {
     command.properties().is_reserve || (is_claim && matches!(command, Command::Touch { .. }))
 }
 
-/// Returns whether a pull neither waits nor has an idempotency key to record. If it finds no message, it needs no log
-/// entry.
+/// Returns whether a pull neither waits nor has an idempotency key to record. If it finds no
+/// message, it needs no log entry.
 fn is_poll(pull: &PullCommand) -> bool {
     pull.wait == Some(Seconds(0)) && pull.idempotency_key.is_none()
 }

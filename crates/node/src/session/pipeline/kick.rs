@@ -1,8 +1,8 @@
-//! Runs a large kick in chunks, one log entry each, so that other clients' commands can run in between (COMPAT,
-//! "kick").
+//! Runs a large kick in chunks, one log entry each, so that other clients' commands can run in
+//! between (COMPAT, "kick").
 //!
-//! The client gets one reply with the total. Like beanstalkd, a kick moves buried jobs, or delayed jobs if none is
-//! buried.
+//! The client gets one reply with the total. Like beanstalkd, a kick moves buried jobs, or delayed
+//! jobs if none is buried.
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,17 @@ use trellis_wire::beanstalk::Request;
 use super::{RequestState, SessionState};
 use crate::SessionReply;
 
-/// While other clients are active, a kick pauses after each chunk for this multiple of the chunk's duration, up to
-/// [`THROTTLE_MAX`].
+/// While other clients are active, a kick pauses after each chunk for this multiple of the chunk's
+/// duration, up to [`THROTTLE_MAX`].
 const THROTTLE_FACTOR: u32 = 3;
 const THROTTLE_MAX: Duration = Duration::from_millis(20);
 
 impl SessionState {
     /// Records that a chunk moved `count` jobs and left `remaining` in the same state.
     ///
-    /// Returns the reply if the kick is complete. Otherwise it requeues the kick and returns, as `Err`, the time at
-    /// which the next chunk may be submitted. That is `now` unless `others_active` is set.
+    /// Returns the reply if the kick is complete. Otherwise it requeues the kick and returns, as
+    /// `Err`, the time at which the next chunk may be submitted. That is `now` unless
+    /// `others_active` is set.
     pub(in crate::session) fn on_kick_chunk_applied(
         &mut self,
         index: usize,

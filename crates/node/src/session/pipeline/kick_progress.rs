@@ -10,8 +10,8 @@ use trellis_types::{TubeName, limits::KICK_CHUNK_JOBS};
 pub(super) struct KickProgress {
     /// The number of jobs kicked so far.
     pub(super) kicked: u32,
-    /// The number of jobs that could be kicked when the kick began. Stopping there ends the kick even if workers keep
-    /// burying the same jobs.
+    /// The number of jobs that could be kicked when the kick began. Stopping there ends the kick
+    /// even if workers keep burying the same jobs.
     pub(super) goal: Option<u32>,
     /// The tube had no buried job, so the kick moves delayed jobs.
     pub(super) delayed: bool,
@@ -42,8 +42,8 @@ impl KickProgress {
         self.throttled_until.is_some_and(|until| until > now)
     }
 
-    /// Records that a chunk moved `count` jobs and left `remaining` in the same state. Returns whether another chunk is
-    /// needed.
+    /// Records that a chunk moved `count` jobs and left `remaining` in the same state. Returns
+    /// whether another chunk is needed.
     pub(super) fn record_chunk(&mut self, bound: u32, count: u32, remaining: u32) -> bool {
         let was_full = count >= self.next_chunk_size(bound);
         self.kicked = self.kicked.saturating_add(count);
@@ -60,8 +60,8 @@ impl KickProgress {
 mod tests {
     use super::*;
 
-    /// Simulates a kick of `bound`. Returns the size and the `delayed` flag of each chunk, and the number of jobs
-    /// kicked.
+    /// Simulates a kick of `bound`. Returns the size and the `delayed` flag of each chunk, and the
+    /// number of jobs kicked.
     fn run_kick(bound: u32, mut buried: u32, mut delayed: u32) -> (Vec<(u32, bool)>, u32) {
         let (mut progress, mut requested) = (KickProgress::default(), Vec::new());
         loop {

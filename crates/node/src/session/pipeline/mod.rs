@@ -1,19 +1,22 @@
 //! The request pipeline of one session.
 //!
-//! Each unanswered request occupies a [`Slot`], in arrival order. Requests are started in that order, and replies leave
-//! from the front. A typical request goes from `Queued` to `Submitted` to `Done`; [`RequestState`] lists the other
-//! states. The queued slots are always a suffix of the pipeline.
+//! Each unanswered request occupies a [`Slot`], in arrival order. Requests are started in that
+//! order, and replies leave from the front. A typical request goes from `Queued` to `Submitted` to
+//! `Done`; [`RequestState`] lists the other states. The queued slots are always a suffix of the
+//! pipeline.
 //!
 //! A request stays queued in these cases:
-//! - A read is a barrier. It starts when it is the first slot, and later requests wait for it (design 5.8).
-//! - After a reserve that may block, or a claim, requests may join only the same batch. The state machine skips them if
-//!   necessary, and they are requeued. In a later batch they could overtake the skipped ones (design 5.7).
-//! - Once a reserve has blocked, the following reserves are submitted in chunks of doubling size, so that a long
-//!   pipeline is not skipped and resubmitted for every job.
+//! - A read is a barrier. It starts when it is the first slot, and later requests wait for it
+//!   (design 5.8).
+//! - After a reserve that may block, or a claim, requests may join only the same batch. The state
+//!   machine skips them if necessary, and they are requeued. In a later batch they could overtake
+//!   the skipped ones (design 5.7).
+//! - Once a reserve has blocked, the following reserves are submitted in chunks of doubling size,
+//!   so that a long pipeline is not skipped and resubmitted for every job.
 //! - Requests after a large kick wait for its last chunk.
 //!
-//! `use`, `watch` and `ignore` change the session as soon as they are started, so each records an [`Undo`] in case it
-//! is requeued.
+//! `use`, `watch` and `ignore` change the session as soon as they are started, so each records an
+//! [`Undo`] in case it is requeued.
 
 mod claims;
 mod commands;
@@ -53,7 +56,8 @@ pub(crate) struct SessionState {
     pub(crate) id: ConnectionId,
     pub(crate) reply_queue: Arc<ReplyQueue>,
     pub(crate) slots: VecDeque<Slot>,
-    /// The number of the first slot. Unlike its index, a slot's number does not change when earlier slots are removed.
+    /// The number of the first slot. Unlike its index, a slot's number does not change when earlier
+    /// slots are removed.
     first_slot_number: u64,
     /// The number of slots at the end of the pipeline that are queued.
     queued: usize,
@@ -71,7 +75,8 @@ pub(crate) struct SessionState {
     pub(crate) input_ended: bool,
     /// A command that cancels the blocked reserve is submitted and not yet applied.
     pub(crate) cancel_pending: bool,
-    /// The state machine may have a record of this session, so ending it requires a `CloseSession` command.
+    /// The state machine may have a record of this session, so ending it requires a `CloseSession`
+    /// command.
     pub(crate) is_replicated: bool,
     /// The client is a proxy, which resumes the session elsewhere if this one ends (ADR 0022).
     pub(crate) is_resumable: bool,
@@ -79,25 +84,27 @@ pub(crate) struct SessionState {
     identified: bool,
     /// The number of submitted reserves and pulls that may block and are not applied yet.
     inflight_reserves: usize,
-    /// The number of blocked reserves. It exceeds one only while an entry is processed that ends one wait and begins
-    /// the next.
+    /// The number of blocked reserves. It exceeds one only while an entry is processed that ends
+    /// one wait and begins the next.
     blocked_reserves: usize,
     /// The number of submitted claims that are not applied yet.
     inflight_claims: usize,
-    /// The jobs that the session has reserved, according to its replies. A command for any other job is submitted as a
-    /// claim.
+    /// The jobs that the session has reserved, according to its replies. A command for any other
+    /// job is submitted as a claim.
     reserved_jobs: BTreeSet<JobId>,
     /// Whether the session may have reserved a job that is not in `reserved_jobs`.
     has_untracked_jobs: bool,
-    /// During a drain, the time of the latest request or reply. Reserves are refused while this is set.
+    /// During a drain, the time of the latest request or reply. Reserves are refused while this is
+    /// set.
     pub(crate) quiet_since: Option<Instant>,
-    /// The batch of the first pending claim, or of the first reserve that may block. While this is set, the session's
-    /// requests may join only that batch.
+    /// The batch of the first pending claim, or of the first reserve that may block. While this is
+    /// set, the session's requests may join only that batch.
     blocking_batch: Option<u64>,
-    /// The jobs that were reserved for the session after its client hung up, and were not reported to it.
+    /// The jobs that were reserved for the session after its client hung up, and were not reported
+    /// to it.
     undelivered_jobs: Vec<JobId>,
-    /// The limit for `inflight_reserves`. It drops to one when a reserve blocks, and doubles when a whole chunk
-    /// completes without blocking.
+    /// The limit for `inflight_reserves`. It drops to one when a reserve blocks, and doubles when a
+    /// whole chunk completes without blocking.
     reserve_chunk_size: usize,
     /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
@@ -106,8 +113,8 @@ pub(crate) struct SessionState {
     /// Whether the session is on the table's list of sessions to drive after the current entry.
     pub(crate) dirty: bool,
     pub(crate) kind: SessionKind,
-    /// The tube references that a router has added for its client. Routed and remote sessions have these instead of
-    /// [`Self::used`] and [`Self::watched`].
+    /// The tube references that a router has added for its client. Routed and remote sessions have
+    /// these instead of [`Self::used`] and [`Self::watched`].
     pub(crate) routed_tube_refs: Vec<(TubeName, TubeRefKind)>,
 }
 
@@ -116,7 +123,8 @@ pub(crate) struct SessionState {
 pub(crate) enum SessionKind {
     /// A beanstalkd connection to this node, in a cluster without a routing table.
     Beanstalk,
-    /// The session in this node's own Raft group of a local beanstalkd connection that has a router.
+    /// The session in this node's own Raft group of a local beanstalkd connection that has a
+    /// router.
     Routed,
     /// The session of a client that is connected to a node of another Raft group.
     Remote,
@@ -141,7 +149,8 @@ pub(crate) struct Slot {
     pub(crate) waiting_since: Option<Instant>,
     /// Keeps a requeued request from being counted twice.
     stats_recorded: bool,
-    /// The request is a submitted reserve that may block, and is counted in [`SessionState::inflight_reserves`].
+    /// The request is a submitted reserve that may block, and is counted in
+    /// [`SessionState::inflight_reserves`].
     may_block: bool,
     /// The request is a submitted claim, and is counted in [`SessionState::inflight_claims`].
     is_claim: bool,
@@ -161,7 +170,8 @@ pub(crate) enum RequestState {
     Blocked,
     /// Waiting for a read. Only the first slot can be in this state.
     Reading,
-    /// The reply delivers a job, and is withheld until the node's delivery lease covers the given one.
+    /// The reply delivers a job, and is withheld until the node's delivery lease covers the given
+    /// one.
     AwaitingLease(SessionReply, DeliveryLease),
     /// The reply is known. It is sent after the replies of all earlier slots.
     Done(SessionReply),
@@ -250,7 +260,8 @@ impl SessionState {
         });
     }
 
-    /// Converts a slot number to an index into `slots`. Returns `None` if the slot has been answered and removed.
+    /// Converts a slot number to an index into `slots`. Returns `None` if the slot has been
+    /// answered and removed.
     pub(crate) fn slot_index(&self, number: u64) -> Option<usize> {
         let index = usize::try_from(number.checked_sub(self.first_slot_number)?).ok()?;
         (index < self.slots.len()).then_some(index)
@@ -266,7 +277,8 @@ impl SessionState {
         self.inflight_reserves + self.blocked_reserves > 0
     }
 
-    /// Returns whether it is certain that the session has no reservation, no blocked reserve and no unapplied command.
+    /// Returns whether it is certain that the session has no reservation, no blocked reserve and no
+    /// unapplied command.
     pub(crate) fn is_known_idle(&self) -> bool {
         let is_unstarted = self.queued == self.slots.len();
         is_unstarted
@@ -275,14 +287,15 @@ impl SessionState {
             && !self.has_untracked_jobs
     }
 
-    /// Returns whether closing the session now would lose no reply, except that of a blocked or aborted reserve and the
-    /// requests after it.
+    /// Returns whether closing the session now would lose no reply, except that of a blocked or
+    /// aborted reserve and the requests after it.
     pub(crate) fn can_close(&self) -> bool {
         self.slots.is_empty() || self.blocked_reserves > 0 || self.is_wait_aborted()
     }
 
-    /// Returns whether the next reply is a `TIMED_OUT` for a blocking reserve in a session that is closing. The node
-    /// may have canceled that reserve early, so it closes the connection instead of sending a false timeout.
+    /// Returns whether the next reply is a `TIMED_OUT` for a blocking reserve in a session that is
+    /// closing. The node may have canceled that reserve early, so it closes the connection instead
+    /// of sending a false timeout.
     fn is_wait_aborted(&self) -> bool {
         self.closing
             && self.slots.front().is_some_and(|slot| {
@@ -299,8 +312,8 @@ impl SessionState {
         matches!(self.slots.front(), Some(slot) if matches!(slot.state, RequestState::Reading))
     }
 
-    /// Completes the `use` or `watch` at `index`, whose tube reference was applied. If the state machine rejected the
-    /// reference, the request is undone and fails.
+    /// Completes the `use` or `watch` at `index`, whose tube reference was applied. If the state
+    /// machine rejected the reference, the request is undone and fails.
     pub(crate) fn on_tube_ref_applied(
         &mut self,
         index: usize,
@@ -345,7 +358,8 @@ impl SessionState {
             }
         }
         if let SessionReply::Reserved { job, .. } = &reply {
-            // The job may have been reserved for this session before without being reported. This time it is reported.
+            // The job may have been reserved for this session before without being reported. This
+            // time it is reported.
             self.undelivered_jobs
                 .retain(|undelivered| undelivered != job);
         }
@@ -366,8 +380,8 @@ impl SessionState {
         self.reserve_chunk_size = 1;
     }
 
-    /// Requeues the request at `index` and all later ones, because the state machine skipped them. Their commit
-    /// timeouts restart when they are submitted again.
+    /// Requeues the request at `index` and all later ones, because the state machine skipped them.
+    /// Their commit timeouts restart when they are submitted again.
     pub(crate) fn on_skipped(&mut self, index: usize, outbound: &mut Outbound) {
         self.requeue_from(index, outbound);
         for slot in self.slots.iter_mut().skip(index) {
@@ -396,7 +410,8 @@ impl SessionState {
         }
     }
 
-    /// Moves the replies at the front of the pipeline to `ready_replies`. It stops at an aborted or refused reserve.
+    /// Moves the replies at the front of the pipeline to `ready_replies`. It stops at an aborted or
+    /// refused reserve.
     pub(crate) fn collect_replies(&mut self) {
         while !self.is_wait_aborted()
             && self.refused_reserve().is_none()
@@ -419,7 +434,8 @@ impl SessionState {
         }
     }
 
-    /// Moves `ready_replies` to the reply queue. Returns true if the caller must arrange their delivery.
+    /// Moves `ready_replies` to the reply queue. Returns true if the caller must arrange their
+    /// delivery.
     pub(crate) fn enqueue_replies(&mut self) -> bool {
         if self.ready_replies.is_empty() {
             return false;
@@ -438,8 +454,8 @@ impl SessionState {
         self.cancel_wait(outbound);
     }
 
-    /// Sets the timeout of the queued and submitted routed reserves to zero, so that they do not block when they are
-    /// next submitted.
+    /// Sets the timeout of the queued and submitted routed reserves to zero, so that they do not
+    /// block when they are next submitted.
     pub(crate) fn zero_reserve_timeouts(&mut self) {
         for slot in &mut self.slots {
             if matches!(
@@ -453,7 +469,8 @@ impl SessionState {
         }
     }
 
-    /// Submits a command that ends the blocked reserve, if there may be one and no such command is pending.
+    /// Submits a command that ends the blocked reserve, if there may be one and no such command is
+    /// pending.
     pub(crate) fn cancel_wait(&mut self, outbound: &mut Outbound) {
         if self.may_be_blocked() && !std::mem::replace(&mut self.cancel_pending, true) {
             let pending = PendingItem::CancelReserve(self.id);

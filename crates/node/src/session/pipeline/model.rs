@@ -18,7 +18,8 @@ use crate::{
 };
 
 impl SessionState {
-    /// Copies the session, giving it another reply queue. Replies that have already left their slots are not copied.
+    /// Copies the session, giving it another reply queue. Replies that have already left their
+    /// slots are not copied.
     pub(crate) fn fork(&self, reply_queue: Arc<ReplyQueue>) -> Self {
         Self {
             id: self.id,
@@ -79,8 +80,8 @@ impl SessionState {
         self.has_untracked_jobs.hash(hash);
         self.blocking_batch.map(|id| batches.age_of(id)).hash(hash);
         for slot in &self.slots {
-            // The kind of request is enough. Simulated clients follow a script, so the slot number determines the
-            // arguments.
+            // The kind of request is enough. Simulated clients follow a script, so the slot number
+            // determines the arguments.
             match &slot.request {
                 SessionRequest::Beanstalk(request) => discriminant(request).hash(hash),
                 SessionRequest::Invalid { error, .. } => discriminant(error).hash(hash),
@@ -107,7 +108,8 @@ impl SessionState {
         }
     }
 
-    /// Breaks the design on purpose: lets requests join later batches while a reserve may be blocked.
+    /// Breaks the design on purpose: lets requests join later batches while a reserve may be
+    /// blocked.
     pub(crate) fn clear_blocking_batch(&mut self) {
         self.blocking_batch = None;
         self.reserve_chunk_size = usize::MAX;
@@ -124,7 +126,8 @@ impl SessionState {
         }
     }
 
-    /// Returns whether the first slot is blocked and no later request is in progress, or `None` if there are no slots.
+    /// Returns whether the first slot is blocked and no later request is in progress, or `None` if
+    /// there are no slots.
     pub(crate) fn is_only_blocked(&self) -> Option<bool> {
         let mut states = self.slots.iter().map(|slot| &slot.state);
         let front = states.next()?;

@@ -1,9 +1,10 @@
 //! Handles reservations that a session's client has not received (ADR 0008).
 //!
-//! From feature level 2, a reply that delivers a job is withheld while the node's delivery lease does not cover it, and
-//! a job that a blocked reserve gets after its client hung up is not reported at all. If the leader revokes a withheld
-//! reservation, the reserve is submitted again, or the session is closed if it has started other requests. When the
-//! session ends, the state machine releases the unreported jobs without counting a delivery.
+//! From feature level 2, a reply that delivers a job is withheld while the node's delivery lease
+//! does not cover it, and a job that a blocked reserve gets after its client hung up is not
+//! reported at all. If the leader revokes a withheld reservation, the reserve is submitted again,
+//! or the session is closed if it has started other requests. When the session ends, the state
+//! machine releases the unreported jobs without counting a delivery.
 
 use std::time::Instant;
 
@@ -23,8 +24,8 @@ pub(crate) enum RevokeOutcome {
     Unaffected,
     /// The reserve is queued again, and the next [`SessionState::drive`] submits it.
     Requeued,
-    /// Other requests of the session were started, so the reserve cannot be repeated in order. The session must be
-    /// closed.
+    /// Other requests of the session were started, so the reserve cannot be repeated in order. The
+    /// session must be closed.
     MustClose,
 }
 
@@ -37,7 +38,8 @@ impl SessionState {
         }
     }
 
-    /// Releases the withheld replies that the delivery lease now covers. Returns whether any remain withheld.
+    /// Releases the withheld replies that the delivery lease now covers. Returns whether any remain
+    /// withheld.
     pub(crate) fn release_withheld(&mut self, delivery: &DeliveryState) -> bool {
         let mut still_withheld = false;
         for slot in &mut self.slots {
@@ -55,7 +57,8 @@ impl SessionState {
         still_withheld
     }
 
-    /// Returns the queue of the leased messages in a withheld reply, if there is one. A session has one pull at a time.
+    /// Returns the queue of the leased messages in a withheld reply, if there is one. A session has
+    /// one pull at a time.
     pub(crate) fn withheld_lease_queue(&self) -> Option<TubeName> {
         self.slots.iter().find_map(|slot| {
             let RequestState::AwaitingLease(SessionReply::Pulled(pulled), _) = &slot.state else {
@@ -67,8 +70,8 @@ impl SessionState {
         })
     }
 
-    /// Replies `TIMED_OUT` to a blocked reserve that got `job` after its client hung up. Such a client has usually
-    /// gone, so the job is released as undelivered when the session ends.
+    /// Replies `TIMED_OUT` to a blocked reserve that got `job` after its client hung up. Such a
+    /// client has usually gone, so the job is released as undelivered when the session ends.
     pub(crate) fn on_job_after_hang_up(&mut self, index: usize, job: JobId) {
         self.undelivered_jobs.push(job);
         self.complete(index, SessionReply::TimedOut);
@@ -88,8 +91,8 @@ impl SessionState {
         }
     }
 
-    /// Handles the loss of the reservation of `job`. If its reply is still withheld, the reserve is requeued where
-    /// possible, with the remainder of its timeout.
+    /// Handles the loss of the reservation of `job`. If its reply is still withheld, the reserve is
+    /// requeued where possible, with the remainder of its timeout.
     pub(crate) fn on_reservation_revoked(
         &mut self,
         job: JobId,

@@ -1,5 +1,5 @@
-//! Requeues requests that the state machine skipped or that were withdrawn, and reverts their changes to the session's
-//! tubes.
+//! Requeues requests that the state machine skipped or that were withdrawn, and reverts their
+//! changes to the session's tubes.
 
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::Request;
@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl SessionState {
-    /// Requeues the request at `index` and all later ones. Their changes to the session are undone in reverse order.
+    /// Requeues the request at `index` and all later ones. Their changes to the session are undone
+    /// in reverse order.
     pub(crate) fn requeue_from(&mut self, index: usize, outbound: &mut Outbound) {
         let first_queued = self.slots.len() - self.queued;
         for index in (index..first_queued).rev() {
@@ -22,7 +23,8 @@ impl SessionState {
                 self.inflight_reserves = self.inflight_reserves.saturating_sub(1);
             }
             if matches!(slot.request.as_beanstalk(), Some(Request::Kick { .. })) {
-                // No request is started after a kick chunk, so a chunk in flight can only belong to this kick.
+                // No request is started after a kick chunk, so a chunk in flight can only belong to
+                // this kick.
                 self.kick_inflight = false;
             }
             slot.state = RequestState::Queued;

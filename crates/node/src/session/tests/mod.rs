@@ -33,7 +33,8 @@ use crate::{
 
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One node's session table and state machine. The test acts as the leader and decides what enters the log.
+/// One node's session table and state machine. The test acts as the leader and decides what enters
+/// the log.
 pub(crate) struct SessionFixture {
     pub(crate) table: SessionTable,
     pub(crate) machine: Machine,
@@ -41,7 +42,8 @@ pub(crate) struct SessionFixture {
     pub(crate) cluster_time_ms: u64,
     /// The batches that were sent to the leader and are not committed yet.
     pub(super) uncommitted: Vec<Bytes>,
-    /// The number of commands in committed batches, including internal ones such as tube references.
+    /// The number of commands in committed batches, including internal ones such as tube
+    /// references.
     pub(super) logged_commands: usize,
     pub(super) reads: Vec<PendingRead>,
 }

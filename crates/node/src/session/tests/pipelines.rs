@@ -41,7 +41,8 @@ fn later_commands_are_skipped_even_if_the_wait_ends_in_the_same_batch() {
     let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
     fixture.send(&ann, [RESERVE, put("from-ann")]);
-    // Bob's put ends Ann's wait within the batch, but her second put must not overtake the first, which was skipped.
+    // Bob's put ends Ann's wait within the batch, but her second put must not overtake the first,
+    // which was skipped.
     fixture.send(&bob, [put("from-bob")]);
     fixture.send(&ann, [put("hers too")]);
     assert_eq!(fixture.send_batches(), 1);

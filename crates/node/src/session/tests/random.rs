@@ -1,7 +1,8 @@
 //! A property test with random clients and a log that loses, repeats and delays batches.
 //!
-//! It checks that each put takes effect at most once and agrees with its reply. Once the log has caught up, every
-//! session must either have all its replies or be blocked, both locally and in the state machine.
+//! It checks that each put takes effect at most once and agrees with its reply. Once the log has
+//! caught up, every session must either have all its replies or be blocked, both locally and in the
+//! state machine.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -265,7 +266,8 @@ impl RandomRun {
         self.clients.retain(|test_client| !test_client.closed);
     }
 
-    /// Checks the jobs created since the last call, and compares all jobs with the replies to their puts.
+    /// Checks the jobs created since the last call, and compares all jobs with the replies to their
+    /// puts.
     fn check_jobs(&mut self) {
         let total = self.fixture.machine.server().total_jobs;
         for id in self.last_scanned_job + 1..=total {
@@ -316,7 +318,8 @@ impl RandomRun {
                 None => {}
                 Some((RequestState::Blocked, rest)) => {
                     waiting += 1;
-                    // Requests that need no leader may already be done, and wait for their turn to be sent.
+                    // Requests that need no leader may already be done, and wait for their turn to
+                    // be sent.
                     let is_inactive = |state: &&RequestState| {
                         matches!(state, RequestState::Queued | RequestState::Done(_))
                     };

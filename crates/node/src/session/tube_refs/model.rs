@@ -19,7 +19,8 @@ impl TubeRefs {
         self.idle.values().any(|idle| idle.is_kept)
     }
 
-    /// Breaks the design on purpose: treats every reference as set, even if its command is not applied yet.
+    /// Breaks the design on purpose: treats every reference as set, even if its command is not
+    /// applied yet.
     pub(crate) fn assume_applied(&mut self) {
         for refs in self.tubes.values_mut() {
             refs.referenced = true;

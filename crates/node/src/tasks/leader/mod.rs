@@ -1,5 +1,5 @@
-//! The tasks that run the [leader's side of replication](crate::leader): one follows this node's role, one per stream
-//! receives batches, and one owns the leader's state for a term.
+//! The tasks that run the [leader's side of replication](crate::leader): one follows this node's
+//! role, one per stream receives batches, and one owns the leader's state for a term.
 
 mod role;
 mod stream;

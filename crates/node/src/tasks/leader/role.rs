@@ -77,7 +77,8 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
             .start_leader_clock(last_timestamp, context.settings.max_downtime, now);
     match start {
         ClockStart::Warm => info!(term, at = clock.now(now).0, "leading"),
-        // The log has no timestamp yet, so the clock has not jumped and a warning would be misleading.
+        // The log has no timestamp yet, so the clock has not jumped and a warning would be
+        // misleading.
         ClockStart::Cold { .. } if last_timestamp == Timestamp::default() => {
             info!(term, "became leader of a new cluster");
         }

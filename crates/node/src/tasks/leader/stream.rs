@@ -1,4 +1,5 @@
-//! The leader's end of a forward stream. It validates incoming messages and passes them to the leader task.
+//! The leader's end of a forward stream. It validates incoming messages and passes them to the
+//! leader task.
 
 use std::{
     pin::pin,
@@ -25,15 +26,16 @@ use crate::{
     leader::{LeaderEvent, LeaderHandle, handle::DOWNSTREAM_MESSAGES_MAX},
 };
 
-/// A newly elected leader starts its task only after applying the log. A stream waits up to one second for that.
+/// A newly elected leader starts its task only after applying the log. A stream waits up to one
+/// second for that.
 const LEADER_POLLS_MAX: u32 = 200;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The messages from the leader on a forward stream.
 pub(crate) type Downstream = BoxStream<'static, Result<pb::ForwardDownstream, Status>>;
 
-/// Serves the forward stream of another node. If `from` is given, the stream must belong to an incarnation of that
-/// node.
+/// Serves the forward stream of another node. If `from` is given, the stream must belong to an
+/// incarnation of that node.
 pub(crate) fn serve_forward(
     context: Arc<NodeContext>,
     from: Option<NodeId>,
@@ -50,8 +52,8 @@ pub(crate) fn serve_forward(
     downstream
 }
 
-/// Opens the leader's own stream. Its forwarder calls [`IncomingStream::receive`] directly, which saves a task wakeup
-/// per batch.
+/// Opens the leader's own stream. Its forwarder calls [`IncomingStream::receive`] directly, which
+/// saves a task wakeup per batch.
 pub(crate) async fn open_local_stream(
     context: &NodeContext,
     incarnation: IncarnationId,
@@ -72,8 +74,8 @@ fn downstream_channel() -> (mpsc::Sender<FromLeader>, Downstream) {
     (sender, messages.boxed())
 }
 
-/// Returns the leader task of `term`, or `None` if this node does not lead that term or the task does not start in
-/// time.
+/// Returns the leader task of `term`, or `None` if this node does not lead that term or the task
+/// does not start in time.
 async fn wait_for_leader_task(context: &NodeContext, term: u64) -> Option<LeaderHandle> {
     for _ in 0..LEADER_POLLS_MAX {
         let leader = context.leader.lock().clone();
@@ -127,7 +129,8 @@ async fn receive_messages(
     result
 }
 
-/// A forward stream that the leader task has been told of. Errors are the reason for which the stream must be closed.
+/// A forward stream that the leader task has been told of. Errors are the reason for which the
+/// stream must be closed.
 pub(crate) struct IncomingStream {
     id: u64,
     incarnation: IncarnationId,

@@ -1,4 +1,5 @@
-//! The leader's event loop. It owns the forward streams, proposes entries and ticks, and sends pings.
+//! The leader's event loop. It owns the forward streams, proposes entries and ticks, and sends
+//! pings.
 
 mod dead_nodes;
 mod health;
@@ -38,15 +39,16 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CHECKS_PER_PING: u64 = 2;
 /// If consensus does not accept a proposal within this time, its outcome is treated as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay before a failed tick is proposed again. Without a quorum openraft refuses proposals at once, and it may
-/// notice the loss before [`LeaderTask::run_checks`] does.
+/// The delay before a failed tick is proposed again. Without a quorum openraft refuses proposals at
+/// once, and it may notice the loss before [`LeaderTask::run_checks`] does.
 const TICK_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// If a tick leaves timers due while clients are active, the next tick waits this multiple of its duration, up to
-/// [`TICK_THROTTLE_MAX`]. A million jobs that are due at once then do not starve the clients.
+/// If a tick leaves timers due while clients are active, the next tick waits this multiple of its
+/// duration, up to [`TICK_THROTTLE_MAX`]. A million jobs that are due at once then do not starve
+/// the clients.
 const TICK_THROTTLE_FACTOR: u32 = 2;
 const TICK_THROTTLE_MAX: Duration = Duration::from_millis(20);
-/// Client entries also fire due timers, so a busy leader normally proposes no ticks. Timers that are later than this
-/// get ticks anyway.
+/// Client entries also fire due timers, so a busy leader normally proposes no ticks. Timers that
+/// are later than this get ticks anyway.
 const TIMER_LAG_MAX: Duration = Duration::from_millis(250);
 type CompletedProposal = (ProposalKind, Result<u64, String>);
 
@@ -60,7 +62,8 @@ enum ProposalKind {
         confirms: bool,
     },
     Commands(Option<oneshot::Sender<Result<u64, String>>>),
-    /// Changes the states of incarnations. Lists those that it resumes, each with its revocation counter.
+    /// Changes the states of incarnations. Lists those that it resumes, each with its revocation
+    /// counter.
     Incarnations(Vec<(IncarnationId, u64)>),
 }
 
@@ -199,8 +202,8 @@ impl LeaderTask {
         }
     }
 
-    /// Handles all queued events. With concurrent clients it yields first, so that batches from tasks that are ready to
-    /// run join the same entry.
+    /// Handles all queued events. With concurrent clients it yields first, so that batches from
+    /// tasks that are ready to run join the same entry.
     async fn drain_events(&mut self, events: &mut mpsc::Receiver<LeaderEvent>) {
         if !self.batcher.concurrency.is_sequential() {
             tokio::task::yield_now().await;
@@ -225,8 +228,8 @@ impl LeaderTask {
         *self.state.quorum_lost.lock()
     }
 
-    /// Proposes a tick if a timer is due. Otherwise returns how long to wait, or `None` if only an event can change the
-    /// answer.
+    /// Proposes a tick if a timer is due. Otherwise returns how long to wait, or `None` if only an
+    /// event can change the answer.
     async fn tick_if_due(&mut self) -> Option<Duration> {
         if self.tick_in_flight || self.quorum_lost() {
             return None;
@@ -243,7 +246,8 @@ impl LeaderTask {
             // The last entry reached its limit of timers and left this one due.
             let lag = Duration::from_millis(now.ms_since(next_due));
             if self.batcher.has_entries_in_flight() && lag <= TIMER_LAG_MAX {
-                // The entries in flight will fire more timers, and this runs again when one is applied.
+                // The entries in flight will fire more timers, and this runs again when one is
+                // applied.
                 return None;
             }
             delay = delay.max(
@@ -266,10 +270,11 @@ impl LeaderTask {
             && let Some(entry) = self.batcher.next_entry()
         {
             self.last_client_entry = Some(time::now());
-            // Record pending faults first, because a batch may end the session of a worker that gave up during one.
+            // Record pending faults first, because a batch may end the session of a worker that
+            // gave up during one.
             self.propose_health(None).await;
-            // The next disk check could come too late. If this entry would use up the reported free space, the refusal
-            // must precede it in the log.
+            // The next disk check could come too late. If this entry would use up the reported free
+            // space, the refusal must precede it in the log.
             let bytes: usize = entry.batches.iter().map(Bytes::len).sum();
             if self.context.disk_quota.is_exhausted_by(bytes as u64) {
                 warn!("a majority of nodes is low on disk space; refusing puts");
@@ -414,7 +419,8 @@ impl LeaderTask {
             connected.contains(&incarnation)
                 || views.iter().any(|view| view.open == Some(incarnation))
         });
-        // A suspension may have been lost after the lease was revoked. Only a resume makes that lease renewable again.
+        // A suspension may have been lost after the lease was revoked. Only a resume makes that
+        // lease renewable again.
         let views = views.into_iter().map(|view| {
             let revoked = view
                 .open

@@ -181,7 +181,8 @@ async fn a_status_counts_even_if_its_body_stalls() {
     receiver.join().expect("no panic").expect("a request");
 }
 
-/// The policy is checked when the connection resolves the name, so a forbidden host is never contacted.
+/// The policy is checked when the connection resolves the name, so a forbidden host is never
+/// contacted.
 #[tokio::test]
 async fn a_name_that_resolves_to_loopback_is_never_contacted() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");

@@ -59,8 +59,8 @@ impl QueueWorker {
         drop(self.shared.tasks.spawn(settling));
     }
 
-    /// Settles deliveries as they end, so that a slow one delays no other. Deliveries that end while a settlement is
-    /// being committed are combined into the next command.
+    /// Settles deliveries as they end, so that a slow one delays no other. Deliveries that end
+    /// while a settlement is being committed are combined into the next command.
     async fn settle_deliveries(
         self: Arc<Self>,
         mut session: Worker,
@@ -84,8 +84,9 @@ impl QueueWorker {
                 }
                 return;
             }
-            // Settle through a separate session. A command with an unknown outcome ends its session, which for
-            // `session` would return the messages that are still in flight. Repeating a settlement is harmless.
+            // Settle through a separate session. A command with an unknown outcome ends its
+            // session, which for `session` would return the messages that are still in flight.
+            // Repeating a settlement is harmless.
             if let Ok(mut other) = self.shared.data_plane.worker()
                 && self.settle(&mut other, unsettled.clone()).await
             {
@@ -147,7 +148,8 @@ impl QueueWorker {
                     .await
             }
         };
-        // Only a released message needs the error in the response record. A failure carries its own copy.
+        // Only a released message needs the error in the response record. A failure carries its own
+        // copy.
         if !matches!(disposition, Disposition::Release { .. }) {
             error.clear();
         }
@@ -160,8 +162,8 @@ impl QueueWorker {
             DeliveryOutcome::Done => self.throttle.lock().record_success(now),
             DeliveryOutcome::Failed { kind, .. } => match kind {
                 FailureKind::Throttled => self.throttle.lock().record_refusal(sent, now),
-                // A message that has failed before is ignored here, because it is more likely the cause than the load
-                // is.
+                // A message that has failed before is ignored here, because it is more likely the
+                // cause than the load is.
                 FailureKind::Unavailable if !self.breaker.lock().has_failed(job) => {
                     self.throttle.lock().record_unavailable(sent, now);
                 }
@@ -184,8 +186,8 @@ impl QueueWorker {
             self.record_success(job, sent_at);
             return Disposition::Ack;
         }
-        // Catch up before acting on a failure, because this node may not have applied an acknowledged change of the
-        // consumer yet.
+        // Catch up before acting on a failure, because this node may not have applied an
+        // acknowledged change of the consumer yet.
         let is_current = data_plane.catch_up().await.is_ok();
         let settings = data_plane.with_machine(|machine| {
             machine
@@ -234,8 +236,8 @@ impl QueueWorker {
                     _ => {}
                 }
                 match uncounted_delay {
-                    // Move the message to the back, so that the next trial uses another one. In an ordered queue it
-                    // must keep its position.
+                    // Move the message to the back, so that the next trial uses another one. In an
+                    // ordered queue it must keep its position.
                     Some(delay) if was_open && !config.ordered => {
                         release_after(delay, QueuePosition::Back)
                     }
@@ -267,8 +269,8 @@ impl QueueWorker {
         }
     }
 
-    /// Opens the breaker for an error that the message did not cause, and releases the message with a delay until the
-    /// pause ends.
+    /// Opens the breaker for an error that the message did not cause, and releases the message with
+    /// a delay until the pause ends.
     fn open_breaker(&self, error: String) -> Disposition {
         *self.last_error.lock() = Some(error);
         let (mut breaker, now) = (self.breaker.lock(), Instant::now());
@@ -279,8 +281,8 @@ impl QueueWorker {
         )
     }
 
-    /// Settles messages through `session`. Returns false if that could not be confirmed, in which case the session must
-    /// not be reused.
+    /// Settles messages through `session`. Returns false if that could not be confirmed, in which
+    /// case the session must not be reused.
     pub(super) async fn settle(&self, session: &mut Worker, items: Vec<Settlement>) -> bool {
         let settle = SettleCommand {
             tube: self.queue.clone(),
@@ -308,8 +310,8 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.queue_worker.throttle.lock().finish();
         self.queue_worker.finished.notify_one();
-        // If the pending pull holds a shared permit, give it this reserved one, so that the shared one returns to the
-        // pool.
+        // If the pending pull holds a shared permit, give it this reserved one, so that the shared
+        // one returns to the pool.
         let is_reserved = |permit: &DeliveryPermit| permit.is_reserved;
         let mut next_permit = self.queue_worker.next_permit.lock();
         if self.permit.as_ref().is_some_and(is_reserved)
@@ -320,8 +322,8 @@ impl Drop for InFlight {
     }
 }
 
-/// Marks a queue's webhook as stopped, if it still has this `endpoint`. A concurrent change to the queue takes
-/// precedence.
+/// Marks a queue's webhook as stopped, if it still has this `endpoint`. A concurrent change to the
+/// queue takes precedence.
 async fn stop_consumer(
     data_plane: &DataPlane,
     queue: &TubeName,
@@ -348,7 +350,8 @@ async fn stop_consumer(
         annotations: annotations.to_bytes().into(),
     };
     if let Err(CommandError::Submit(error)) = data_plane.execute(set).await {
-        // No retry is needed here. The next delivery will get the same response and stop the consumer then.
+        // No retry is needed here. The next delivery will get the same response and stop the
+        // consumer then.
         tracing::warn!(%queue, %error, "cannot stop the queue's consumer");
     }
 }

@@ -1,11 +1,12 @@
-//! Pulls the messages of one queue, like any other worker, and delivers them to its webhook receiver.
+//! Pulls the messages of one queue, like any other worker, and delivers them to its webhook
+//! receiver.
 //!
-//! Three things limit what is pulled: the circuit breaker, the throttle that adapts to an overloaded receiver, and the
-//! node's capacity. Each delivery needs a permit. A queue has one reserved permit, and takes further ones from a pool
-//! that all queues share.
+//! Three things limit what is pulled: the circuit breaker, the throttle that adapts to an
+//! overloaded receiver, and the node's capacity. Each delivery needs a permit. A queue has one
+//! reserved permit, and takes further ones from a pool that all queues share.
 //!
-//! If the receiver works and several messages are ready, the worker pulls a batch. Otherwise it waits for one message
-//! at a time.
+//! If the receiver works and several messages are ready, the worker pulls a batch. Otherwise it
+//! waits for one message at a time.
 
 mod in_flight;
 mod release;
@@ -43,8 +44,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const EXAMINED_MAX: usize = 5_000;
 /// How often to check whether the queue's concurrency and rate limits allow another trial.
 const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A node whose applied state is older than this pulls no batches. The leader may have suspended the node. A waiting
-/// pull is then skipped, but a batch would still take messages that the node cannot deliver.
+/// A node whose applied state is older than this pulls no batches. The leader may have suspended
+/// the node. A waiting pull is then skipped, but a batch would still take messages that the node
+/// cannot deliver.
 const BATCH_LAG_MAX_MS: u64 = 500;
 
 type ConfigUpdates = watch::Receiver<Option<Arc<WebhookConfig>>>;
@@ -100,8 +102,8 @@ struct Batch {
     /// The session that has reserved the messages. They return to the queue if it is dropped.
     session: Worker,
     messages: Vec<DeliveredMessage>,
-    /// Whether the configuration changed during the pull. The pull was then canceled, and its session cannot wait
-    /// again.
+    /// Whether the configuration changed during the pull. The pull was then canceled, and its
+    /// session cannot wait again.
     is_outdated: bool,
 }
 
@@ -125,7 +127,8 @@ impl QueueWorker {
         })
     }
 
-    /// Runs until the configuration becomes `None`. Deliveries in flight at that point still complete.
+    /// Runs until the configuration becomes `None`. Deliveries in flight at that point still
+    /// complete.
     pub(crate) async fn run(self: Arc<Self>, mut changes: ConfigUpdates) {
         // The remaining messages of the current round of trials. The next one is last.
         let mut trials = Vec::new();
@@ -176,8 +179,8 @@ impl QueueWorker {
                 Some(false) => return Some(LIMIT_POLL_INTERVAL),
                 Some(true) => {
                     let pause = self.send_next(config, Some(job), changes).await;
-                    // After a pause the message stays on the list, because another node may have just used up the
-                    // queue's limit.
+                    // After a pause the message stays on the list, because another node may have
+                    // just used up the queue's limit.
                     if pause.is_none() {
                         trials.pop();
                     }
@@ -201,7 +204,8 @@ impl QueueWorker {
         None
     }
 
-    /// Returns the messages for a round of trials, with their attempt counts. The next one to try is last.
+    /// Returns the messages for a round of trials, with their attempt counts. The next one to try
+    /// is last.
     fn trial_candidates(&self, limit: usize) -> Vec<(JobId, u32)> {
         let found = self.shared.data_plane.with_machine(|machine| {
             let mut all = machine.delivery_candidates(&self.queue);
@@ -220,11 +224,11 @@ impl QueueWorker {
         trials
     }
 
-    /// Pulls as many ready messages as this node has capacity for, and starts their deliveries. It does not wait for
-    /// messages, because it holds capacity that other queues may need.
+    /// Pulls as many ready messages as this node has capacity for, and starts their deliveries. It
+    /// does not wait for messages, because it holds capacity that other queues may need.
     ///
-    /// Returns `Continue` if there was no batch to send, and otherwise `Break` with the time for which to pause, if
-    /// any.
+    /// Returns `Continue` if there was no batch to send, and otherwise `Break` with the time for
+    /// which to pause, if any.
     async fn send_batch(
         self: &Arc<Self>,
         config: &Arc<WebhookConfig>,
@@ -248,8 +252,9 @@ impl QueueWorker {
             self.shared.reuse_session(batch.session);
             return ControlFlow::Continue(());
         }
-        // The receiver may have sent `Retry-After` during the pull, in which case the batch is released. Other failures
-        // do not release it, because that would use up attempt numbers and the rate limit.
+        // The receiver may have sent `Retry-After` during the pull, in which case the batch is
+        // released. Other failures do not release it, because that would use up attempt numbers and
+        // the rate limit.
         let is_paused = self.breaker.lock().is_retry_after_active(Instant::now());
         if is_paused || batch.is_outdated || !self.is_current(config) {
             return ControlFlow::Break(self.release_all(batch).await);
@@ -260,8 +265,9 @@ impl QueueWorker {
                 .iter()
                 .map(|delivered| delivered.message.body_bytes),
         ) else {
-            // A message that exceeds `bytes_max` arrives alone, and has to wait for more memory.
-            // It prefers the reserved permit, because slow receivers of other queues may hold the shared memory.
+            // A message that exceeds `bytes_max` arrives alone, and has to wait for more memory. It
+            // prefers the reserved permit, because slow receivers of other queues may hold the
+            // shared memory.
             let reserved = Arc::clone(&self.reserved_permit).try_acquire_owned().ok();
             let shared = reservation.into_delivery().map(DeliveryPermit::shared);
             *self.next_permit.lock() = reserved.map(DeliveryPermit::reserved).or(shared);
@@ -278,8 +284,9 @@ impl QueueWorker {
         ControlFlow::Break(None)
     }
 
-    /// Reserves capacity for a batch, if several messages can start and the receiver is known to work. Otherwise
-    /// messages are pulled one by one, so that the breaker opens before many of them have failed.
+    /// Reserves capacity for a batch, if several messages can start and the receiver is known to
+    /// work. Otherwise messages are pulled one by one, so that the breaker opens before many of
+    /// them have failed.
     fn reserve_batch(&self, config: &WebhookConfig) -> Option<BatchReservation> {
         let available = self.throttle.lock().available();
         let allowed =
@@ -294,15 +301,16 @@ impl QueueWorker {
             let concurrency = machine.settings(&self.queue)?.0.policy.concurrency;
             Some(concurrency.map_or(ready, |limit| ready.min(limit.into())))
         })??;
-        // Limit the batch to the connection pool's size. A larger one would open and close connections each time.
+        // Limit the batch to the connection pool's size. A larger one would open and close
+        // connections each time.
         let pooled = self.shared.sender.pool_size(config) as u64;
         self.shared
             .capacity
             .try_reserve_batch(wanted.min(allowed).min(pooled))
     }
 
-    /// Pulls the `trial` message, or waits for any message, and starts its delivery. Returns a duration if
-    /// the caller should pause.
+    /// Pulls the `trial` message, or waits for any message, and starts its delivery. Returns a
+    /// duration if the caller should pause.
     async fn send_next(
         self: &Arc<Self>,
         config: &Arc<WebhookConfig>,
@@ -324,7 +332,8 @@ impl QueueWorker {
         let by_id = |machine: &Machine| machine.has(Feature::PullById);
         let pull = PullCommand {
             wait: trial.map(|_| Seconds(0)),
-            // Below feature level 3, a pull cannot name a message, so a trial gets whichever one is next.
+            // Below feature level 3, a pull cannot name a message, so a trial gets whichever one is
+            // next.
             only_message: if trial.is_some()
                 && self.shared.data_plane.with_machine(by_id) == Some(true)
             {
@@ -345,7 +354,8 @@ impl QueueWorker {
         self.start_single(batch, trial, config, changes).await
     }
 
-    /// Starts the delivery of a single message with [`Self::next_permit`], once there is memory for its body.
+    /// Starts the delivery of a single message with [`Self::next_permit`], once there is memory for
+    /// its body.
     async fn start_single(
         self: &Arc<Self>,
         batch: Batch,
@@ -361,8 +371,8 @@ impl QueueWorker {
             .is_some_and(|permit| permit.is_reserved);
         let memory = self.shared.capacity.acquire_bytes(body_bytes, is_reserved);
         let Ok(Some(memory)) = tokio::time::timeout(MEMORY_WAIT, memory).await else {
-            // Release the message, because another node may have memory for it. Then wait for memory here, because
-            // pulling again sooner would only use up attempt numbers.
+            // Release the message, because another node may have memory for it. Then wait for
+            // memory here, because pulling again sooner would only use up attempt numbers.
             let pause = self.release_all(batch).await;
             drop(self.next_permit.lock().take());
             pause?;
@@ -405,8 +415,8 @@ impl QueueWorker {
         }
     }
 
-    /// Runs a pull, and cancels it if the configuration changes. An error carries the pause before the next attempt, if
-    /// one is needed.
+    /// Runs a pull, and cancels it if the configuration changes. An error carries the pause before
+    /// the next attempt, if one is needed.
     async fn pull(
         &self,
         pull: PullCommand,
@@ -431,14 +441,14 @@ impl QueueWorker {
         })
     }
 
-    /// Whether `config` matches the applied state. After a pull, that state includes every change that was acknowledged
-    /// before the pulled messages were sent to the queue.
+    /// Whether `config` matches the applied state. After a pull, that state includes every change
+    /// that was acknowledged before the pulled messages were sent to the queue.
     fn is_current(&self, config: &WebhookConfig) -> bool {
         self.shared.config(&self.queue).as_ref() == Some(config)
     }
 
-    /// Returns the messages to the queue unsent. Returns a pause for the worker, unless a new configuration is waiting
-    /// for it.
+    /// Returns the messages to the queue unsent. Returns a pause for the worker, unless a new
+    /// configuration is waiting for it.
     async fn release_all(&self, mut batch: Batch) -> Option<Duration> {
         let items = batch.messages.iter().map(|delivered| Settlement {
             job: delivered.message.job,

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use trellis_queue::managed::{Disposition, QueuePosition};
 
-/// Builds the disposition that returns a message to its queue after a delay, without counting a failure.
+/// Builds the disposition that returns a message to its queue after a delay, without counting a
+/// failure.
 pub(super) fn release_after(delay: Duration, position: QueuePosition) -> Disposition {
     Disposition::Release {
         delay_ms: to_millis(delay),

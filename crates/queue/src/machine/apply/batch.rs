@@ -1,10 +1,11 @@
 //! Applies batches exactly once, and routes each command to its implementation.
 //!
-//! A node resends all unapplied batches after a failure, so the log may contain a batch twice. The state machine stores
-//! the last sequence number of each open incarnation, and applies only the next one (design 5.5).
+//! A node resends all unapplied batches after a failure, so the log may contain a batch twice. The
+//! state machine stores the last sequence number of each open incarnation, and applies only the
+//! next one (design 5.5).
 //!
-//! A connection's commands are pipelined, and must take effect in order. While a session is blocked, its commands are
-//! therefore *skipped*, and the node resubmits them later (design 5.7).
+//! A connection's commands are pipelined, and must take effect in order. While a session is
+//! blocked, its commands are therefore *skipped*, and the node resubmits them later (design 5.7).
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Applies the batch if it is the next one of an open incarnation. Otherwise reports it as a duplicate, a gap or
-    /// not open, and executes none of its commands.
+    /// Applies the batch if it is the next one of an open incarnation. Otherwise reports it as a
+    /// duplicate, a gap or not open, and executes none of its commands.
     pub(super) fn apply_batch(&mut self, batch: &Batch, out: &mut Outcome) {
         let (incarnation, seq) = (batch.incarnation, batch.seq);
         let Some(state) = self.incarnations.get(&incarnation) else {
@@ -50,7 +51,8 @@ impl Machine {
             state.last_seq = seq;
         }
 
-        // Push a placeholder now, so that the batch's event precedes the deferred replies that it causes.
+        // Push a placeholder now, so that the batch's event precedes the deferred replies that it
+        // causes.
         let event_index = out.events.len();
         out.events.push(Event::Batch {
             incarnation,
@@ -71,14 +73,15 @@ impl Machine {
             if !command.properties().is_never_skipped
                 && (skipping.contains(connection) || self.is_blocked(session))
             {
-                // Skip the rest of the session's commands in this batch, even if its reserve completes meanwhile. They
-                // would otherwise overtake this one.
+                // Skip the rest of the session's commands in this batch, even if its reserve
+                // completes meanwhile. They would otherwise overtake this one.
                 skipping.insert(*connection);
                 statuses.push(CommandStatus::Skipped);
                 continue;
             }
             if matches!(command, Command::CloseSession { .. }) {
-                // A later command could make a reservation for the closed session, which no client would release.
+                // A later command could make a reservation for the closed session, which no client
+                // would release.
                 skipping.insert(*connection);
             }
             let status = self.apply_command(session, command, out);

@@ -1,11 +1,12 @@
 //! The life cycle of incarnations (design 7).
 //!
-//! An *incarnation* is the period of a node between two restarts or fencings. It owns that node's sessions, with their
-//! reservations and blocked reserves, so the leader can deal with all clients of a failed node in one command.
+//! An *incarnation* is the period of a node between two restarts or fencings. It owns that node's
+//! sessions, with their reservations and blocked reserves, so the leader can deal with all clients
+//! of a failed node in one command.
 //!
-//! The leader *opens* an incarnation before it can submit batches, *suspends* it while the node is unreachable, and
-//! *resumes* or ends it afterwards. Blocked reserves of a suspended incarnation keep their position, but receive no
-//! jobs.
+//! The leader *opens* an incarnation before it can submit batches, *suspends* it while the node is
+//! unreachable, and *resumes* or ends it afterwards. Blocked reserves of a suspended incarnation
+//! keep their position, but receive no jobs.
 //!
 //! Invariants:
 //! - A node has at most one open incarnation, and an epoch is opened at most once.
@@ -24,8 +25,8 @@ use crate::{
 impl Machine {
     /// Opens an incarnation, and ends the node's previous one (design 7).
     ///
-    /// It is ignored unless the epoch is higher than all that the node has opened, which makes late and repeated
-    /// proposals harmless. It is also ignored if the node is retired.
+    /// It is ignored unless the epoch is higher than all that the node has opened, which makes late
+    /// and repeated proposals harmless. It is also ignored if the node is retired.
     pub(super) fn open_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
         let highest = self.highest_epochs.get(&incarnation.node).copied();
         if self.is_retired(incarnation.node)
@@ -57,17 +58,19 @@ impl Machine {
         self.set_suspended(incarnation, true);
     }
 
-    /// Ends a suspension, and assigns the jobs that became ready meanwhile to the incarnation's blocked reserves.
+    /// Ends a suspension, and assigns the jobs that became ready meanwhile to the incarnation's
+    /// blocked reserves.
     pub(super) fn resume_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
         if self.set_suspended(incarnation, false) {
             self.dispatch_to_incarnation(incarnation, out);
         }
     }
 
-    /// Releases the jobs that were reserved for the incarnation later than `after`, in reservation order (ADR 0008).
+    /// Releases the jobs that were reserved for the incarnation later than `after`, in reservation
+    /// order (ADR 0008).
     ///
-    /// Its delivery lease had expired, so no client has received those reservations. Their attempt numbers are not
-    /// reused, which keeps them valid as fencing tokens.
+    /// Its delivery lease had expired, so no client has received those reservations. Their attempt
+    /// numbers are not reused, which keeps them valid as fencing tokens.
     pub(super) fn revoke_reservations(
         &mut self,
         incarnation: IncarnationId,
@@ -123,14 +126,14 @@ impl Machine {
 
     /// Ends an open incarnation (design 7).
     ///
-    /// All its blocked reserves are removed first, so that its sessions cannot receive each other's jobs. Its jobs are
-    /// then released in reservation order, and its tube references are removed.
+    /// All its blocked reserves are removed first, so that its sessions cannot receive each other's
+    /// jobs. Its jobs are then released in reservation order, and its tube references are removed.
     pub(super) fn end_incarnation(&mut self, incarnation: IncarnationId, out: &mut Outcome) {
         self.end_incarnation_with_grace(incarnation, Timestamp(0), out);
     }
 
-    /// Like [`Self::end_incarnation`], but orphans the eligible reservations until the time `until` instead of
-    /// releasing them.
+    /// Like [`Self::end_incarnation`], but orphans the eligible reservations until the time `until`
+    /// instead of releasing them.
     pub(super) fn end_incarnation_with_grace(
         &mut self,
         incarnation: IncarnationId,
@@ -196,7 +199,8 @@ impl Machine {
         out.events.push(Event::Ended(incarnation));
     }
 
-    /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another (design 12).
+    /// Permanently removes a node: ends its incarnation, and prevents its ID from opening another
+    /// (design 12).
     pub(super) fn retire_node(&mut self, node: NodeId, out: &mut Outcome) {
         let Err(index) = self.meta.retired.binary_search(&node) else {
             return;

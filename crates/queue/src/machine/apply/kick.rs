@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Makes up to `bound` buried jobs of a tube ready, in the order in which they were buried. If the tube has none,
-    /// kicks delayed jobs instead, earliest first (protocol 5.11).
+    /// Makes up to `bound` buried jobs of a tube ready, in the order in which they were buried. If
+    /// the tube has none, kicks delayed jobs instead, earliest first (protocol 5.11).
     pub(super) fn kick(&mut self, tube: &TubeName, bound: u32, out: &mut Outcome) -> CommandReply {
         let Some(tube) = self.tube_ids.get(tube).copied() else {
             return CommandReply::Kicked(0);
@@ -26,8 +26,8 @@ impl Machine {
 
     /// Executes one chunk of a large kick, on either the buried or the delayed jobs.
     ///
-    /// The reply includes the number of remaining jobs. The node takes the total from the first reply, so that it does
-    /// not kick the jobs that workers bury again between chunks.
+    /// The reply includes the number of remaining jobs. The node takes the total from the first
+    /// reply, so that it does not kick the jobs that workers bury again between chunks.
     pub(super) fn kick_chunk(
         &mut self,
         tube: &TubeName,
@@ -55,8 +55,8 @@ impl Machine {
         }
     }
 
-    /// Kicks up to `bound` jobs, and returns how many it kicked. Each job is made ready, and may go to a waiter, before
-    /// the next is kicked.
+    /// Kicks up to `bound` jobs, and returns how many it kicked. Each job is made ready, and may go
+    /// to a waiter, before the next is kicked.
     fn kick_jobs(&mut self, tube: TubeId, bound: u32, kick_buried: bool, out: &mut Outcome) -> u32 {
         let mut kicked = 0_u32;
         while kicked < bound {

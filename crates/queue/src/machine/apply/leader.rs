@@ -43,7 +43,8 @@ impl Machine {
         }
     }
 
-    /// Changes a setting. Lowering a limit on jobs or tubes does not remove those that already exceed it.
+    /// Changes a setting. Lowering a limit on jobs or tubes does not remove those that already
+    /// exceed it.
     fn apply_setting(&mut self, setting: Setting) {
         match setting {
             Setting::PutsRefused(refused) => self.meta.puts_refused = refused,

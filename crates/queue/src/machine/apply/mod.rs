@@ -1,8 +1,9 @@
-//! Applies log entries. [`Machine::apply`] is the entry point, and the submodules implement the commands.
+//! Applies log entries. [`Machine::apply`] is the entry point, and the submodules implement the
+//! commands.
 //!
-//! `batch` and `leader` route each command to its implementation. Commands change jobs through `transition`, which
-//! keeps the indexes consistent, and `waiters` assigns the jobs that become ready to blocked reserves. `managed` adds
-//! the behavior of managed queues.
+//! `batch` and `leader` route each command to its implementation. Commands change jobs through
+//! `transition`, which keeps the indexes consistent, and `waiters` assigns the jobs that become
+//! ready to blocked reserves. `managed` adds the behavior of managed queues.
 
 mod batch;
 mod incarnation;
@@ -29,17 +30,19 @@ use super::Machine;
 use crate::{Entry, EntryContent, Key, Outcome};
 
 impl Machine {
-    /// Applies one committed entry. The outcome depends only on the state and the entry (design 3 and 4).
+    /// Applies one committed entry. The outcome depends only on the state and the entry (design 3
+    /// and 4).
     ///
-    /// Cluster time advances first, then due timers fire, and then the commands run in order. This cannot fail: a
-    /// rejected command gets a reply like any other.
+    /// Cluster time advances first, then due timers fire, and then the commands run in order. This
+    /// cannot fail: a rejected command gets a reply like any other.
     pub fn apply(&mut self, entry: &Entry) -> Outcome {
         let mut out = Outcome::default();
         // The meta row contains the time, so every entry may change it.
         self.mark_dirty(Key::Meta);
         // A timer that is due before time advances was left over by the previous entry.
         let has_backlog = self.next_due().is_some_and(|at| at <= self.meta.now);
-        // A new leader's clock may lag behind its predecessor's, but cluster time never goes backward.
+        // A new leader's clock may lag behind its predecessor's, but cluster time never goes
+        // backward.
         self.meta.now = self.meta.now.max(entry.timestamp);
         if self.meta.resume_retention(self.meta.now) {
             self.reindex_all_ages();
@@ -68,8 +71,8 @@ impl Machine {
     }
 }
 
-/// Returns how many timers may fire before an entry's commands (design 3.3). `has_backlog` means that the previous
-/// entry left due timers unfired.
+/// Returns how many timers may fire before an entry's commands (design 3.3). `has_backlog` means
+/// that the previous entry left due timers unfired.
 fn timer_budget(content: &EntryContent, has_backlog: bool) -> usize {
     match content {
         _ if !has_backlog => limits::TIMERS_PER_ENTRY_MAX,

@@ -1,11 +1,11 @@
 //! Reservations that outlast their session, from feature level 4 (ADR 0021).
 //!
-//! A worker usually survives the node that it was connected to. When the cluster ends a session, its reservations are
-//! therefore *orphaned* instead of released: their holder becomes [`SessionId::ORPHAN`], and they end with their TTR or
-//! with a grace period, whichever is earlier.
+//! A worker usually survives the node that it was connected to. When the cluster ends a session,
+//! its reservations are therefore *orphaned* instead of released: their holder becomes
+//! [`SessionId::ORPHAN`], and they end with their TTR or with a grace period, whichever is earlier.
 //!
-//! With [`Command::Claim`], any session can take over an orphaned reservation, or one of another node that is
-//! suspended. The holder changes in one step, so a job never has two holders.
+//! With [`Command::Claim`], any session can take over an orphaned reservation, or one of another
+//! node that is suspended. The holder changes in one step, so a job never has two holders.
 
 use trellis_types::{JobId, SessionId, Timestamp};
 
@@ -18,14 +18,14 @@ use crate::{
 impl Machine {
     /// Orphans a reservation until the time `until`, and returns whether it did.
     ///
-    /// Nothing is orphaned below feature level 4, or if `until` is not in the future. Deliveries to webhooks and
-    /// WebSockets are also excluded, because they end with their session.
+    /// Nothing is orphaned below feature level 4, or if `until` is not in the future. Deliveries to
+    /// webhooks and WebSockets are also excluded, because they end with their session.
     pub(super) fn orphan(&mut self, job: JobId, until: Timestamp) -> bool {
         let Some(reservation) = self.reservations.get(&job).copied() else {
             return false;
         };
-        // This recognizes beanstalkd sessions: only they identify their worker, and only they can reserve from a plain
-        // tube.
+        // This recognizes beanstalkd sessions: only they identify their worker, and only they can
+        // reserve from a plain tube.
         let worker = self
             .session(reservation.holder)
             .and_then(|session| session.worker.clone());
@@ -55,7 +55,8 @@ impl Machine {
             .is_some_and(|reservation| reservation.holder == SessionId::ORPHAN)
     }
 
-    /// Executes the command inside a [`Command::Claim`], after taking over the job's reservation if that is allowed.
+    /// Executes the command inside a [`Command::Claim`], after taking over the job's reservation if
+    /// that is allowed.
     pub(super) fn claim(
         &mut self,
         session: SessionId,
@@ -65,8 +66,9 @@ impl Machine {
         let Some(job) = command.properties().claimed_job else {
             return CommandStatus::Reply(CommandReply::Undecodable);
         };
-        // Only orphaned reservations and those of other nodes can be taken over. A message lease has no node that could
-        // fail, and a node closes its own old session in the log before it accepts a retry.
+        // Only orphaned reservations and those of other nodes can be taken over. A message lease
+        // has no node that could fail, and a node closes its own old session in the log before it
+        // accepts a retry.
         let is_foreign = |reservation: &Reservation| {
             let incarnation = reservation.holder.incarnation;
             reservation.holder == SessionId::ORPHAN
@@ -100,8 +102,9 @@ impl Machine {
                     .unwrap_or(CommandReply::NotFound),
             );
         }
-        // The client has received this reservation, so it must not be revoked as undelivered later. It keeps its old
-        // sequence number, and a `touch`, which continues the reservation, clears its start time.
+        // The client has received this reservation, so it must not be revoked as undelivered later.
+        // It keeps its old sequence number, and a `touch`, which continues the reservation, clears
+        // its start time.
         let reserved_at = match command {
             Command::Touch { .. } => Timestamp(0),
             _ => reservation.reserved_at,

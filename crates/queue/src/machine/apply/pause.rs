@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Pauses a tube for `delay` from now, replacing any current pause. A delay of 0 ends the pause. An unknown tube is
-    /// not created (protocol 5.13 and 6.8).
+    /// Pauses a tube for `delay` from now, replacing any current pause. A delay of 0 ends the
+    /// pause. An unknown tube is not created (protocol 5.13 and 6.8).
     pub(super) fn pause_tube(
         &mut self,
         name: &TubeName,
@@ -43,8 +43,8 @@ impl Machine {
         self.remove_tube_if_unused(id);
     }
 
-    /// Keeps a paused tube until its pause ends, so that workers that reconnect to another node still find it paused.
-    /// Does nothing below feature level 4.
+    /// Keeps a paused tube until its pause ends, so that workers that reconnect to another node
+    /// still find it paused. Does nothing below feature level 4.
     pub(super) fn keep_pause(&mut self, id: TubeId) {
         if self.has(Feature::KeptPauses) && self.tubes.get(id).is_some_and(|tube| tube.is_paused())
         {

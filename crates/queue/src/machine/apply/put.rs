@@ -25,12 +25,12 @@ pub(crate) struct NewJob<'a> {
 }
 
 impl Machine {
-    /// Creates a ready or delayed job, and assigns a ready one to the first waiter. A `ttr` of 0 becomes 1 s (protocol
-    /// 5.1).
+    /// Creates a ready or delayed job, and assigns a ready one to the first waiter. A `ttr` of 0
+    /// becomes 1 s (protocol 5.1).
     ///
-    /// The reply is [`CommandReply::OutOfMemory`] at a limit of the cluster or the queue, and while puts are refused
-    /// for lack of disk space (design 11). It is [`CommandReply::WrongGroup`] if this group does not accept puts to the
-    /// tube. A rejected put uses up no ID.
+    /// The reply is [`CommandReply::OutOfMemory`] at a limit of the cluster or the queue, and while
+    /// puts are refused for lack of disk space (design 11). It is [`CommandReply::WrongGroup`] if
+    /// this group does not accept puts to the tube. A rejected put uses up no ID.
     pub(super) fn put(
         &mut self,
         tube: &TubeName,
@@ -44,8 +44,8 @@ impl Machine {
             return CommandReply::WrongGroup;
         }
         let body_bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
-        // Expired deduplication records use memory. Below feature level 4, only sends and pulls would remove them
-        // otherwise, and there may be none.
+        // Expired deduplication records use memory. Below feature level 4, only sends and pulls
+        // would remove them otherwise, and there may be none.
         if self.is_memory_full() || !self.has_memory_for_job() {
             self.remove_expired_dedup(4);
         }
@@ -108,7 +108,8 @@ impl Machine {
             body_crc: crc32c::crc32c(new_job.body),
         };
         self.insert_job(job, state);
-        // Copy the body. A slice would keep the entry's whole buffer in memory for as long as the body is cached.
+        // Copy the body. A slice would keep the entry's whole buffer in memory for as long as the
+        // body is cached.
         out.changes.push(Change::Body {
             job: id,
             body: Bytes::copy_from_slice(new_job.body),

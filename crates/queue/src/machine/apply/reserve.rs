@@ -5,13 +5,15 @@ use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 use crate::{CommandReply, CommandStatus, Feature, JobState, machine::Machine};
 
 impl Machine {
-    /// Reserves the most urgent ready job of `tubes`, or blocks the session (protocol 5.3 and 6.6; design 6).
+    /// Reserves the most urgent ready job of `tubes`, or blocks the session (protocol 5.3 and 6.6;
+    /// design 6).
     ///
-    /// A ready job takes precedence over `DEADLINE_SOON`, which takes precedence over blocking and `TIMED_OUT`. A
-    /// paused tube provides no job. A reserve of a suspended node takes no job unless its timeout is 0, so that jobs
-    /// are not assigned to an unreachable client.
+    /// A ready job takes precedence over `DEADLINE_SOON`, which takes precedence over blocking and
+    /// `TIMED_OUT`. A paused tube provides no job. A reserve of a suspended node takes no job
+    /// unless its timeout is 0, so that jobs are not assigned to an unreachable client.
     ///
-    /// This cannot overtake an earlier waiter, because a deliverable job never has a waiter on an active node.
+    /// This cannot overtake an earlier waiter, because a deliverable job never has a waiter on an
+    /// active node.
     ///
     /// The reply is [`CommandReply::OutOfMemory`] if `tubes` exceeds the limit on watched tubes.
     pub(super) fn reserve(
@@ -34,8 +36,8 @@ impl Machine {
         {
             return CommandStatus::Reply(reply);
         }
-        // This also applies to a suspended node for which a job is ready. If its reserve blocked, the next entry would
-        // give the same reply.
+        // This also applies to a suspended node for which a job is ready. If its reserve blocked,
+        // the next entry would give the same reply.
         if self.is_deadline_soon(session) {
             return CommandStatus::Reply(CommandReply::DeadlineSoon);
         }
@@ -53,8 +55,8 @@ impl Machine {
 
     /// Reserves a ready, delayed or buried job by ID, even in a paused tube (protocol 5.4).
     ///
-    /// The reply is [`CommandReply::NotFound`] if the job does not exist, has expired, or is reserved, even by the same
-    /// session.
+    /// The reply is [`CommandReply::NotFound`] if the job does not exist, has expired, or is
+    /// reserved, even by the same session.
     pub(super) fn reserve_job(&mut self, session: SessionId, id: JobId) -> CommandReply {
         if self.reservations.contains_key(&id) {
             return CommandReply::NotFound;
@@ -63,8 +65,8 @@ impl Machine {
             .unwrap_or(CommandReply::NotFound)
     }
 
-    /// Reserves the job for its full TTR, and returns the reply. Returns `None` if the job does not exist or has
-    /// exceeded its retention period.
+    /// Reserves the job for its full TTR, and returns the reply. Returns `None` if the job does not
+    /// exist or has exceeded its retention period.
     pub(super) fn start_reservation(
         &mut self,
         id: JobId,
@@ -86,7 +88,8 @@ impl Machine {
         })
     }
 
-    /// Like [`Self::start_reservation`], but reserves the job for `ttr` and returns the attempt number.
+    /// Like [`Self::start_reservation`], but reserves the job for `ttr` and returns the attempt
+    /// number.
     pub(super) fn start_reservation_for(
         &mut self,
         id: JobId,
@@ -121,8 +124,8 @@ impl Machine {
         Some(attempt)
     }
 
-    /// Returns the deliverable job with the smallest (priority, order) in any of `tubes`. The order of `tubes` does not
-    /// matter.
+    /// Returns the deliverable job with the smallest (priority, order) in any of `tubes`. The order
+    /// of `tubes` does not matter.
     pub(crate) fn best_job(&self, tubes: &[TubeName]) -> Option<JobId> {
         tubes
             .iter()

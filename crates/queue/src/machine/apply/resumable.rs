@@ -1,15 +1,17 @@
 //! Lets `trellis proxy` move a client's session to another node, from feature level 4 (ADR 0022).
 //!
-//! When its node fails, a proxy does not know which of the unanswered writes were executed. It therefore numbers them,
-//! and the state machine keeps a *record* of the session with the replies that the proxy has not acknowledged. `Resume`
-//! returns those replies and, in the same step, makes a session of the new node the record's *owner*. The writes of any
-//! other session are *fenced*, so the proxy can repeat those that have no reply.
+//! When its node fails, a proxy does not know which of the unanswered writes were executed. It
+//! therefore numbers them, and the state machine keeps a *record* of the session with the replies
+//! that the proxy has not acknowledged. `Resume` returns those replies and, in the same step, makes
+//! a session of the new node the record's *owner*. The writes of any other session are *fenced*, so
+//! the proxy can repeat those that have no reply.
 //!
 //! Invariants:
 //! - A numbered write is executed only if its session owns the record.
-//! - A record is created only by a command that is younger than [`limits::RESUMABLE_COMMAND_AGE_MAX_MS`], and is kept for
-//!   longer than that after its owner has ended. The exception is a session that its proxy has ended on its first node.
-//!   A missing record thus proves that a young write was not executed, and an old one can no longer be.
+//! - A record is created only by a command that is younger than
+//!   [`limits::RESUMABLE_COMMAND_AGE_MAX_MS`], and is kept for longer than that after its owner has
+//!   ended. The exception is a session that its proxy has ended on its first node. A missing record
+//!   thus proves that a young write was not executed, and an old one can no longer be.
 
 use std::collections::VecDeque;
 
@@ -25,7 +27,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Executes a numbered write if `session` owns its record or can create it, and records the reply.
+    /// Executes a numbered write if `session` owns its record or can create it, and records the
+    /// reply.
     pub(super) fn apply_numbered(
         &mut self,
         session: SessionId,
@@ -44,7 +47,8 @@ impl Machine {
         if !is_owner {
             return CommandStatus::Reply(CommandReply::Fenced);
         }
-        // A session that does not pipeline replaces its one reply, so a full table does not affect it.
+        // A session that does not pipeline replaces its one reply, so a full table does not affect
+        // it.
         let grows = existing.is_none_or(|record| {
             let oldest = record.replies.front();
             oldest
@@ -76,8 +80,9 @@ impl Machine {
         status
     }
 
-    /// Records that the blocked reserve of `session` has ended with `DEADLINE_SOON`. If the proxy repeated that reserve
-    /// after the deadline, the client would get its own job again without a warning.
+    /// Records that the blocked reserve of `session` has ended with `DEADLINE_SOON`. If the proxy
+    /// repeated that reserve after the deadline, the client would get its own job again without a
+    /// warning.
     pub(super) fn record_deadline_soon(&mut self, session: SessionId) {
         let Some(key) = self.resumable.owned_by(session) else {
             return;
@@ -93,7 +98,8 @@ impl Machine {
         self.resumable.insert(record);
     }
 
-    /// Makes `session` the owner of a resumable session, and gives it the reservations and the unacknowledged replies.
+    /// Makes `session` the owner of a resumable session, and gives it the reservations and the
+    /// unacknowledged replies.
     pub(super) fn resume_session(
         &mut self,
         session: SessionId,
@@ -132,7 +138,8 @@ impl Machine {
         acknowledge(&mut record.replies, request.first_unanswered);
         record.reserve = unanswered_reserve(&record, request);
         if record.reserve.is_none() {
-            // A final `NOT_FOUND` may be that of a claim which its node would have repeated. It had no effect either way.
+            // A final `NOT_FOUND` may be that of a claim which its node would have repeated. It had
+            // no effect either way.
             record
                 .replies
                 .pop_back_if(|(_, reply)| *reply == WriteReply::NotFound);
@@ -196,8 +203,8 @@ impl Machine {
         refuse_if(!is_consecutive, ResumeRefusal::MissingReply)
     }
 
-    /// Returns the reply to a reserve whose first reply was lost. The client has not started the job, so it gets a full
-    /// TTR.
+    /// Returns the reply to a reserve whose first reply was lost. The client has not started the
+    /// job, so it gets a full TTR.
     fn report_again(&mut self, job: JobId) -> Option<CommandReply> {
         self.extend_reservation(job, self.reservation_length(job)?);
         self.reserved_reply(job)
@@ -218,8 +225,9 @@ impl Machine {
         self.transition(kept.job, moved.state(), |_| {});
     }
 
-    /// Returns the lowest sequence number of a reservation that was made for `session` itself. Its client may have
-    /// received an earlier one through another node, so that is never released as undelivered (ADR 0008).
+    /// Returns the lowest sequence number of a reservation that was made for `session` itself. Its
+    /// client may have received an earlier one through another node, so that is never released as
+    /// undelivered (ADR 0008).
     pub(super) fn first_own_sequence(&self, session: SessionId) -> u64 {
         let record = self
             .resumable
@@ -228,8 +236,9 @@ impl Machine {
         record.map_or(0, |record| record.first_own_sequence)
     }
 
-    /// Returns whether `job` is a message of a managed queue whose reservation is orphaned because the connection from a
-    /// proxy broke. A message that crashes the machine of its worker must not be retried forever.
+    /// Returns whether `job` is a message of a managed queue whose reservation is orphaned because
+    /// the connection from a proxy broke. A message that crashes the machine of its worker must not
+    /// be retried forever.
     pub(super) fn is_message_of_lost_proxy(&self, job: JobId) -> bool {
         let orphaned = self.orphaned_reservation(job);
         orphaned.is_some_and(|orphaned| self.resumable.is_lost(orphaned))
@@ -245,8 +254,8 @@ impl Machine {
         })
     }
 
-    /// Detaches the record of a session that is about to end, if it has one. Its reservations will be orphaned until
-    /// `kept_until`.
+    /// Detaches the record of a session that is about to end, if it has one. Its reservations will
+    /// be orphaned until `kept_until`.
     pub(super) fn detach_resumable(
         &mut self,
         session: SessionId,
@@ -271,8 +280,9 @@ impl Machine {
         self.resumable.insert(record);
     }
 
-    /// Deletes the record of a session whose client has gone, if it has one. The record of a resumed session is only
-    /// detached, because it must fence the writes that may still be on their way from an earlier node.
+    /// Deletes the record of a session whose client has gone, if it has one. The record of a
+    /// resumed session is only detached, because it must fence the writes that may still be on
+    /// their way from an earlier node.
     pub(super) fn finish_resumable(&mut self, session: SessionId) {
         let key = self.resumable.owned_by(session);
         match key.and_then(|key| self.resumable.get(key)) {
@@ -292,7 +302,8 @@ impl Machine {
         self.resumable.remove(key).is_some()
     }
 
-    /// Removes a record from the table so that it can be changed. If there is none, it returns a new one for `session`.
+    /// Removes a record from the table so that it can be changed. If there is none, it returns a
+    /// new one for `session`.
     fn take_record(&mut self, key: SessionKey, session: SessionId) -> Box<ResumableRow> {
         self.mark_dirty(Key::Resumable(key));
         self.resumable.remove(key).unwrap_or_else(|| {
@@ -322,8 +333,8 @@ impl Machine {
         kept.collect()
     }
 
-    /// Returns whether a command that carries `time` may create a record. That record then outlives the period in which
-    /// this is true.
+    /// Returns whether a command that carries `time` may create a record. That record then outlives
+    /// the period in which this is true.
     fn is_young(&self, time: Timestamp) -> bool {
         let too_old_at = time.after_ms(limits::RESUMABLE_COMMAND_AGE_MAX_MS);
         let retention_end = self.meta.now.after_ms(limits::RESUMABLE_RETENTION_MS);

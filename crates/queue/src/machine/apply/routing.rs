@@ -1,5 +1,5 @@
-//! The state machine's part of sharding: its group number, and the check that it owns a tube (design 17). In an
-//! unsharded cluster, this costs one `None` check per put.
+//! The state machine's part of sharding: its group number, and the check that it owns a tube
+//! (design 17). In an unsharded cluster, this costs one `None` check per put.
 
 use trellis_types::{GroupId, TubeName, limits};
 

@@ -22,11 +22,11 @@ impl Machine {
         }
     }
 
-    /// Completes the session's blocked reserve, if it has one, without a job. A reserve gets `reply`, and a pull gets
-    /// an empty result.
+    /// Completes the session's blocked reserve, if it has one, without a job. A reserve gets
+    /// `reply`, and a pull gets an empty result.
     ///
-    /// This happens on a timeout, on `DEADLINE_SOON`, when the client half-closes (protocol 1.10, 6.6 and 6.7), and
-    /// when a retry replaces a blocked pull.
+    /// This happens on a timeout, on `DEADLINE_SOON`, when the client half-closes (protocol 1.10,
+    /// 6.6 and 6.7), and when a retry replaces a blocked pull.
     pub(super) fn finish_blocked_reserve(
         &mut self,
         session: SessionId,
@@ -44,12 +44,13 @@ impl Machine {
 
     /// Closes a session (design 7; protocol 6.9).
     ///
-    /// Its blocked reserve is removed first, so that it cannot receive its own jobs. Its reservations then end in the
-    /// order in which they were made. The first rule that applies decides how:
+    /// Its blocked reserve is removed first, so that it cannot receive its own jobs. Its
+    /// reservations then end in the order in which they were made. The first rule that applies
+    /// decides how:
     /// - A reservation in `undelivered` is released, and does not count as an attempt.
     /// - If `keep_ms` is positive, an eligible reservation is orphaned.
-    /// - If the connection was `lost`, a message of a managed queue fails, unless a cluster fault excuses it. A message
-    ///   that crashes its worker would otherwise be retried forever.
+    /// - If the connection was `lost`, a message of a managed queue fails, unless a cluster fault
+    ///   excuses it. A message that crashes its worker would otherwise be retried forever.
     /// - Any other job is released.
     pub(super) fn close_session(
         &mut self,

@@ -1,7 +1,7 @@
 //! The commands `delete`, `release`, `bury` and `touch`.
 //!
-//! If another session holds the job, the reply is `NOT_FOUND`, because the protocol does not distinguish that from a
-//! missing job.
+//! If another session holds the job, the reply is `NOT_FOUND`, because the protocol does not
+//! distinguish that from a missing job.
 
 use trellis_types::{JobId, Priority, Seconds, SessionId};
 
@@ -16,7 +16,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Deletes a job. Only the holder can delete a reserved job, but any session can delete the others (protocol 5.5).
+    /// Deletes a job. Only the holder can delete a reserved job, but any session can delete the
+    /// others (protocol 5.5).
     pub(super) fn delete(&mut self, session: SessionId, id: JobId) -> CommandReply {
         let Some(job) = self.jobs.get(id) else {
             return CommandReply::NotFound;
@@ -55,11 +56,11 @@ impl Machine {
         }
     }
 
-    /// Releases a reserved job with a new priority and delay (protocol 5.6). Among jobs of equal priority, it returns
-    /// to its old position.
+    /// Releases a reserved job with a new priority and delay (protocol 5.6). Among jobs of equal
+    /// priority, it returns to its old position.
     ///
-    /// In a managed queue, a release counts as a failure. A message with an ordered key keeps its priority, so that the
-    /// next message with that key cannot overtake it.
+    /// In a managed queue, a release counts as a failure. A message with an ordered key keeps its
+    /// priority, so that the next message with that key cannot overtake it.
     pub(super) fn release(
         &mut self,
         session: SessionId,
@@ -76,7 +77,8 @@ impl Machine {
                 .queue_of(id)
                 .and_then(|tube| self.managed(tube))
                 .is_some_and(|managed| managed.config.policy.per_key.ordered);
-        // The retention period is computed from the delay, unless there is memory to store its start.
+        // The retention period is computed from the delay, unless there is memory to store its
+        // start.
         let keeps_delay = self.lacks_failure_memory(id);
         let update = |job: &mut Job| {
             if !is_ordered {
@@ -90,8 +92,8 @@ impl Machine {
         if let Some(tube) = self.queue_of(id) {
             let bytes = self.jobs.get(id).map_or(0, |job| job.body_bytes);
             self.meter_operations(tube, bytes);
-            // Store the start of the retention period first, because `update` overwrites the delay from which it is
-            // computed.
+            // Store the start of the retention period first, because `update` overwrites the delay
+            // from which it is computed.
             self.pin_retention_start(id);
             let failure = Failure {
                 delay_ms: delay.as_ms(),
@@ -105,7 +107,8 @@ impl Machine {
         CommandReply::Released
     }
 
-    /// Buries a reserved job with a new priority, after the tube's other buried jobs (protocol 5.7).
+    /// Buries a reserved job with a new priority, after the tube's other buried jobs (protocol
+    /// 5.7).
     pub(super) fn bury(
         &mut self,
         session: SessionId,
@@ -139,7 +142,8 @@ impl Machine {
         CommandReply::Touched
     }
 
-    /// Moves a reservation's deadline to `ttr` from now. Its holder and sequence number stay the same.
+    /// Moves a reservation's deadline to `ttr` from now. Its holder and sequence number stay the
+    /// same.
     pub(super) fn extend_reservation(&mut self, id: JobId, ttr: Seconds) {
         let Some(reservation) = self.reservations.get(&id).copied() else {
             return;

@@ -1,8 +1,8 @@
 //! Fires the timers that are due.
 //!
-//! The state machine has no clock. A timer fires in the first entry whose timestamp has reached it, and the leader
-//! proposes a tick if no other entry arrives (design 4.5). Each entry fires a limited number of timers, and leaves the
-//! rest to later entries (design 3.3).
+//! The state machine has no clock. A timer fires in the first entry whose timestamp has reached it,
+//! and the leader proposes a tick if no other entry arrives (design 4.5). Each entry fires a
+//! limited number of timers, and leaves the rest to later entries (design 3.3).
 
 use trellis_types::Timestamp;
 
@@ -17,8 +17,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Returns when the next timer is due, or `None` if there is none. The result is at or before [`Self::now`] while
-    /// there is a backlog.
+    /// Returns when the next timer is due, or `None` if there is none. The result is at or before
+    /// [`Self::now`] while there is a backlog.
     ///
     /// It ignores the delivery timeouts that still need the leader's confirmation; see
     /// [`Self::next_unconfirmed_timeout`].
@@ -34,8 +34,8 @@ impl Machine {
 
     /// Fires up to `budget` due timers in order, and leaves the rest to later entries (design 3).
     ///
-    /// If a timer assigns a job to a waiter, the new TTR starts now, not when the timer was due. A stall of the cluster
-    /// therefore does not shorten it.
+    /// If a timer assigns a job to a waiter, the new TTR starts now, not when the timer was due. A
+    /// stall of the cluster therefore does not shorten it.
     pub(super) fn fire_timers(&mut self, budget: usize, out: &mut Outcome) {
         for _ in 0..budget {
             match self.timers.first(&self.meta) {
@@ -43,7 +43,8 @@ impl Machine {
                     self.fire(timer, out);
                     self.dispatch_pending_queues(out);
                 }
-                // Expired deduplication records are already ignored, so removing them has the lowest priority.
+                // Expired deduplication records are already ignored, so removing them has the
+                // lowest priority.
                 _ if self
                     .next_dedup_sweep()
                     .is_some_and(|at| at <= self.meta.now) =>

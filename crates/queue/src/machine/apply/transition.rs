@@ -1,7 +1,8 @@
 //! Job state transitions, which keep the indexes, counts and timers consistent with the jobs.
 //!
-//! Commands create jobs with `insert_job`, change their state with `transition`, and delete them with `remove_job`. A
-//! transition removes the job from all indexes of its old state, updates it, and adds it to those of the new state.
+//! Commands create jobs with `insert_job`, change their state with `transition`, and delete them
+//! with `remove_job`. A transition removes the job from all indexes of its old state, updates it,
+//! and adds it to those of the new state.
 //!
 //! These three functions do not serve waiters. `make_ready` and its variants do.
 
@@ -35,8 +36,8 @@ impl Machine {
         self.index_age(id, true);
     }
 
-    /// Moves a job to `state`. `update` runs while the job is in no index, so it may change the job's priority, order
-    /// or tube.
+    /// Moves a job to `state`. `update` runs while the job is in no index, so it may change the
+    /// job's priority, order or tube.
     pub(super) fn transition(&mut self, id: JobId, state: JobState, update: impl FnOnce(&mut Job)) {
         debug_assert!(self.jobs.get(id).is_some(), "job {id} does not exist");
         let Some(job) = self.jobs.get(id) else { return };
@@ -105,7 +106,8 @@ impl Machine {
         self.remove_tube_if_unused(tube);
     }
 
-    /// Makes a job ready from any state, and assigns it to the first waiter in the same entry (design 6; protocol 6.2).
+    /// Makes a job ready from any state, and assigns it to the first waiter in the same entry
+    /// (design 6; protocol 6.2).
     pub(super) fn make_ready(&mut self, id: JobId, out: &mut Outcome) {
         self.make_ready_with(id, |_| {}, out);
     }
@@ -127,8 +129,8 @@ impl Machine {
 
     /// Serves the waiters of `tube` after a job was released or moved there.
     ///
-    /// From feature level 3, a managed queue defers this until the end of the command, which may still release an
-    /// earlier message with the same key.
+    /// From feature level 3, a managed queue defers this until the end of the command, which may
+    /// still release an earlier message with the same key.
     pub(super) fn dispatch_returned(&mut self, tube: TubeId, out: &mut Outcome) {
         if self.is_queue_with(tube, Feature::ArrivalOrder) {
             self.queues_to_dispatch.insert(tube);
@@ -151,8 +153,8 @@ impl Machine {
         }
     }
 
-    /// Releases a reservation that no client received. It does not count as an attempt, but its attempt number is not
-    /// reused, because that is a fencing token.
+    /// Releases a reservation that no client received. It does not count as an attempt, but its
+    /// attempt number is not reused, because that is a fencing token.
     pub(super) fn make_ready_undelivered(&mut self, id: JobId, out: &mut Outcome) {
         self.record_attempt(id, AttemptOutcome::Undelivered);
         self.mark_dirty(Key::Job(id));
@@ -161,8 +163,8 @@ impl Machine {
         self.make_ready(id, out);
     }
 
-    /// Adds a job to the indexes, counts and timers of `state`. `was_reserved` says whether the job has ever been
-    /// reserved.
+    /// Adds a job to the indexes, counts and timers of `state`. `was_reserved` says whether the job
+    /// has ever been reserved.
     pub(crate) fn index_job(
         &mut self,
         id: TubeId,
@@ -248,8 +250,8 @@ impl Machine {
             }
             let frees_slot = tube.managed.is_some() && state != JobState::Ready;
             if frees_slot {
-                // The job may have occupied a concurrency slot or blocked its message group, so another message may now
-                // be deliverable.
+                // The job may have occupied a concurrency slot or blocked its message group, so
+                // another message may now be deliverable.
                 self.queues_to_dispatch.insert(id);
             }
             if let Some(message_group) = message_group {
@@ -301,8 +303,8 @@ fn message_group_of(
     attributes.get(&job)?.message_group
 }
 
-/// Returns when a reservation's timer fires. In beanstalkd, a TTR expires only when the time is past the deadline
-/// (protocol 6.5).
+/// Returns when a reservation's timer fires. In beanstalkd, a TTR expires only when the time is
+/// past the deadline (protocol 6.5).
 fn ttr_expiry(deadline: Timestamp) -> Timestamp {
     deadline.after_ms(1)
 }

@@ -1,5 +1,5 @@
-//! The creation and removal of tubes, and the references that keep an empty tube in existence while a session uses or
-//! watches it (design 7.8).
+//! The creation and removal of tubes, and the references that keep an empty tube in existence while
+//! a session uses or watches it (design 7.8).
 
 use trellis_types::{IncarnationId, TubeName};
 
@@ -11,8 +11,8 @@ use crate::{
 impl Machine {
     /// Adds (`set`) or removes the incarnation's reference to a tube. Both are idempotent.
     ///
-    /// Adding a reference creates the tube, or replies [`CommandReply::OutOfMemory`] at the tube limit. Removing one
-    /// also removes the tube if nothing else keeps it.
+    /// Adding a reference creates the tube, or replies [`CommandReply::OutOfMemory`] at the tube
+    /// limit. Removing one also removes the tube if nothing else keeps it.
     pub(super) fn set_reference(
         &mut self,
         incarnation: IncarnationId,
@@ -61,7 +61,8 @@ impl Machine {
         id
     }
 
-    /// Removes the tube, with its counters and pause, unless it is still in use (design 7.8; protocol 4.2).
+    /// Removes the tube, with its counters and pause, unless it is still in use (design 7.8;
+    /// protocol 4.2).
     pub(super) fn remove_tube_if_unused(&mut self, id: TubeId) {
         if self.tubes.get(id).is_none_or(Tube::is_in_use) {
             return;

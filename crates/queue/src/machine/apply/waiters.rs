@@ -1,12 +1,12 @@
 //! Blocked reserves, and the assignment of ready jobs to them (design 6).
 //!
-//! A reserve or pull that finds no job becomes a *waiter* in the wait queue of each tube that it watches. Waiters are
-//! replicated state, so they survive a change of leader. When a job becomes deliverable, the same entry *dispatches*
-//! it: it reserves the job for the longest-waiting session, and emits a deferred reply. A waiter can also end with a
-//! timeout or `DEADLINE_SOON`.
+//! A reserve or pull that finds no job becomes a *waiter* in the wait queue of each tube that it
+//! watches. Waiters are replicated state, so they survive a change of leader. When a job becomes
+//! deliverable, the same entry *dispatches* it: it reserves the job for the longest-waiting
+//! session, and emits a deferred reply. A waiter can also end with a timeout or `DEADLINE_SOON`.
 //!
-//! Waiters of a suspended node are skipped, because their clients may be unreachable. They keep their position, and are
-//! served when the node is resumed.
+//! Waiters of a suspended node are skipped, because their clients may be unreachable. They keep
+//! their position, and are served when the node is resumed.
 //!
 //! Invariants:
 //! - A session has at most one waiter.
@@ -40,8 +40,8 @@ impl Machine {
         self.enqueue_waiter(session, sequence, tubes, timeout_at, pull);
     }
 
-    /// Adds a waiter with the given sequence number, and sets its timers. Loading calls this directly, to restore the
-    /// stored position.
+    /// Adds a waiter with the given sequence number, and sets its timers. Loading calls this
+    /// directly, to restore the stored position.
     pub(crate) fn enqueue_waiter(
         &mut self,
         session: SessionId,
@@ -82,8 +82,8 @@ impl Machine {
         self.update_deadline_soon(session);
     }
 
-    /// Removes the session from all wait queues and cancels its timers, without replying. Returns `None` if it was not
-    /// blocked.
+    /// Removes the session from all wait queues and cancels its timers, without replying. Returns
+    /// `None` if it was not blocked.
     pub(super) fn unblock(&mut self, session: SessionId) -> Option<BlockedReserve> {
         if !self.is_blocked(session) {
             return None;
@@ -121,8 +121,9 @@ impl Machine {
 
     /// Handles the timeout of a blocked reserve.
     ///
-    /// If the waiter was skipped because its node is suspended, and a job is ready for it, `TIMED_OUT` would be false.
-    /// The timeout is then postponed repeatedly, until the node is resumed, its incarnation ends, or no job is ready.
+    /// If the waiter was skipped because its node is suspended, and a job is ready for it,
+    /// `TIMED_OUT` would be false. The timeout is then postponed repeatedly, until the node is
+    /// resumed, its incarnation ends, or no job is ready.
     pub(super) fn on_reserve_timeout(&mut self, session: SessionId, out: &mut Outcome) {
         if !self.is_skipped_waiter(session) {
             self.finish_blocked_reserve(session, CommandReply::TimedOut, out);
@@ -142,7 +143,8 @@ impl Machine {
         }
     }
 
-    /// Returns whether a job is ready for the waiter but is withheld, because its node is suspended.
+    /// Returns whether a job is ready for the waiter but is withheld, because its node is
+    /// suspended.
     fn is_skipped_waiter(&self, session: SessionId) -> bool {
         let suspended = self
             .incarnations
@@ -154,8 +156,9 @@ impl Machine {
         suspended && blocked.is_some_and(|blocked| self.best_job(&blocked.tubes).is_some())
     }
 
-    /// Updates the `DEADLINE_SOON` timer of a blocked reserve. It is due one second before the session's earliest
-    /// deadline, whichever tube that job is in (protocol 6.6). A pull has no such timer.
+    /// Updates the `DEADLINE_SOON` timer of a blocked reserve. It is due one second before the
+    /// session's earliest deadline, whichever tube that job is in (protocol 6.6). A pull has no
+    /// such timer.
     pub(super) fn update_deadline_soon(&mut self, session: SessionId) {
         let Some(state) = self.incarnations.get_mut(&session.incarnation) else {
             return;
@@ -182,15 +185,16 @@ impl Machine {
         blocked.deadline_soon_at = deadline_soon_at;
     }
 
-    /// Returns whether a reservation of the session is within the safety margin, the last second before its deadline.
+    /// Returns whether a reservation of the session is within the safety margin, the last second
+    /// before its deadline.
     pub(super) fn is_deadline_soon(&self, session: SessionId) -> bool {
         self.session(session)
             .and_then(|session| session.deadlines.first())
             .is_some_and(|(deadline, _)| self.meta.now >= deadline_soon_time(*deadline))
     }
 
-    /// Assigns the tube's deliverable jobs to its waiters, the most urgent job to the longest-waiting session, until no
-    /// job or no waiter is left.
+    /// Assigns the tube's deliverable jobs to its waiters, the most urgent job to the
+    /// longest-waiting session, until no job or no waiter is left.
     pub(super) fn dispatch(&mut self, tube: TubeId, out: &mut Outcome) {
         self.refresh_heads();
         while let Some((key, session)) = self.next_match(tube) {
@@ -199,8 +203,8 @@ impl Machine {
         }
     }
 
-    /// Assigns ready jobs to the waiters of an incarnation that was just resumed. Across all tubes that they watch, the
-    /// most urgent job is assigned first (protocol 6.2).
+    /// Assigns ready jobs to the waiters of an incarnation that was just resumed. Across all tubes
+    /// that they watch, the most urgent job is assigned first (protocol 6.2).
     pub(super) fn dispatch_to_incarnation(
         &mut self,
         incarnation: IncarnationId,
@@ -237,8 +241,8 @@ impl Machine {
         Some((self.next_to_deliver(tube)?, self.first_waiter(&tube.name)?))
     }
 
-    /// Returns the session that has waited longest for the tube. Waiters of suspended nodes are skipped, because jobs
-    /// assigned to a dead node would be stuck there (design 6).
+    /// Returns the session that has waited longest for the tube. Waiters of suspended nodes are
+    /// skipped, because jobs assigned to a dead node would be stuck there (design 6).
     fn first_waiter(&self, name: &TubeName) -> Option<SessionId> {
         self.incarnations
             .iter()

@@ -1,7 +1,7 @@
 //! Tracks which worker holds or waits for a job, from feature level 3.
 //!
-//! A beanstalkd session identifies its worker once, which keeps its reserve commands small. A pull names its worker
-//! every time, because a message lease outlives its session.
+//! A beanstalkd session identifies its worker once, which keeps its reserve commands small. A pull
+//! names its worker every time, because a message lease outlives its session.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ impl Machine {
         }
     }
 
-    /// Sets the session's worker. Returns `false` if the incarnation is not open, or if this replaced an earlier
-    /// worker.
+    /// Sets the session's worker. Returns `false` if the incarnation is not open, or if this
+    /// replaced an earlier worker.
     pub(crate) fn set_worker(&mut self, session: SessionId, worker: Arc<WorkerInfo>) -> bool {
         self.incarnations
             .get_mut(&session.incarnation)
@@ -48,8 +48,8 @@ impl Machine {
         self.remove_session_if_idle(session);
     }
 
-    /// Records the worker of a reservation that has just begun or was orphaned. If memory is short, the worker is
-    /// omitted, so that the delivery need not be refused.
+    /// Records the worker of a reservation that has just begun or was orphaned. If memory is short,
+    /// the worker is omitted, so that the delivery need not be refused.
     pub(super) fn set_pull_worker(&mut self, job: JobId, worker: Option<&Arc<WorkerInfo>>) {
         if let Some(worker) = worker
             && self.has(Feature::WorkerIdentity)

@@ -1,7 +1,8 @@
 //! Hashes the rows of managed queues for the state digest.
 //!
-//! Replicas of different releases compare digests, so the kind numbers and the order of fields must never change. A
-//! field that was added later is hashed only if it differs from its default, which preserves the hashes of older rows.
+//! Replicas of different releases compare digests, so the kind numbers and the order of fields must
+//! never change. A field that was added later is hashed only if it differs from its default, which
+//! preserves the hashes of older rows.
 
 use trellis_types::TubeName;
 

@@ -1,10 +1,11 @@
-//! The digest: a 64-bit hash of the replicated state, which nodes compare to detect divergence (P7).
+//! The digest: a 64-bit hash of the replicated state, which nodes compare to detect divergence
+//! (P7).
 //!
-//! It is the wrapping sum of one fingerprint per row. `apply` updates it for the rows that it changes, so reading it is
-//! free, and it does not depend on how the state was reached.
+//! It is the wrapping sum of one fingerprint per row. `apply` updates it for the rows that it
+//! changes, so reading it is free, and it does not depend on how the state was reached.
 //!
-//! The row kinds, tags and field order are part of the format. A field that a later feature level adds is hashed only
-//! if it is set, so older states keep their digests.
+//! The row kinds, tags and field order are part of the format. A field that a later feature level
+//! adds is hashed only if it is set, so older states keep their digests.
 
 pub(super) mod managed;
 

@@ -25,8 +25,8 @@ pub(super) struct PendingQueueRows {
 }
 
 impl Machine {
-    /// Loads a row, or adds it to `pending` if it needs its tube. Returns false if it is a duplicate or not a row of
-    /// managed-queue state.
+    /// Loads a row, or adds it to `pending` if it needs its tube. Returns false if it is a
+    /// duplicate or not a row of managed-queue state.
     pub(super) fn load_queue_row(&mut self, row: Row, pending: &mut PendingQueueRows) -> bool {
         match row {
             Row::Queue(row) => pending.queues.insert(row.tube, *row).is_none(),
@@ -69,7 +69,8 @@ impl Machine {
         }
     }
 
-    /// Attaches the pending rows to their tubes, which makes them queues. This must run before the jobs are indexed.
+    /// Attaches the pending rows to their tubes, which makes them queues. This must run before the
+    /// jobs are indexed.
     pub(super) fn load_queues(&mut self, pending: PendingQueueRows) -> Result<(), LoadError> {
         let PendingQueueRows {
             queues,
@@ -136,8 +137,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Builds the dead-letter index, validates the message attributes, and restores the heads of message groups. This
-    /// must run after the jobs are indexed.
+    /// Builds the dead-letter index, validates the message attributes, and restores the heads of
+    /// message groups. This must run after the jobs are indexed.
     pub(super) fn finish_loading_queues(&mut self) -> Result<(), LoadError> {
         let dead = self
             .attributes
@@ -190,7 +191,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Loads a segment. The caller must load the queues first, and pass the segments in ascending order.
+    /// Loads a segment. The caller must load the queues first, and pass the segments in ascending
+    /// order.
     fn load_segment(&mut self, row: &HistorySegmentRow) -> Result<(), LoadError> {
         let (tube, number, segment) = (row.tube, row.number, row.segment);
         let invalid = || format!("history segment {number} does not belong to a queue");

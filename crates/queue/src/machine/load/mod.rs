@@ -1,8 +1,8 @@
 //! Rebuilds the state machine from its rows.
 //!
-//! A node loads rows when it restarts or installs a snapshot. They may arrive in any order, so the loader first
-//! collects them, and then builds the indexes and timers. It rejects rows that contradict each other, because `apply`
-//! relies on its invariants and cannot fail.
+//! A node loads rows when it restarts or installs a snapshot. They may arrive in any order, so the
+//! loader first collects them, and then builds the indexes and timers. It rejects rows that
+//! contradict each other, because `apply` relies on its invariants and cannot fail.
 
 pub(super) mod error;
 mod managed;
@@ -27,15 +27,17 @@ use crate::{
 };
 
 impl Machine {
-    /// Rebuilds a machine from its rows, in any order. The result has the same digest and behavior as the original.
+    /// Rebuilds a machine from its rows, in any order. The result has the same digest and behavior
+    /// as the original.
     ///
-    /// Without any rows, the result is a new machine. The row of the tube `default` may be missing if it has never
-    /// changed, because only changed rows are stored.
+    /// Without any rows, the result is a new machine. The row of the tube `default` may be missing
+    /// if it has never changed, because only changed rows are stored.
     ///
     /// # Errors
     ///
-    /// Fails if `apply` could not have produced the rows. Examples are a duplicate key, a dangling reference, an ID
-    /// that its counter has not assigned, and a waiter that should have received a ready job.
+    /// Fails if `apply` could not have produced the rows. Examples are a duplicate key, a dangling
+    /// reference, an ID that its counter has not assigned, and a waiter that should have received a
+    /// ready job.
     pub fn load(rows: impl IntoIterator<Item = Row>) -> Result<Self, LoadError> {
         let mut loader = Loader {
             machine: Self::empty(MetaRow::default()),

@@ -1,4 +1,5 @@
-//! Collects the facts for a queue's status: its progress, its recent outcomes and the limit that blocks it.
+//! Collects the facts for a queue's status: its progress, its recent outcomes and the limit that
+//! blocks it.
 
 use trellis_types::{Timestamp, TubeName};
 
@@ -10,7 +11,8 @@ use crate::{
     managed::{DeliveryBlocker, MessageGroupId, Phase, QueueActivity, Resolution, Totals},
 };
 
-/// The search for a blocking message examines at most this many keys, and this many messages of one key.
+/// The search for a blocking message examines at most this many keys, and this many messages of one
+/// key.
 const EXAMINED_MAX: usize = 100;
 /// See [`QueueActivity::recent`].
 const RECENT_MINUTES: u64 = 5;
@@ -59,8 +61,9 @@ impl Machine {
         Some(sum)
     }
 
-    /// Finds a key whose ready messages are blocked by another message. A key that waits for a retry is preferred to
-    /// one that waits for a worker, because it is more likely to be a problem.
+    /// Finds a key whose ready messages are blocked by another message. A key that waits for a
+    /// retry is preferred to one that waits for a worker, because it is more likely to be a
+    /// problem.
     fn blocked_key(&self, managed: &ManagedQueue) -> Option<DeliveryBlocker> {
         let first_from = |id: u64| {
             Some(

@@ -9,8 +9,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Counts a queue's dead letters that are in other queues, and the ready dead letters of other queues that it
-    /// contains.
+    /// Counts a queue's dead letters that are in other queues, and the ready dead letters of other
+    /// queues that it contains.
     pub fn dead_letter_counts(&self, name: &TubeName) -> DeadLetterCounts {
         let Some(id) = self.queue_named(name) else {
             return DeadLetterCounts::default();
@@ -39,8 +39,8 @@ impl Machine {
         counts.fold(0, u64::saturating_add)
     }
 
-    /// Returns a lower bound. The index does not track state changes, so this assumes that every message of the queue
-    /// that is not ready is a dead letter.
+    /// Returns a lower bound. The index does not track state changes, so this assumes that every
+    /// message of the queue that is not ready is a dead letter.
     fn ready_dead_letters_in(&self, id: TubeId) -> u64 {
         let hosted = self
             .dead_letters
@@ -52,8 +52,8 @@ impl Machine {
         })
     }
 
-    /// Lists a queue's dead letters that are now in other queues, in order of arrival there, except those in flight.
-    /// The limits work as in [`Self::messages`].
+    /// Lists a queue's dead letters that are now in other queues, in order of arrival there, except
+    /// those in flight. The limits work as in [`Self::messages`].
     pub fn dead_letters(
         &self,
         name: &TubeName,
@@ -63,7 +63,8 @@ impl Machine {
         filter: impl Fn(&MessageView) -> bool,
     ) -> Option<MessageViewPage> {
         let source = self.queue_named(name)?;
-        // A node of the previous release lists in a different order, so a cursor in its format restarts the listing.
+        // A node of the previous release lists in a different order, so a cursor in its format
+        // restarts the listing.
         let from = cursor
             .filter(|given| given.message_group == 0 && given.primary == 0)
             .unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Queries about the segments of message history (ADR 0019). The records themselves are in the store.
+//! Queries about the segments of message history (ADR 0019). The records themselves are in the
+//! store.
 
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
@@ -26,8 +27,8 @@ impl Machine {
         self.meta.history_cluster_id
     }
 
-    /// Counts the records in the segments that exceed the size limit of `policy`, or whose first record is too old for
-    /// it at `at`. This previews a policy change.
+    /// Counts the records in the segments that exceed the size limit of `policy`, or whose first
+    /// record is too old for it at `at`. This previews a policy change.
     pub fn count_history_over_limits(
         &self,
         name: &TubeName,

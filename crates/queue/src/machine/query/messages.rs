@@ -1,5 +1,5 @@
-//! Queries about single messages, and paged listings of messages and keys. Most also accept a plain tube, and present
-//! its jobs as messages.
+//! Queries about single messages, and paged listings of messages and keys. Most also accept a plain
+//! tube, and present its jobs as messages.
 
 use std::ops::Bound;
 
@@ -14,7 +14,8 @@ use crate::{
     managed::{KeyView, MessageGroupId, MessageView, Phase},
 };
 
-/// A listing of keys counts at most this many ready messages per key. A count of this value means "at least this many".
+/// A listing of keys counts at most this many ready messages per key. A count of this value means
+/// "at least this many".
 const READY_PER_KEY_COUNT_MAX: usize = 1_000;
 
 impl Machine {
@@ -64,14 +65,16 @@ impl Machine {
         })
     }
 
-    /// Lists the messages of a queue, or the jobs of a plain tube, that are in `phase`, starting at `cursor`.
+    /// Lists the messages of a queue, or the jobs of a plain tube, that are in `phase`, starting at
+    /// `cursor`.
     ///
-    /// Ready messages without a key come first, by priority and order, followed by those of each message group. Delayed
-    /// messages are sorted by due time, messages in flight by ID, and buried ones by time of burial. One call examines
-    /// at most `examine_max` entries, and returns at most `limit` messages that pass `filter`.
+    /// Ready messages without a key come first, by priority and order, followed by those of each
+    /// message group. Delayed messages are sorted by due time, messages in flight by ID, and buried
+    /// ones by time of burial. One call examines at most `examine_max` entries, and returns at most
+    /// `limit` messages that pass `filter`.
     ///
-    /// `Phase::Dead` lists only the messages that are buried here. [`Self::dead_letters`] lists those that moved to
-    /// another queue.
+    /// `Phase::Dead` lists only the messages that are buried here. [`Self::dead_letters`] lists
+    /// those that moved to another queue.
     pub fn messages(
         &self,
         name: &TubeName,
@@ -124,8 +127,8 @@ impl Machine {
         })
     }
 
-    /// Lists a queue's keyed messages, key by key in order of arrival, optionally only those in `phase`. The limits
-    /// work as in [`Self::messages`].
+    /// Lists a queue's keyed messages, key by key in order of arrival, optionally only those in
+    /// `phase`. The limits work as in [`Self::messages`].
     pub fn keyed_messages(
         &self,
         name: &TubeName,
@@ -159,8 +162,8 @@ impl Machine {
         }))
     }
 
-    /// Returns the reserved jobs in order of ID, starting at `from`. Each comes with its tube and the start of its
-    /// reservation, which is 0 if unknown.
+    /// Returns the reserved jobs in order of ID, starting at `from`. Each comes with its tube and
+    /// the start of its reservation, which is 0 if unknown.
     pub fn reserved_jobs(
         &self,
         from: JobId,
@@ -202,8 +205,8 @@ impl Machine {
             secondary: ready_key.order,
             job: ready_key.job.0,
         };
-        // The ready set also contains the heads of message groups, which are listed later. Skipping one takes time, so
-        // it counts as examined.
+        // The ready set also contains the heads of message groups, which are listed later. Skipping
+        // one takes time, so it counts as examined.
         let unkeyed = state.ready.range(start..).map(|ready_key| {
             let job = self
                 .message_group_of(ready_key.job)
@@ -228,7 +231,8 @@ impl Machine {
         self.collect_page(unkeyed.chain(keyed), limit, examine_max, filter)
     }
 
-    /// Builds a page from `entries`. An entry without a job ID is skipped, but counts toward `examine_max`.
+    /// Builds a page from `entries`. An entry without a job ID is skipped, but counts toward
+    /// `examine_max`.
     pub(super) fn collect_page(
         &self,
         entries: impl Iterator<Item = (MessageCursor, Option<JobId>)>,
@@ -253,8 +257,8 @@ impl Machine {
         page
     }
 
-    /// Lists up to `limit` keys that have messages, in sorted order, starting after the key `after`. An empty `after`
-    /// starts at the first key.
+    /// Lists up to `limit` keys that have messages, in sorted order, starting after the key
+    /// `after`. An empty `after` starts at the first key.
     pub fn keys(&self, name: &TubeName, after: &str, limit: usize) -> Option<Vec<KeyView>> {
         let managed = self.managed(*self.tube_ids.get(name)?)?;
         let from = match after {
@@ -287,8 +291,9 @@ impl Machine {
         Some(message_groups.take(limit).filter_map(view).collect())
     }
 
-    /// Returns a queue's ready messages with their delivery counts. If keys are ordered, the messages behind the head
-    /// of a key, and those of a blocked key, are left out. A head may appear twice.
+    /// Returns a queue's ready messages with their delivery counts. If keys are ordered, the
+    /// messages behind the head of a key, and those of a blocked key, are left out. A head may
+    /// appear twice.
     pub fn delivery_candidates(
         &self,
         name: &TubeName,

@@ -1,7 +1,7 @@
 //! Read-only queries, which never enter the log (design 8; protocol 5.10, 5.14, 5.15 and 7).
 //!
-//! The state machine's time advances only with entries. Queries that report ages or remaining times therefore take the
-//! caller's estimate of cluster time as `now`.
+//! The state machine's time advances only with entries. Queries that report ages or remaining times
+//! therefore take the caller's estimate of cluster time as `now`.
 
 mod activity;
 mod dead_letters;
@@ -107,7 +107,8 @@ impl Machine {
         }
     }
 
-    /// Returns the feature level, which selects the behavior of `apply`. It is 0 until the first leader sets it.
+    /// Returns the feature level, which selects the behavior of `apply`. It is 0 until the first
+    /// leader sets it.
     pub fn feature_level(&self) -> u32 {
         self.meta.feature_level
     }
@@ -126,7 +127,8 @@ impl Machine {
         JobId(self.meta.next_job)
     }
 
-    /// Returns the sequence number that the next reservation, blocked reserve or buried job will get.
+    /// Returns the sequence number that the next reservation, blocked reserve or buried job will
+    /// get.
     pub fn next_sequence(&self) -> u64 {
         self.meta.next_sequence
     }
@@ -136,8 +138,8 @@ impl Machine {
         self.tubes.values().map(|tube| &tube.name)
     }
 
-    /// Returns since when the tube's longest-waiting ready job has waited, rounded up to a second. A wait begins when
-    /// the job becomes ready, and again when a pause of the tube ends.
+    /// Returns since when the tube's longest-waiting ready job has waited, rounded up to a second.
+    /// A wait begins when the job becomes ready, and again when a pause of the tube ends.
     pub fn oldest_ready(&self, tube: &TubeName) -> Option<Timestamp> {
         let tube = self.tube_by_name(tube)?;
         let since = tube.ready_times.earliest()?;
@@ -148,8 +150,8 @@ impl Machine {
         })
     }
 
-    /// Returns the tube's first ready job by (priority, order), even if the tube is paused. If all ready messages wait
-    /// in their message groups, returns one of those.
+    /// Returns the tube's first ready job by (priority, order), even if the tube is paused. If all
+    /// ready messages wait in their message groups, returns one of those.
     pub fn peek_ready(&self, tube: &TubeName) -> Option<JobId> {
         let tube = self.tube_by_name(tube)?;
         let first_in_message_group = || Some(tube.managed.as_ref()?.keyed_ready.first()?.1);
@@ -195,8 +197,8 @@ impl Machine {
             .flat_map(|tube| tube.ready.iter().map(|key| key.job))
     }
 
-    /// Returns when a blocked reserve of the session gets `DEADLINE_SOON`, or `None` if the session has no
-    /// reservations.
+    /// Returns when a blocked reserve of the session gets `DEADLINE_SOON`, or `None` if the session
+    /// has no reservations.
     pub fn deadline_soon_at(&self, session: SessionId) -> Option<Timestamp> {
         let (deadline, _) = self.session(session)?.deadlines.first()?;
         Some(deadline.before_ms(limits::SAFETY_MARGIN_MS))

@@ -92,8 +92,9 @@ impl Machine {
         Some(self.managed(tube)?.stats.series(resolution))
     }
 
-    /// Returns a queue's time buckets, newest first, among the `count` that end with the one containing `now`. Buckets
-    /// without events may be left out. Returns `None` if there is no such queue.
+    /// Returns a queue's time buckets, newest first, among the `count` that end with the one
+    /// containing `now`. Buckets without events may be left out. Returns `None` if there is no such
+    /// queue.
     pub fn time_buckets(
         &self,
         name: &TubeName,
@@ -115,7 +116,8 @@ impl Machine {
         Some(buckets.take_while(move |bucket| bucket.number >= first))
     }
 
-    /// Counts a queue's events in the current minute and the 59 before it. Returns `None` if there is no such queue.
+    /// Counts a queue's events in the current minute and the 59 before it. Returns `None` if there
+    /// is no such queue.
     pub fn totals_last_hour(&self, name: &TubeName, now: Timestamp) -> Option<Totals> {
         let buckets = self.time_buckets(name, Resolution::Minute, 60, now)?;
         Some(buckets.fold(Totals::default(), |sum, bucket| sum.plus(&bucket.totals)))

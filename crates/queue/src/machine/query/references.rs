@@ -12,8 +12,8 @@ impl Machine {
             .is_some_and(|tube| tube.references.binary_search(&incarnation).is_ok())
     }
 
-    /// Returns the references to a tube that nothing else keeps. Returns `None` if the tube does not exist, has jobs,
-    /// is a managed queue, or is `default`.
+    /// Returns the references to a tube that nothing else keeps. Returns `None` if the tube does
+    /// not exist, has jobs, is a managed queue, or is `default`.
     pub fn references_keeping(&self, tube: &TubeName) -> Option<&[IncarnationId]> {
         let tube = self.tube_by_name(tube)?;
         tube.needs_references().then_some(&tube.references)
@@ -36,8 +36,8 @@ impl Machine {
 
     /// Returns how many idle references one node may keep without causing a new tube to be refused.
     ///
-    /// There are none once half of the allowed tubes exist. Before that, each node gets a share that leaves room for
-    /// the tubes of entries that it has not applied yet.
+    /// There are none once half of the allowed tubes exist. Before that, each node gets a share
+    /// that leaves room for the tubes of entries that it has not applied yet.
     pub fn idle_references_allowed(&self) -> u64 {
         if count(self.tubes.len()) < self.meta.tubes_max / 2 {
             self.meta.tubes_max / 16

@@ -30,11 +30,12 @@ impl Machine {
         self.meta.total_jobs == 0 && self.meta.next_job & limits::JOB_ID_MAX == 1
     }
 
-    /// Returns the first tube that a pending rule would move to another group, although it has jobs or is a managed
-    /// queue. This scans all tubes.
+    /// Returns the first tube that a pending rule would move to another group, although it has jobs
+    /// or is a managed queue. This scans all tubes.
     ///
-    /// A tube that the table already assigns to another group is not reported. Such tubes exist after group 0 was
-    /// restored from an old backup, and must not prevent the lost rules from being created again.
+    /// A tube that the table already assigns to another group is not reported. Such tubes exist
+    /// after group 0 was restored from an old backup, and must not prevent the lost rules from
+    /// being created again.
     pub fn first_misplaced_tube(&self) -> Option<MisplacedTube> {
         let table = self.routing.as_ref()?;
         let own_group = self.group();

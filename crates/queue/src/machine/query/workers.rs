@@ -24,8 +24,9 @@ impl Machine {
         self.reservation_workers.get(&job).or_else(session_worker)
     }
 
-    /// Returns the sessions with an ID of at least `from` that have reservations, are blocked, or have identified their
-    /// worker. Each comes with its worker, if that is known, and the tubes on which it is blocked.
+    /// Returns the sessions with an ID of at least `from` that have reservations, are blocked, or
+    /// have identified their worker. Each comes with its worker, if that is known, and the tubes on
+    /// which it is blocked.
     pub fn sessions_from(
         &self,
         from: SessionId,

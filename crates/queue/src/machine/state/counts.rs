@@ -6,15 +6,16 @@ use std::{fmt::Display, ops::SubAssign};
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Counts {
     pub(crate) ready: u64,
-    /// The ready jobs with a priority below [`Priority::URGENT_BELOW`](trellis_types::Priority::URGENT_BELOW).
+    /// The ready jobs with a priority below
+    /// [`Priority::URGENT_BELOW`](trellis_types::Priority::URGENT_BELOW).
     pub(crate) urgent: u64,
     pub(crate) buried: u64,
     /// The number of blocked reserves and pulls.
     pub(crate) waiting: u64,
     pub(crate) job_bytes: u64,
     pub(crate) queues: u64,
-    /// The memory of attributes, deduplication records and documents, in units of one ready job. Below feature level 3,
-    /// commands that add such state count it toward the job limit.
+    /// The memory of attributes, deduplication records and documents, in units of one ready job.
+    /// Below feature level 3, commands that add such state count it toward the job limit.
     pub(crate) extra_job_equivalents: u64,
     /// The memory of managed queues and documents. From feature level 3, limits use this instead of
     /// `extra_job_equivalents`.

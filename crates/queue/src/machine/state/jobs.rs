@@ -7,8 +7,8 @@ use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};
 use super::counts::reduce;
 use crate::{JobRow, JobState, TubeId};
 
-/// A job's metadata. It is compact, because a cluster may have hundreds of millions of jobs. The details of a
-/// reservation are in `Machine::reservations`.
+/// A job's metadata. It is compact, because a cluster may have hundreds of millions of jobs. The
+/// details of a reservation are in `Machine::reservations`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Job {
     pub(crate) id: JobId,
@@ -41,7 +41,8 @@ pub(crate) enum PackedState {
 
 /// The sort key of a ready job in its tube. The smallest key is served first.
 ///
-/// `order` normally equals the job ID, which gives beanstalkd's order by (priority, ID). The ID breaks ties.
+/// `order` normally equals the job ID, which gives beanstalkd's order by (priority, ID). The ID
+/// breaks ties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReadyKey {
     pub(crate) priority: Priority,
@@ -67,8 +68,8 @@ impl Job {
         }
     }
 
-    /// Returns when the job became ready, or `None` if it is in another state. If that is not recorded, it is
-    /// estimated as the time at which the job first became due.
+    /// Returns when the job became ready, or `None` if it is in another state. If that is not
+    /// recorded, it is estimated as the time at which the job first became due.
     pub(crate) fn ready_since(&self) -> Option<Timestamp> {
         match self.state {
             PackedState::Ready(Timestamp(0)) if self.kicks > 0 => Some(self.created),
@@ -78,8 +79,8 @@ impl Job {
         }
     }
 
-    /// Returns the job's row, without a trailer or worker. `undelivered` is the number of its reservations that no
-    /// client received.
+    /// Returns the job's row, without a trailer or worker. `undelivered` is the number of its
+    /// reservations that no client received.
     pub(crate) fn row(&self, state: JobState, undelivered: u32) -> JobRow {
         JobRow {
             id: self.id,
@@ -185,8 +186,9 @@ impl Reservation {
 
 /// All jobs by ID, stored in pages of consecutive IDs.
 ///
-/// IDs are assigned in ascending order, and a `BTreeMap` that grows only at its end leaves its nodes half empty.
-/// Storing jobs in it directly would waste about 80 bytes per job, whereas a page fills completely.
+/// IDs are assigned in ascending order, and a `BTreeMap` that grows only at its end leaves its
+/// nodes half empty. Storing jobs in it directly would waste about 80 bytes per job, whereas a page
+/// fills completely.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Jobs {
     /// Each page is non-empty and sorted by ID.
@@ -194,7 +196,8 @@ pub(crate) struct Jobs {
     len: u64,
 }
 
-/// A page covers 2^`PAGE_BITS` IDs. Larger pages make removals slower, and smaller ones make the map larger.
+/// A page covers 2^`PAGE_BITS` IDs. Larger pages make removals slower, and smaller ones make the
+/// map larger.
 const PAGE_BITS: u32 = 5;
 
 impl Jobs {
@@ -252,8 +255,8 @@ fn page_of(id: JobId) -> u64 {
 
 /// Returns a job's index in its page.
 ///
-/// Usually the page has no gaps before the job, or none after it. The index then follows from the ID, which avoids a
-/// binary search.
+/// Usually the page has no gaps before the job, or none after it. The index then follows from the
+/// ID, which avoids a binary search.
 fn position(page: &[Job], id: JobId) -> Option<usize> {
     let is_match = |index: &usize| page.get(*index).is_some_and(|job| job.id == id);
     let slot = usize::try_from(id.0 % (1 << PAGE_BITS)).ok()?;
@@ -293,7 +296,8 @@ mod tests {
         }
     }
 
-    /// The budget of a ready job is 150 bytes: 88 for this struct, and about 48 for its entry in the tube's ready set.
+    /// The budget of a ready job is 150 bytes: 88 for this struct, and about 48 for its entry in
+    /// the tube's ready set.
     #[test]
     fn job_metadata_stays_small() {
         assert_eq!(size_of::<Job>(), 88);

@@ -1,4 +1,5 @@
-//! Message groups, and the index of each key's messages in order of arrival (design 16.4; ADR 0016).
+//! Message groups, and the index of each key's messages in order of arrival (design 16.4;
+//! ADR 0016).
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ pub(crate) const UNKEYED: MessageGroupId = MessageGroupId(0);
 pub(crate) struct MessageGroup {
     pub(crate) tube: TubeId,
     pub(crate) key: String,
-    /// In a fair queue, the order number under which the head is in the ready set. 0 if the queue is not fair or there
-    /// is no head.
+    /// In a fair queue, the order number under which the head is in the ready set. 0 if the queue
+    /// is not fair or there is no head.
     pub(crate) order: u64,
     /// The number of its messages, in any state.
     pub(crate) messages: u64,
@@ -56,8 +57,8 @@ impl MessageGroup {
 /// The message group, the message's order number, and its ID.
 pub(crate) type ArrivalKey = (MessageGroupId, u64, JobId);
 
-/// A queue's keyed messages in order of arrival. The ready ones have their own set, so that a key's first ready message
-/// is found without a scan.
+/// A queue's keyed messages in order of arrival. The ready ones have their own set, so that a key's
+/// first ready message is found without a scan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ArrivalOrder {
     ready: BTreeSet<ArrivalKey>,
@@ -85,7 +86,8 @@ impl ArrivalOrder {
         positions.map_while(move |(found, _, job)| (*found == message_group).then_some(*job))
     }
 
-    /// Merges both sets in order, beginning at `start`. Leaves out the ready messages unless `with_ready` is set.
+    /// Merges both sets in order, beginning at `start`. Leaves out the ready messages unless
+    /// `with_ready` is set.
     pub(crate) fn starting_at(
         &self,
         start: ArrivalKey,

@@ -1,7 +1,7 @@
 //! The data structures of the state machine.
 //!
-//! Each one maintains only its own invariants, and none depends on `Machine`. The code in `apply` keeps them consistent
-//! with each other.
+//! Each one maintains only its own invariants, and none depends on `Machine`. The code in `apply`
+//! keeps them consistent with each other.
 
 mod counts;
 mod dead_letters;

@@ -8,15 +8,17 @@ use crate::machine::hash::RowHasher;
 
 /// A deterministic map by tube name that stays fast with many names.
 ///
-/// Entries are sorted by the hash of the name, and then by the name. A lookup among 30,000 plain string keys compares
-/// about 20 strings, each a likely cache miss. Here it compares hashes that are stored in the tree's nodes, and reads
-/// only the name that matches. Names with deliberately colliding hashes degrade it to a plain `BTreeMap`.
+/// Entries are sorted by the hash of the name, and then by the name. A lookup among 30,000 plain
+/// string keys compares about 20 strings, each a likely cache miss. Here it compares hashes that
+/// are stored in the tree's nodes, and reads only the name that matches. Names with deliberately
+/// colliding hashes degrade it to a plain `BTreeMap`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NameMap<V>(BTreeMap<(u64, TubeName), V>);
 
 impl<V> NameMap<V> {
     pub(crate) fn get(&self, name: &TubeName) -> Option<&V> {
-        // Avoid hashing the name. Every put looks up its tube's waiters, and often there are none at all.
+        // Avoid hashing the name. Every put looks up its tube's waiters, and often there are none
+        // at all.
         if self.0.is_empty() {
             return None;
         }

@@ -18,14 +18,14 @@ pub(crate) struct ManagedQueue {
     pub(crate) history: QueueHistory,
     /// The message group of each key that has messages.
     pub(crate) message_group_ids: BTreeMap<String, MessageGroupId>,
-    /// The ready messages that have a key, by message group. If a message group may deliver, its first ready message,
-    /// the *head*, is also in the tube's ready set.
+    /// The ready messages that have a key, by message group. If a message group may deliver, its
+    /// first ready message, the *head*, is also in the tube's ready set.
     pub(crate) keyed_ready: BTreeSet<(MessageGroupId, ReadyKey)>,
     /// The number of heads in the tube's ready set, including `unkeyed_head`.
     pub(crate) head_count: usize,
     pub(crate) arrival_order: ArrivalOrder,
-    /// Whether the ready messages without a key share one round-robin turn. They are then in `keyed_ready`, under
-    /// [`UNKEYED`](super::message_groups::UNKEYED).
+    /// Whether the ready messages without a key share one round-robin turn. They are then in
+    /// `keyed_ready`, under [`UNKEYED`](super::message_groups::UNKEYED).
     pub(crate) shares_turn: bool,
     /// The first message of that shared turn, as it is stored in the tube's ready set.
     pub(crate) unkeyed_head: Option<ReadyKey>,
@@ -53,8 +53,8 @@ impl ManagedQueue {
         }
     }
 
-    /// Returns whether no delivery may start, because the queue is being deleted or has reached its rate or concurrency
-    /// limit.
+    /// Returns whether no delivery may start, because the queue is being deleted or has reached its
+    /// rate or concurrency limit.
     pub(crate) fn is_delivery_blocked(&self, in_flight: u64) -> bool {
         let policy = &self.config.policy;
         self.config.deleting

@@ -6,8 +6,8 @@ use trellis_types::Timestamp;
 
 use super::jobs::Job;
 
-/// The number of a tube's ready jobs, by the second in which they became ready. Counting by second keeps this much
-/// smaller than an index of jobs.
+/// The number of a tube's ready jobs, by the second in which they became ready. Counting by second
+/// keeps this much smaller than an index of jobs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ReadyTimes(BTreeMap<u32, u32>);
 

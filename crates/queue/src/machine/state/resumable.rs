@@ -19,7 +19,8 @@ pub(crate) struct ResumableTable {
     by_owner: BTreeMap<SessionId, SessionKey>,
     /// The detached records.
     by_expiry: BTreeSet<(Timestamp, SessionKey)>,
-    /// The orphaned reservations of the detached records whose connection was lost, each with the key of its record.
+    /// The orphaned reservations of the detached records whose connection was lost, each with the
+    /// key of its record.
     lost: BTreeSet<(KeptReservation, SessionKey)>,
     bytes: u64,
 }

@@ -1,4 +1,5 @@
-//! The replicated state of incarnations, their client sessions, and the reserves on which those are blocked.
+//! The replicated state of incarnations, their client sessions, and the reserves on which those are
+//! blocked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,19 +19,19 @@ pub(crate) struct IncarnationState {
     /// While this is set, its blocked reserves receive no jobs.
     pub(crate) suspended: bool,
     pub(crate) sessions: BTreeMap<ConnectionId, Session>,
-    /// The blocked sessions, by watched tube. Each incarnation has its own queues, so that skipping a suspended one is
-    /// free, and the waiters of a resumed one are found without a search.
+    /// The blocked sessions, by watched tube. Each incarnation has its own queues, so that skipping
+    /// a suspended one is free, and the waiters of a resumed one are found without a search.
     pub(crate) wait_queues: NameMap<WaitQueue>,
     /// The tubes that its sessions use or watch.
     pub(crate) references: BTreeSet<TubeId>,
 }
 
-/// The blocked sessions of one tube and incarnation, by sequence number. The numbers come from one global counter, so
-/// they are comparable across queues.
+/// The blocked sessions of one tube and incarnation, by sequence number. The numbers come from one
+/// global counter, so they are comparable across queues.
 pub(crate) type WaitQueue = BTreeMap<u64, ConnectionId>;
 
-/// The replicated state of a client session. It exists only while the session has reservations, is blocked, or has
-/// identified its worker.
+/// The replicated state of a client session. It exists only while the session has reservations, is
+/// blocked, or has identified its worker.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Session {
     pub(crate) blocked_reserve: Option<BlockedReserve>,
@@ -56,8 +57,8 @@ pub(crate) struct BlockedReserve {
     pub(crate) tubes: Box<[TubeName]>,
     /// `None` if the reserve has no timeout.
     pub(crate) timeout_at: Option<Timestamp>,
-    /// When the reserve gets `DEADLINE_SOON`. It is derived from the session's earliest deadline, and is `None` for a
-    /// pull.
+    /// When the reserve gets `DEADLINE_SOON`. It is derived from the session's earliest deadline,
+    /// and is `None` for a pull.
     pub(crate) deadline_soon_at: Option<Timestamp>,
     /// The options of a pull, or `None` for a beanstalkd reserve.
     pub(crate) pull: Option<PullOptions>,

@@ -1,16 +1,16 @@
 //! The accounted memory of each kind of state (ADR 0018).
 //!
-//! Each item is charged a fixed size plus the length of its strings. All replicas must agree on these sizes, so they
-//! are constants of feature level 3. Below that level, an item has a *weight* instead: the number of jobs that it
-//! counts as.
+//! Each item is charged a fixed size plus the length of its strings. All replicas must agree on
+//! these sizes, so they are constants of feature level 3. Below that level, an item has a *weight*
+//! instead: the number of jobs that it counts as.
 
 use trellis_types::limits::JOB_MEMORY_BYTES;
 
 use super::queue::ManagedQueue;
 use crate::managed::{Attributes, DedupRecord, Document, Policy, Resolution};
 
-/// Reserved for every message of a queue when it arrives, because a failure cannot be refused. It covers the
-/// attributes, the error text and the entry in the dead-letter index.
+/// Reserved for every message of a queue when it arrives, because a failure cannot be refused. It
+/// covers the attributes, the error text and the entry in the dead-letter index.
 pub(crate) const FAILURE_BYTES: u64 = 512;
 /// The size of one closed bucket of a queue's statistics.
 const TIME_BUCKET_BYTES: u64 = 128;
@@ -25,7 +25,8 @@ const DOCUMENT_BYTES: u64 = 512;
 const MESSAGE_GROUP_BYTES: u64 = 448;
 /// The size of the index entries of a message with a key.
 const KEYED_BYTES: u64 = 96;
-/// The size of the entry that stores a trailer's length. The trailer itself is stored with the body.
+/// The size of the entry that stores a trailer's length. The trailer itself is stored with the
+/// body.
 pub(crate) const TRAILER_BYTES: u64 = 32;
 const LABEL_BYTES: u64 = 80;
 
@@ -34,8 +35,8 @@ pub(crate) fn message_bytes() -> u64 {
     JOB_MEMORY_BYTES.saturating_add(FAILURE_BYTES)
 }
 
-/// Returns the size of a message's labels and key index entries, which never change while it is in a queue.
-/// [`FAILURE_BYTES`] covers its other attributes.
+/// Returns the size of a message's labels and key index entries, which never change while it is in
+/// a queue. [`FAILURE_BYTES`] covers its other attributes.
 pub(crate) fn attribute_bytes(attributes: &Attributes) -> u64 {
     let labels = attributes.labels.iter();
     labels
@@ -67,8 +68,8 @@ pub(crate) fn stored_document_bytes(document: &Document) -> u64 {
     document_bytes(&document.name, document.value.len())
 }
 
-/// Returns the size of a queue's configuration. Annotations are opaque here, so any annotations are charged as a
-/// webhook. They count three times, because their parsed form takes twice their size.
+/// Returns the size of a queue's configuration. Annotations are opaque here, so any annotations are
+/// charged as a webhook. They count three times, because their parsed form takes twice their size.
 pub(crate) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
     let history_bytes = policy.history.map_or(0, |_| HISTORY_BYTES);
     history_bytes.saturating_add(match annotations.len() {
@@ -96,8 +97,8 @@ fn fixed_plus_length(fixed: u64, length: usize) -> u64 {
     fixed.saturating_add(u64::try_from(length).unwrap_or(u64::MAX))
 }
 
-/// Returns the number of jobs that a message's attributes count as below feature level 3. Only the labels affect it, so
-/// it stays the same when the message fails.
+/// Returns the number of jobs that a message's attributes count as below feature level 3. Only the
+/// labels affect it, so it stays the same when the message fails.
 pub(crate) fn attributes_weight(attributes: &Attributes) -> u64 {
     let label_bytes = attributes
         .labels

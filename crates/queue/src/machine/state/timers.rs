@@ -1,7 +1,7 @@
 //! The pending timers, such as delays, TTRs and reserve timeouts.
 //!
-//! Timers fire in order of (time, kind, ID), which is the same on every node. They are derived from the rows, and
-//! rebuilt on loading.
+//! Timers fire in order of (time, kind, ID), which is the same on every node. They are derived from
+//! the rows, and rebuilt on loading.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +18,11 @@ pub(crate) struct Timers {
     pub(crate) pauses: BTreeSet<(Timestamp, TubeId)>,
     /// When reservations expire, which is 1 ms after their deadline.
     pub(crate) ttr: BTreeSet<(Timestamp, JobId)>,
-    /// Like `ttr`, for managed queues from feature level 3. These fire only after the leader has confirmed that all
-    /// cluster faults up to that time are recorded (ADR 0015).
+    /// Like `ttr`, for managed queues from feature level 3. These fire only after the leader has
+    /// confirmed that all cluster faults up to that time are recorded (ADR 0015).
     pub(crate) delivery_timeouts: BTreeSet<(Timestamp, JobId)>,
-    /// When blocked reserves get `DEADLINE_SOON`, because a reservation of their session enters the safety margin.
+    /// When blocked reserves get `DEADLINE_SOON`, because a reservation of their session enters the
+    /// safety margin.
     pub(crate) deadline_soon: BTreeSet<(Timestamp, SessionId)>,
     /// When blocked reserves and pulls time out.
     pub(crate) reserve_timeouts: BTreeSet<(Timestamp, SessionId)>,
@@ -35,8 +36,8 @@ pub(crate) struct Timers {
     pub(crate) message_expiries: BTreeSet<(Timestamp, TubeId)>,
 }
 
-/// One timer. The order of the variants breaks ties between timers that are due at the same time, so it must never
-/// change.
+/// One timer. The order of the variants breaks ties between timers that are due at the same time,
+/// so it must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
     Delayed(JobId),
@@ -78,8 +79,8 @@ impl Timers {
             self.history_expiries
                 .first()
                 .map(|(at, id)| (*at, Timer::HistoryExpiry(*id))),
-            // Treat an overdue expiry as due now, which sorts it last. A backlog of long-expired messages would
-            // otherwise delay the timers of all tubes.
+            // Treat an overdue expiry as due now, which sorts it last. A backlog of long-expired
+            // messages would otherwise delay the timers of all tubes.
             self.message_expiries
                 .first()
                 .map(|(at, id)| (meta.now.max(*at), Timer::MessageExpiry(*id))),

@@ -10,17 +10,19 @@ use super::{
 };
 use crate::{JobState, TubeId, TubeRow, managed::MessageGroupId};
 
-/// A placeholder reference that keeps a paused tube after the cluster has ended its clients' sessions. It is removed
-/// when the pause ends.
+/// A placeholder reference that keeps a paused tube after the cluster has ended its clients'
+/// sessions. It is removed when the pause ends.
 pub(crate) const KEPT_FOR_PAUSE: IncarnationId = SessionId::ORPHAN.incarnation;
 
 /// A tube, with an index of its jobs for each state except reserved.
 ///
-/// Its waiters are not stored here but in the incarnations, by name, because a blocked reserve can outlive the tube.
+/// Its waiters are not stored here but in the incarnations, by name, because a blocked reserve can
+/// outlive the tube.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Tube {
     pub(crate) name: TubeName,
-    /// The incarnations that keep the tube in existence, in ascending order; see [`TubeRow::references`].
+    /// The incarnations that keep the tube in existence, in ascending order; see
+    /// [`TubeRow::references`].
     pub(crate) references: Vec<IncarnationId>,
     /// The length of the current pause, or 0 if the tube is not paused.
     pub(crate) pause: Seconds,
@@ -28,7 +30,8 @@ pub(crate) struct Tube {
     pub(crate) total_jobs: u64,
     pub(crate) deletes: u64,
     pub(crate) pauses: u64,
-    /// The ready jobs in delivery order. Of the ready messages in a message group, at most the head is here.
+    /// The ready jobs in delivery order. Of the ready messages in a message group, at most the head
+    /// is here.
     pub(crate) ready: BTreeSet<ReadyKey>,
     pub(crate) ready_times: ReadyTimes,
     pub(crate) urgent: u64,
@@ -46,9 +49,9 @@ pub(crate) struct Tube {
     pub(crate) progress: Progress,
 }
 
-/// When a tube's workers were last active. All nodes observe the same times as they apply the log, but storing them
-/// would add a row to every reservation. They are neither stored nor compared, so `apply` must not read them. Loading
-/// estimates them from the current reservations.
+/// When a tube's workers were last active. All nodes observe the same times as they apply the log,
+/// but storing them would add a row to every reservation. They are neither stored nor compared, so
+/// `apply` must not read them. Loading estimates them from the current reservations.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
     /// When a reservation last began.
@@ -130,7 +133,8 @@ impl Tube {
     }
 
     /// Returns the first ready job, unless the tube is paused or its queue cannot deliver now.
-    /// [`Machine::next_to_deliver`](crate::Machine::next_to_deliver) also checks the job's retention period.
+    /// [`Machine::next_to_deliver`](crate::Machine::next_to_deliver) also checks the job's
+    /// retention period.
     pub(crate) fn first_deliverable(&self) -> Option<ReadyKey> {
         let is_delivery_blocked =
             |managed: &ManagedQueue| managed.is_delivery_blocked(self.reserved);
@@ -155,7 +159,8 @@ impl Tube {
         heads.map(|key| key.job)
     }
 
-    /// Returns the number of ready jobs, including the messages that wait for an earlier one in their message group.
+    /// Returns the number of ready jobs, including the messages that wait for an earlier one in
+    /// their message group.
     pub(crate) fn ready_count(&self) -> u64 {
         let ready = match &self.managed {
             None => self.ready.len(),
@@ -187,8 +192,8 @@ impl Tube {
                 .is_some_and(|managed| !managed.keyed_ready.is_empty())
     }
 
-    /// Returns whether the tube must be kept: it has jobs or references, is a managed queue, or is `default` (protocol
-    /// 4.2).
+    /// Returns whether the tube must be kept: it has jobs or references, is a managed queue, or is
+    /// `default` (protocol 4.2).
     pub(crate) fn is_in_use(&self) -> bool {
         !self.references.is_empty() || !self.needs_references()
     }
@@ -198,7 +203,8 @@ impl Tube {
         !(self.name.is_default() || self.managed.is_some() || self.has_jobs())
     }
 
-    /// Returns whether this is a fair queue in which the messages without a key take one turn together.
+    /// Returns whether this is a fair queue in which the messages without a key take one turn
+    /// together.
     pub(crate) fn shares_turn(&self) -> bool {
         self.managed
             .as_ref()

@@ -8,9 +8,10 @@ use crate::TubeId;
 
 /// All tubes by ID, stored in pages of consecutive IDs.
 ///
-/// Each put looks up its tube several times. With puts spread over 30,000 tubes, a plain `BTreeMap` would miss the CPU
-/// cache at each of its lower levels. The map of pages is small enough to stay cached, so only the page's slot and the
-/// tube itself miss. In exchange, a single remaining tube keeps its whole page, about half a KiB.
+/// Each put looks up its tube several times. With puts spread over 30,000 tubes, a plain `BTreeMap`
+/// would miss the CPU cache at each of its lower levels. The map of pages is small enough to stay
+/// cached, so only the page's slot and the tube itself miss. In exchange, a single remaining tube
+/// keeps its whole page, about half a KiB.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tubes {
     /// A page is removed with its last tube.

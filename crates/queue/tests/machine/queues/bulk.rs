@@ -188,7 +188,8 @@ fn dead_letters_are_listed_whether_ready_delayed_or_buried() {
         assert_eq!(fixture.try_reserve(client, &["mail"]), Some(*job));
         fixture.release(client, *job, 0, 0);
     }
-    // In the dead-letter queue, bury two and put two into backoff. Then add a message that is not a dead letter.
+    // In the dead-letter queue, bury two and put two into backoff. Then add a message that is not a
+    // dead letter.
     for number in 0..4 {
         let job = fixture
             .try_reserve(client, &["dead"])
@@ -224,7 +225,8 @@ fn dead_letters_are_listed_whether_ready_delayed_or_buried() {
     assert_eq!(fixture.message(jobs[0]).queue, name("mail"));
 }
 
-/// A dead letter that was buried in the dead-letter queue is retried there, and can still be redriven afterward.
+/// A dead letter that was buried in the dead-letter queue is retried there, and can still be
+/// redriven afterward.
 #[test]
 fn a_retry_in_the_dead_letter_queue_stays_there() {
     let (mut fixture, client) = setup();

@@ -1,5 +1,5 @@
-//! Tests that callers are isolated from each other: idempotency keys are scoped, and a dead-letter queue's deliveries
-//! cannot be settled through its source.
+//! Tests that callers are isolated from each other: idempotency keys are scoped, and a dead-letter
+//! queue's deliveries cannot be settled through its source.
 
 use trellis_queue::managed::IdempotencyKey;
 

@@ -1,4 +1,5 @@
-//! Tests that a timeout or disconnect counts as a failure only if no cluster fault overlapped the delivery (ADR 0015).
+//! Tests that a timeout or disconnect counts as a failure only if no cluster fault overlapped the
+//! delivery (ADR 0015).
 
 use trellis_queue::{DiscardReason, LeaderCommand};
 

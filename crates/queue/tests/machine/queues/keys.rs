@@ -109,8 +109,8 @@ fn a_fair_queue_delays_a_small_key_by_at_most_one_message() {
     assert!(first.contains(&small), "{first:?}");
 }
 
-/// The large key has 100,000 messages. The test bypasses the fixture, which would check the whole state after every
-/// entry.
+/// The large key has 100,000 messages. The test bypasses the fixture, which would check the whole
+/// state after every entry.
 #[test]
 fn a_fair_queue_serves_a_small_key_despite_a_huge_backlog() {
     let (mut fixture, client) = setup();
@@ -179,7 +179,8 @@ fn a_message_keeps_its_key_through_dead_lettering_and_retry() {
     );
 }
 
-/// A beanstalkd `release` always sets a priority, often a library's default, which must not reorder an ordered key.
+/// A beanstalkd `release` always sets a priority, often a library's default, which must not reorder
+/// an ordered key.
 #[test]
 fn a_released_message_stays_the_first_of_its_ordered_key() {
     let (mut fixture, client) = setup();

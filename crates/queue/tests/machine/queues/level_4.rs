@@ -1,5 +1,5 @@
-//! Tests of the rules that change at feature level 4. Each compares the results at levels 3 and 4. Retention and
-//! orphaned reservations are tested separately.
+//! Tests of the rules that change at feature level 4. Each compares the results at levels 3 and 4.
+//! Retention and orphaned reservations are tested separately.
 
 use trellis_queue::{
     LeaderCommand,

@@ -121,8 +121,8 @@ fn messages_expire_after_the_retention_period_and_not_before() {
     assert_eq!(fixture.totals("mail").expired, 1);
 }
 
-/// While one message of an ordered key is in flight, the others are not in the tube's ready set. They must still
-/// expire.
+/// While one message of an ordered key is in flight, the others are not in the tube's ready set.
+/// They must still expire.
 #[test]
 fn messages_of_a_blocked_key_expire_too() {
     for keys in [1, 500] {

@@ -186,7 +186,8 @@ impl Fixture {
         }
     }
 
-    /// Pulls and acknowledges messages one at a time until none can be delivered, and returns their IDs.
+    /// Pulls and acknowledges messages one at a time until none can be delivered, and returns their
+    /// IDs.
     fn drain(&mut self, session: SessionId, queue: &str) -> Vec<JobId> {
         std::iter::from_fn(|| {
             let lease = self.lease_one(session, queue)?;

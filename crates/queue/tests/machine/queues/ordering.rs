@@ -1,5 +1,5 @@
-//! Tests that a key's messages stay in order when they are released, moved or redriven, and that messages without a key
-//! share one turn (ADR 0016).
+//! Tests that a key's messages stay in order when they are released, moved or redriven, and that
+//! messages without a key share one turn (ADR 0016).
 
 use trellis_queue::managed::{
     DeadLetterReason, ExhaustedAction, ImportedDeadLetter, ImportedState, PerKeyPolicy,
@@ -18,8 +18,8 @@ fn fifo() -> Policy {
     }
 }
 
-/// Creates the ordered queue `a` with the dead-letter queue `b`, and sends three messages of one key, each more urgent
-/// than the last.
+/// Creates the ordered queue `a` with the dead-letter queue `b`, and sends three messages of one
+/// key, each more urgent than the last.
 fn setup_three_messages() -> (Fixture, SessionId, [JobId; 3]) {
     let (mut fixture, client) = setup();
     fixture.configure_queue(client, "b", fifo());
@@ -143,7 +143,8 @@ fn nothing_moves_unless_everything_fits() {
             fixture.apply_bulk(client, "a", &jobs, BulkOperation::Move(name("b"))),
             ManagedReply::Refused(error)
         );
-        // Dead-lettering ignores the limits of the target, because the messages have nowhere else to go.
+        // Dead-lettering ignores the limits of the target, because the messages have nowhere else
+        // to go.
         (0..3).for_each(|_| fixture.reject_next(client, "a"));
         fixture.configure_queue(client, "a", policy);
         fixture.apply_bulk(client, "b", &jobs, BulkOperation::Redrive);

@@ -1,8 +1,8 @@
 //! Property tests that apply random commands, faults and upgrades to managed queues.
 //!
-//! After every entry, the fixture runs [`Machine::check`]. It verifies that the state equals one loaded from its rows,
-//! that no session of a live node is blocked while a message could be delivered to it, and that the totals account for
-//! every message.
+//! After every entry, the fixture runs [`Machine::check`]. It verifies that the state equals one
+//! loaded from its rows, that no session of a live node is blocked while a message could be
+//! delivered to it, and that the totals account for every message.
 //!
 //! [`Machine::check`]: trellis_queue::Machine::check
 
@@ -389,7 +389,8 @@ proptest! {
             for (level, wait) in (3..).zip(&waits) {
                 at += wait;
                 if step == at {
-                    // A restore raises the level by editing the rows instead, which must also yield a valid state.
+                    // A restore raises the level by editing the rows instead, which must also yield
+                    // a valid state.
                     let restored = Machine::load(fixture.machine.rows().map(|mut row| {
                         if let Row::Meta(meta) = &mut row {
                             meta.raise_level(level);

@@ -1,5 +1,5 @@
-//! Tests of retention from feature level 4: no message is delivered after its retention period, and expired messages
-//! are discarded promptly.
+//! Tests of retention from feature level 4: no message is delivered after its retention period, and
+//! expired messages are discarded promptly.
 
 use trellis_queue::{LeaderCommand, Machine, Row, managed::PerKeyPolicy};
 use trellis_types::limits;

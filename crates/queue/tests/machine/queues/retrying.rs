@@ -1,9 +1,10 @@
-//! Tests of retries and dead-lettering with unmodified beanstalkd workers, and of creating and deleting queues.
+//! Tests of retries and dead-lettering with unmodified beanstalkd workers, and of creating and
+//! deleting queues.
 
 use super::*;
 
-/// Reserves a job and releases it at once, as a beanstalkd worker does after an error. Advances `at` to the end of the
-/// backoff and returns its length, or `None` if no retry is scheduled.
+/// Reserves a job and releases it at once, as a beanstalkd worker does after an error. Advances
+/// `at` to the end of the backoff and returns its length, or `None` if no retry is scheduled.
 fn fail_once(fixture: &mut Fixture, at: &mut u64, session: SessionId, tube: &str) -> Option<u64> {
     let job = fixture.at_ms(*at).try_reserve(session, &[tube])?;
     assert_eq!(fixture.release(session, job, 0, 0), CommandReply::Released);

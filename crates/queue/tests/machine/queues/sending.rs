@@ -1,4 +1,5 @@
-//! Tests of sends: deduplication IDs, idempotency keys, positions, and sends that accompany a document write.
+//! Tests of sends: deduplication IDs, idempotency keys, positions, and sends that accompany a
+//! document write.
 
 use trellis_queue::managed::{Dedup, DedupMode, IdempotencyKey};
 

@@ -1,5 +1,5 @@
-//! Tests of the features that the SQS frontend needs: trailers, consecutive pulls, delays that keep key order, full
-//! deduplication windows and the time of the first delivery (ADR 0020).
+//! Tests of the features that the SQS frontend needs: trailers, consecutive pulls, delays that keep
+//! key order, full deduplication windows and the time of the first delivery (ADR 0020).
 
 use trellis_queue::{
     Machine,

@@ -361,9 +361,9 @@ impl ReferenceModel {
         CommandReply::Kicked(kicked)
     }
 
-    /// Releases the jobs of the sessions that `is_affected` selects, in reservation order, or orphans them until
-    /// `orphan_until`. `is_undelivered` decides from the sequence number and job whether the client never received a
-    /// reservation.
+    /// Releases the jobs of the sessions that `is_affected` selects, in reservation order, or
+    /// orphans them until `orphan_until`. `is_undelivered` decides from the sequence number and job
+    /// whether the client never received a reservation.
     pub(super) fn release_reservations(
         &mut self,
         is_affected: impl Fn(SessionId) -> bool,

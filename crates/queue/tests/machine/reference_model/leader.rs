@@ -66,7 +66,8 @@ impl ReferenceModel {
                     self.dispatch();
                 }
             }
-            // A tick needs no action, and the model does not support sharding, managed queues or skipped IDs.
+            // A tick needs no action, and the model does not support sharding, managed queues or
+            // skipped IDs.
             LeaderCommand::Tick
             | LeaderCommand::RecordFault
             | LeaderCommand::RecordQueueFault(_)

@@ -1,4 +1,5 @@
-//! The reference model's implementation of orphaned reservations, claims, and pauses that outlast their sessions.
+//! The reference model's implementation of orphaned reservations, claims, and pauses that outlast
+//! their sessions.
 
 use trellis_queue::{Command, CommandReply, CommandStatus, Event};
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
@@ -13,7 +14,8 @@ impl ReferenceModel {
         }
     }
 
-    /// Orphans the job's reservation if the feature level and `until` allow it, and returns whether it did.
+    /// Orphans the job's reservation if the feature level and `until` allow it, and returns whether
+    /// it did.
     pub(super) fn orphan(&mut self, id: JobId, until: Timestamp) -> bool {
         let is_orphaned = self.feature_level >= 4 && until > self.now;
         if let (true, State::Reserved(holder, deadline, ..)) =

@@ -134,7 +134,8 @@ pub(in super::super) fn decode_send(send: pb::SendCommand) -> Option<SendCommand
             },
         })
     };
-    // Collecting into an `Option` would not preallocate the vector, and these elements are expensive to move.
+    // Collecting into an `Option` would not preallocate the vector, and these elements are
+    // expensive to move.
     let mut messages = Vec::with_capacity(send.messages.len());
     for encoded in send.messages {
         messages.push(message(encoded)?);

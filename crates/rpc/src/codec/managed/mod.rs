@@ -1,6 +1,7 @@
 //! Converts the commands and rows of managed queues to and from protobuf.
 //!
-//! The decoders return `None` for an unknown enum value, an invalid tube name or a missing required field.
+//! The decoders return `None` for an unknown enum value, an invalid tube name or a missing required
+//! field.
 
 mod command;
 mod row;

@@ -45,7 +45,8 @@ fn empty_queue() -> QueueActivity {
     }
 }
 
-/// Returns a queue whose deliveries ended as in `outcomes`: `+` for an acknowledgement and `-` for a failure.
+/// Returns a queue whose deliveries ended as in `outcomes`: `+` for an acknowledgement and `-` for
+/// a failure.
 fn after(outcomes: &str) -> QueueActivity {
     let mut activity = empty_queue();
     let managed = activity.queue.managed.as_mut().unwrap();

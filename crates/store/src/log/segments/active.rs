@@ -1,10 +1,12 @@
 //! The `ACTIVE` file, which identifies the segment that is being written.
 //!
-//! The segments alone cannot show that the newest of them is missing or too short, because what remains is a valid,
-//! older log. This file records that segment's first write number and its length. It is updated after that write is
-//! synced and before it is acknowledged, so a crash never leaves the file ahead of the log.
+//! The segments alone cannot show that the newest of them is missing or too short, because what
+//! remains is a valid, older log. This file records that segment's first write number and its
+//! length. It is updated after that write is synced and before it is acknowledged, so a crash never
+//! leaves the file ahead of the log.
 //!
-//! Earlier releases ignore the file. It may therefore be absent or out of date, and is only a lower bound.
+//! Earlier releases ignore the file. It may therefore be absent or out of date, and is only a lower
+//! bound.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,16 +20,16 @@ use crate::data_dir::replace_file;
 
 pub(super) const FILE_NAME: &str = "ACTIVE";
 
-/// The open `ACTIVE` file. It is one sector, which is overwritten in place, so an update is atomic and needs no free
-/// space.
+/// The open `ACTIVE` file. It is one sector, which is overwritten in place, so an update is atomic
+/// and needs no free space.
 pub(super) struct ActiveFile {
     file: File,
     sync: bool,
 }
 
 impl ActiveFile {
-    /// Checks that the log reaches the recorded segment and, if that segment is still live, that it has the recorded
-    /// length.
+    /// Checks that the log reaches the recorded segment and, if that segment is still live, that it
+    /// has the recorded length.
     ///
     /// # Errors
     ///
@@ -80,8 +82,8 @@ impl ActiveFile {
         Ok(Self { file, sync })
     }
 
-    /// Records that the active segment starts with write `first_write` and has `sectors` sectors. That write must
-    /// already be synced.
+    /// Records that the active segment starts with write `first_write` and has `sectors` sectors.
+    /// That write must already be synced.
     pub(super) fn record(&self, first_write: u64, sectors: u32) -> io::Result<()> {
         let header = SectorHeader {
             write_number: first_write,

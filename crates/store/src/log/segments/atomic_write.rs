@@ -7,8 +7,8 @@ use super::segment::AlignedBuffer;
 /// The size of the field that precedes a write's records: the number of the oldest live write.
 pub(super) const WRITE_HEADER_BYTES: usize = 8;
 
-/// The encoder replaces a buffer larger than this at the next smaller write, so that one huge write does not hold
-/// memory permanently.
+/// The encoder replaces a buffer larger than this at the next smaller write, so that one huge write
+/// does not hold memory permanently.
 const RETAINED_BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Returns the size of a write's payload, without sector headers and padding.
@@ -24,8 +24,8 @@ pub(super) struct AtomicWriteEncoder {
 }
 
 impl AtomicWriteEncoder {
-    /// Returns the sectors of a write that contains `records` and declares the writes before `oldest_live` obsolete.
-    /// `sector_count` must match the [`payload_bytes`] of the records.
+    /// Returns the sectors of a write that contains `records` and declares the writes before
+    /// `oldest_live` obsolete. `sector_count` must match the [`payload_bytes`] of the records.
     pub(super) fn encode(
         &mut self,
         (write_number, attempt): (u64, u32),
@@ -37,8 +37,8 @@ impl AtomicWriteEncoder {
         if self.buffer.size() < size || self.buffer.size() > RETAINED_BUFFER_BYTES_MAX.max(size) {
             self.buffer = AlignedBuffer::new(size);
         }
-        // If the process is killed, the kernel may stop the write at a page boundary of this buffer. The alignment
-        // makes that a sector boundary.
+        // If the process is killed, the kernel may stop the write at a page boundary of this
+        // buffer. The alignment makes that a sector boundary.
         let sectors = &mut self.buffer.as_mut_slice()[..size];
         let mut position = 0;
         let mut append = |mut bytes: &[u8]| {

@@ -1,4 +1,5 @@
-//! Opens the segment files, appends atomic writes to them, and reads frames through the in-memory index.
+//! Opens the segment files, appends atomic writes to them, and reads frames through the in-memory
+//! index.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -39,7 +40,8 @@ pub(crate) struct SegmentLog {
 
 /// The position of the next write. Its mutex serializes all writes.
 struct Appender {
-    /// The live segments, oldest first, each with the number of its first write. The last one is the active segment.
+    /// The live segments, oldest first, each with the number of its first write. The last one is
+    /// the active segment.
     live_segments: VecDeque<(Arc<Segment>, u64)>,
     /// The handle for writing to the active segment.
     file: Option<File>,
@@ -49,7 +51,8 @@ struct Appender {
     next_write: u64,
     attempt: u32,
     encoder: AtomicWriteEncoder,
-    /// Set after a failed write. The content of the disk is then unknown, so all further writes are rejected.
+    /// Set after a failed write. The content of the disk is then unknown, so all further writes are
+    /// rejected.
     has_failed: bool,
     /// The number of completed syncs of appends, for tests.
     syncs: u64,
@@ -65,7 +68,8 @@ impl SegmentLog {
         if !dir.exists() {
             fs::create_dir_all(dir)?;
         }
-        // Sync the parent even if `dir` existed, because a killed process may have created it without syncing.
+        // Sync the parent even if `dir` existed, because a killed process may have created it
+        // without syncing.
         if options.sync {
             dir.parent().map_or(Ok(()), sync_dir)?;
         }
@@ -179,8 +183,8 @@ impl SegmentLog {
         Ok(())
     }
 
-    /// Writes and syncs `records` as the next atomic write. Returns the segment, the write's first sector, and the
-    /// offset of the first of `records` in the write's payload.
+    /// Writes and syncs `records` as the next atomic write. Returns the segment, the write's first
+    /// sector, and the offset of the first of `records` in the write's payload.
     fn write_to_disk(
         &self,
         appender: &mut Appender,
@@ -188,8 +192,8 @@ impl SegmentLog {
     ) -> io::Result<(Arc<Segment>, u32, usize)> {
         let (bytes, sectors) = encoded_size(records)?;
         let id = (appender.next_write, appender.attempt);
-        // The index does not include `records` yet, so the segments that a purge empties are freed by the following
-        // write.
+        // The index does not include `records` yet, so the segments that a purge empties are freed
+        // by the following write.
         let first_write = self.index.read().oldest_write();
         let oldest_live = |appender: &Appender, fallback: u64| match first_write {
             Some(write_number) => appender.first_write_of_segment(write_number),
@@ -211,7 +215,8 @@ impl SegmentLog {
             return Ok((segment, first_sector, WRITE_HEADER_BYTES));
         }
 
-        // The first write of a segment repeats all named values, so that older segments need not be kept for them.
+        // The first write of a segment repeats all named values, so that older segments need not be
+        // kept for them.
         let values = self.index.read().named_values().clone();
         let values = values
             .iter()
@@ -240,8 +245,8 @@ impl SegmentLog {
         Ok((segment, 0, WRITE_HEADER_BYTES + all_bytes - bytes))
     }
 
-    /// Moves the segments that precede write `oldest_live` to the pool. The caller has synced a write that declares
-    /// them obsolete.
+    /// Moves the segments that precede write `oldest_live` to the pool. The caller has synced a
+    /// write that declares them obsolete.
     fn free_segments(&self, appender: &mut Appender, oldest_live: u64) {
         let obsolete = appender
             .live_segments
@@ -256,8 +261,8 @@ impl SegmentLog {
         }
     }
 
-    /// Reads the frames of `run` with indexes in `start..end`. It stops once their size has reached `bytes_max`, but
-    /// reads at least one.
+    /// Reads the frames of `run` with indexes in `start..end`. It stops once their size has reached
+    /// `bytes_max`, but reads at least one.
     fn read_run(
         run: &FrameRun,
         start: u64,
@@ -336,7 +341,8 @@ impl LogEngine for SegmentLog {
         let (mut frames, mut bytes) = (Vec::new(), 0_usize);
         let mut range = range;
         while frames.is_empty() || bytes < bytes_max {
-            // `run` holds a reference to its segment, which keeps the pool from reusing the file during the read.
+            // `run` holds a reference to its segment, which keeps the pool from reusing the file
+            // during the read.
             let Some((start, run)) = self.index.read().find(&range) else {
                 break;
             };
@@ -357,7 +363,8 @@ impl LogEngine for SegmentLog {
     }
 
     fn reclaim(&self) -> io::Result<()> {
-        // An empty write records the oldest live write, which frees the segments that the latest purge emptied.
+        // An empty write records the oldest live write, which frees the segments that the latest
+        // purge emptied.
         self.write(&[])?;
         self.pool.reclaim()
     }
@@ -374,7 +381,8 @@ fn encoded_size(records: &[LogRecord<'_>]) -> io::Result<(usize, u32)> {
     Ok((bytes, sectors))
 }
 
-/// Writes `content` at `first_sector`, and syncs it if `sync` is set. Returns the number of syncs, 0 or 1.
+/// Writes `content` at `first_sector`, and syncs it if `sync` is set. Returns the number of syncs,
+/// 0 or 1.
 fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> io::Result<u64> {
     file.write_all_at(content, u64::from(first_sector) * SECTOR_BYTES as u64)?;
     if !sync {
@@ -384,8 +392,8 @@ fn write_sectors(file: &File, first_sector: u32, content: &[u8], sync: bool) -> 
     Ok(1)
 }
 
-/// Writes the sectors `start..end` again, and returns the open file. If the previous process ended with a failed sync,
-/// its last write may be readable from the page cache without being on disk.
+/// Writes the sectors `start..end` again, and returns the open file. If the previous process ended
+/// with a failed sync, its last write may be readable from the page cache without being on disk.
 fn rewrite_last_write(segment: &Segment, start: u32, end: u32, sync: bool) -> io::Result<File> {
     let file = segment.open_for_writing()?;
     let mut buffer = AlignedBuffer::new((end - start) as usize * SECTOR_BYTES);

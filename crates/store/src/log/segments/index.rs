@@ -1,7 +1,9 @@
-//! The sparse in-memory index that locates frames in the segment files, and the current named values.
+//! The sparse in-memory index that locates frames in the segment files, and the current named
+//! values.
 //!
-//! The index has a *mark* only about every 64 KiB of log, at each new segment and after each truncation. A read starts
-//! at the preceding mark and skips forward. The index is not stored: recovery rebuilds it by replaying the records.
+//! The index has a *mark* only about every 64 KiB of log, at each new segment and after each
+//! truncation. A read starts at the preceding mark and skips forward. The index is not stored:
+//! recovery rebuilds it by replaying the records.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -15,7 +17,8 @@ use super::record::LogRecord;
 use super::segment::Segment;
 use crate::codec;
 
-/// The distance at which a new mark is added. It bounds how much a read has to skip before its first frame.
+/// The distance at which a new mark is added. It bounds how much a read has to skip before its
+/// first frame.
 const MARK_INTERVAL_SECTORS: u32 = 128;
 
 /// The indexes `first..end` of the frames that the log contains.
@@ -87,8 +90,8 @@ impl FrameRange {
     }
 }
 
-/// The location of the frame `index`, which starts a *run* that ends at the next mark. The frames of a run are stored
-/// in order in one segment, with no truncated frames between them.
+/// The location of the frame `index`, which starts a *run* that ends at the next mark. The frames
+/// of a run are stored in order in one segment, with no truncated frames between them.
 struct IndexMark {
     index: u64,
     offset: RecordOffset,
@@ -111,15 +114,15 @@ pub(super) struct FrameIndex {
     frames: FrameRange,
     /// Sorted by frame index, which is also the order in which the frames were written.
     marks: VecDeque<IndexMark>,
-    /// Set by a truncation. The next frame must start a new run, because the truncated frames are still in the file
-    /// before it.
+    /// Set by a truncation. The next frame must start a new run, because the truncated frames are
+    /// still in the file before it.
     needs_mark: bool,
     named_values: BTreeMap<String, Bytes>,
 }
 
 impl FrameIndex {
-    /// Checks, before they are written, that `records` can be encoded and would neither leave a gap nor overwrite a
-    /// frame.
+    /// Checks, before they are written, that `records` can be encoded and would neither leave a gap
+    /// nor overwrite a frame.
     pub(super) fn check(&self, records: &[LogRecord<'_>]) -> io::Result<()> {
         let mut frames = self.frames;
         for record in records {
@@ -210,8 +213,8 @@ impl FrameIndex {
         Some((start, run))
     }
 
-    /// Returns the number of the oldest write that reads may still need, which is that of the first mark. Returns
-    /// `None` if the log has no frames.
+    /// Returns the number of the oldest write that reads may still need, which is that of the first
+    /// mark. Returns `None` if the log has no frames.
     pub(super) fn oldest_write(&self) -> Option<u64> {
         self.marks.front().map(|mark| mark.offset.write_number)
     }

@@ -1,15 +1,16 @@
-//! The log's file format: preallocated files that are reused, and in which a torn write can be distinguished from
-//! damage.
+//! The log's file format: preallocated files that are reused, and in which a torn write can be
+//! distinguished from damage.
 //!
 //! # Format
 //!
-//! A *segment* is a file of a fixed size, 16 MiB by default. It is filled with zeros when it is created, so a later
-//! sync changes no file system metadata. File names carry no order; only the contents do.
+//! A *segment* is a file of a fixed size, 16 MiB by default. It is filled with zeros when it is
+//! created, so a later sync changes no file system metadata. File names carry no order; only the
+//! contents do.
 //!
-//! Each call of [`LogEngine::write`](super::LogEngine::write) is one *atomic write*, or just *write*: consecutive
-//! 512-byte sectors in one segment, stored with one `pwrite` and one `fdatasync`. Writes are numbered from 1 without
-//! gaps, across segments and restarts. ADR 0007 and error messages call a write a *group*. All integers are
-//! little-endian:
+//! Each call of [`LogEngine::write`](super::LogEngine::write) is one *atomic write*, or just
+//! *write*: consecutive 512-byte sectors in one segment, stored with one `pwrite` and one
+//! `fdatasync`. Writes are numbered from 1 without gaps, across segments and restarts. ADR 0007 and
+//! error messages call a write a *group*. All integers are little-endian:
 //!
 //! ```text
 //! segment:  write | write | ... | zeros, or obsolete sectors from an earlier use
@@ -18,32 +19,34 @@
 //! record:   put a frame, remove a range of frames, or set a named value
 //! ```
 //!
-//! Records are never updated in place: truncations and purges are records too. A write that does not fit starts the
-//! next segment, and one that is larger than a segment gets a file of its own.
+//! Records are never updated in place: truncations and purges are records too. A write that does
+//! not fit starts the next segment, and one that is larger than a segment gets a file of its own.
 //!
 //! # Reuse
 //!
-//! The first write of a segment repeats all named values, so an old segment is needed only for its frames. Each write
-//! names the oldest write that is still *live*. Once it is synced, the segments before that one become *spares* and are
-//! later overwritten from their start.
+//! The first write of a segment repeats all named values, so an old segment is needed only for its
+//! frames. Each write names the oldest write that is still *live*. Once it is synced, the segments
+//! before that one become *spares* and are later overwritten from their start.
 //!
 //! # Recovery
 //!
-//! A write starts only after the previous one is synced, so a crash can tear only the last write. A disk is assumed to
-//! write each sector atomically, so a crash never causes a wrong checksum. [`SegmentLog::open`] therefore reads every
-//! sector of every file and applies these rules:
+//! A write starts only after the previous one is synced, so a crash can tear only the last write. A
+//! disk is assumed to write each sector atomically, so a crash never causes a wrong checksum.
+//! [`SegmentLog::open`] therefore reads every sector of every file and applies these rules:
 //!
 //! 1. A sector that is neither all zeros nor has a valid checksum is damage, wherever it is.
 //! 2. All writes from the oldest live one to the last complete one must be present.
-//! 3. Part of the next write may exist, directly after the last write or at the start of a spare. That is a torn write,
-//!    which was never acknowledged and is ignored. Sectors of a later write, or in another position, are damage.
-//! 4. Each file must have a plausible length, and the log must reach the segment that the `ACTIVE` file names.
+//! 3. Part of the next write may exist, directly after the last write or at the start of a spare.
+//!    That is a torn write, which was never acknowledged and is ignored. Sectors of a later write,
+//!    or in another position, are damage.
+//! 4. Each file must have a plausible length, and the log must reach the segment that the `ACTIVE`
+//!    file names.
 //!
-//! It then replays the live records to build the in-memory index. Finally it rewrites and syncs the last write, which
-//! after a failed sync may exist only in the page cache.
+//! It then replays the live records to build the in-memory index. Finally it rewrites and syncs the
+//! last write, which after a failed sync may exist only in the page cache.
 //!
-//! Lock order: the appender, then either the index or the segment pool. See ADR 0007 for the reasons and the crash
-//! cases.
+//! Lock order: the appender, then either the index or the segment pool. See ADR 0007 for the
+//! reasons and the crash cases.
 
 mod active;
 mod atomic_write;

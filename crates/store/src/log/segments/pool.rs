@@ -1,11 +1,12 @@
-//! The pool of spare segments, which lets the log move to a new segment without waiting for a file to be created.
+//! The pool of spare segments, which lets the log move to a new segment without waiting for a file
+//! to be created.
 //!
-//! Purged segments are returned to the pool. It keeps about as many as the log used between the last two purges, up to
-//! a limit, so a steady workload creates no files. A background thread deletes the surplus, and creates a spare
-//! whenever the pool is empty and the disk has space.
+//! Purged segments are returned to the pool. It keeps about as many as the log used between the
+//! last two purges, up to a limit, so a steady workload creates no files. A background thread
+//! deletes the surplus, and creates a spare whenever the pool is empty and the disk has space.
 //!
-//! A reader holds an `Arc` of the segment that it reads. The pool neither reuses nor deletes a segment while such a
-//! reference exists.
+//! A reader holds an `Arc` of the segment that it reads. The pool neither reuses nor deletes a
+//! segment while such a reference exists.
 
 use std::fs;
 use std::io;
@@ -19,12 +20,12 @@ use parking_lot::{Condvar, Mutex};
 use super::sector::SECTOR_BYTES;
 use super::segment::{Segment, SegmentSpec};
 
-/// How long the thread waits before it tries again to create a spare on a full disk, or to delete a file that is still
-/// being read.
+/// How long the thread waits before it tries again to create a spare on a full disk, or to delete a
+/// file that is still being read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A spare is created in advance only if the disk has space for this many segments. Otherwise each attempt would
-/// briefly use up the last free space, and could make a write of the state fail.
+/// A spare is created in advance only if the disk has space for this many segments. Otherwise each
+/// attempt would briefly use up the last free space, and could make a write of the state fail.
 const FREE_SEGMENTS_MIN: u64 = 2;
 
 /// Returns the free space of the file system, in bytes.
@@ -64,7 +65,8 @@ struct SegmentPoolState {
 }
 
 impl SegmentPool {
-    /// Starts the pool with the `spares` that recovery found. Those of a size other than `segment_sectors` are deleted.
+    /// Starts the pool with the `spares` that recovery found. Those of a size other than
+    /// `segment_sectors` are deleted.
     pub(super) fn new(
         dir: PathBuf,
         (segment_sectors, spares_max, sync): (u32, usize, bool),
@@ -103,13 +105,14 @@ impl SegmentPool {
         })
     }
 
-    /// Removes a spare from the pool. If none is usable and the thread is not creating one, this creates a segment
-    /// itself.
+    /// Removes a spare from the pool. If none is usable and the thread is not creating one, this
+    /// creates a segment itself.
     pub(super) fn take(&self) -> io::Result<Arc<Segment>> {
         let context = &self.context;
         let mut state = context.state.lock();
         loop {
-            // Skip segments that a reader still holds, because it would see the new data in place of its frames.
+            // Skip segments that a reader still holds, because it would see the new data in place
+            // of its frames.
             let unreferenced = state
                 .spares
                 .iter()
@@ -130,14 +133,15 @@ impl SegmentPool {
         Segment::create_zeroed(context.spec(number), context.segment_sectors).map(Arc::new)
     }
 
-    /// Creates a file for a write that is larger than a segment. The file is filled with `content` directly, so that it
-    /// is not written twice.
+    /// Creates a file for a write that is larger than a segment. The file is filled with `content`
+    /// directly, so that it is not written twice.
     pub(super) fn create_oversized(&self, content: &[u8]) -> io::Result<Arc<Segment>> {
         let number = self.context.state.lock().allocate_file_number();
         Segment::create_with_content(self.context.spec(number), content).map(Arc::new)
     }
 
-    /// Adds the segments that a purge has freed, and marks the spares that are not needed for deletion.
+    /// Adds the segments that a purge has freed, and marks the spares that are not needed for
+    /// deletion.
     pub(super) fn recycle(&self, freed: impl IntoIterator<Item = Arc<Segment>>) {
         let context = &self.context;
         let mut state = context.state.lock();
@@ -154,8 +158,8 @@ impl SegmentPool {
         context.changed.notify_all();
     }
 
-    /// Reduces the pool to one spare, for a disk that is low on space. It deletes the files at once, except those that
-    /// are still being read.
+    /// Reduces the pool to one spare, for a disk that is low on space. It deletes the files at
+    /// once, except those that are still being read.
     pub(super) fn reclaim(&self) -> io::Result<()> {
         let mut state = self.context.state.lock();
         let all_but_one = state.spares.len().saturating_sub(1);
@@ -169,8 +173,8 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Returns an error if the thread has failed to create a spare. A full disk is not an error until a write needs the
-    /// segment.
+    /// Returns an error if the thread has failed to create a spare. A full disk is not an error
+    /// until a write needs the segment.
     pub(super) fn check_health(&self) -> io::Result<()> {
         match &self.context.state.lock().error {
             None => Ok(()),
@@ -225,7 +229,8 @@ impl PoolContext {
         }
     }
 
-    /// Whether a spare may be created. If the free space cannot be determined, it is assumed to suffice.
+    /// Whether a spare may be created. If the free space cannot be determined, it is assumed to
+    /// suffice.
     fn has_free_space(&self) -> bool {
         let required = u64::from(self.segment_sectors) * SECTOR_BYTES as u64 * FREE_SEGMENTS_MIN;
         (self.free_bytes)().map_or(true, |free| free >= required)
@@ -288,8 +293,8 @@ mod tests {
 
     use super::*;
 
-    /// Trying to create a spare on a nearly full disk would briefly use up all space. A write of the state could then
-    /// fail and stop the node.
+    /// Trying to create a spare on a nearly full disk would briefly use up all space. A write of
+    /// the state could then fail and stop the node.
     #[test]
     fn a_spare_does_not_use_up_the_last_free_space() {
         let dir = tempfile::tempdir().unwrap();

@@ -48,14 +48,16 @@ impl OwnedRecord {
     }
 }
 
-/// Reads the records of one segment, write by write. Each sector must be valid and must continue the previous one.
+/// Reads the records of one segment, write by write. Each sector must be valid and must continue
+/// the previous one.
 ///
-/// The reader buffers ahead, but verifies a sector only when it needs its content. It can therefore read the active
-/// segment while later sectors are being written.
+/// The reader buffers ahead, but verifies a sector only when it needs its content. It can therefore
+/// read the active segment while later sectors are being written.
 pub(super) struct SegmentReader<'a> {
     segment: &'a Segment,
     file: File,
-    /// The sectors that were read ahead. `buffer_start` is the position of the first of them in the file.
+    /// The sectors that were read ahead. `buffer_start` is the position of the first of them in the
+    /// file.
     buffer: Vec<u8>,
     buffer_start: u32,
     next_sector: u32,
@@ -79,8 +81,8 @@ impl<'a> SegmentReader<'a> {
         Ok(reader)
     }
 
-    /// Returns a reader at the start of write `write_number`, which begins at `sector`. Also returns the oldest live
-    /// write that this write names.
+    /// Returns a reader at the start of write `write_number`, which begins at `sector`. Also
+    /// returns the oldest live write that this write names.
     pub(super) fn at_write(
         segment: &'a Segment,
         sector: u32,
@@ -111,8 +113,8 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    /// Moves to the next write, and returns the oldest live write that it names. All records of the current write must
-    /// have been read.
+    /// Moves to the next write, and returns the oldest live write that it names. All records of the
+    /// current write must have been read.
     pub(super) fn next_write(&mut self) -> io::Result<u64> {
         let previous = self.header;
         let header = self.advance()?;
@@ -127,7 +129,8 @@ impl<'a> SegmentReader<'a> {
         self.read_u64()
     }
 
-    /// Returns the next record of the current write with its location, or `None` after the last one.
+    /// Returns the next record of the current write with its location, or `None` after the last
+    /// one.
     pub(super) fn next_record(&mut self) -> io::Result<Option<(RecordOffset, OwnedRecord)>> {
         if self.payload_position == PAYLOAD_BYTES {
             if self.header.is_last() {
@@ -202,8 +205,8 @@ impl<'a> SegmentReader<'a> {
         if len > sectors_left * PAYLOAD_BYTES + (PAYLOAD_BYTES - self.payload_position) {
             return Err(self.damaged_sector());
         }
-        // The buffer is not zeroed first, because for a large one the allocator would have the kernel do that page by
-        // page.
+        // The buffer is not zeroed first, because for a large one the allocator would have the
+        // kernel do that page by page.
         let mut bytes = Vec::with_capacity(len);
         self.read_chunks(len, |part| bytes.extend_from_slice(part))?;
         Ok(bytes.into())
@@ -217,7 +220,8 @@ impl<'a> SegmentReader<'a> {
         })
     }
 
-    /// Passes the next `len` bytes of the current write's payload to `on_chunk`, one sector at a time.
+    /// Passes the next `len` bytes of the current write's payload to `on_chunk`, one sector at a
+    /// time.
     fn read_chunks(&mut self, mut len: usize, mut on_chunk: impl FnMut(&[u8])) -> io::Result<()> {
         while len > 0 {
             if self.payload_position == PAYLOAD_BYTES {
@@ -242,8 +246,8 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    /// Moves to the next sector and verifies its checksum, but not to which write it belongs. Returns `None` at the end
-    /// of the file or for a sector of zeros.
+    /// Moves to the next sector and verifies its checksum, but not to which write it belongs.
+    /// Returns `None` at the end of the file or for a sector of zeros.
     fn advance(&mut self) -> io::Result<Option<SectorHeader>> {
         self.current_sector = self.next_sector;
         let Some(sector) = self.peek()? else {
@@ -259,7 +263,8 @@ impl<'a> SegmentReader<'a> {
         Ok(header)
     }
 
-    /// Returns the next sector, refilling the buffer if necessary, or `None` at the end of the file.
+    /// Returns the next sector, refilling the buffer if necessary, or `None` at the end of the
+    /// file.
     fn peek(&mut self) -> io::Result<Option<[u8; SECTOR_BYTES]>> {
         let buffered = |start: u32, buffered: &[u8]| {
             let sectors = buffered.as_chunks::<SECTOR_BYTES>().0;

@@ -1,4 +1,5 @@
-//! The encoding of the records in an atomic write. A record may span sectors, and its integers are little-endian.
+//! The encoding of the records in an atomic write. A record may span sectors, and its integers are
+//! little-endian.
 //!
 //! ```text
 //! put:       1 | index (8) | frame length (4) | frame
@@ -8,7 +9,8 @@
 
 use super::super::engine::LogOp;
 
-/// The tag that is read after the last record, because the rest of the last sector is filled with zeros.
+/// The tag that is read after the last record, because the rest of the last sector is filled with
+/// zeros.
 pub(super) const PADDING: u8 = 0;
 pub(super) const PUT: u8 = 1;
 pub(super) const REMOVE: u8 = 2;
@@ -65,7 +67,8 @@ impl LogRecord<'_> {
         }
     }
 
-    /// Passes the encoded record to `emit` in pieces. The caller must have checked [`Self::lengths_fit`].
+    /// Passes the encoded record to `emit` in pieces. The caller must have checked
+    /// [`Self::lengths_fit`].
     pub(super) fn encode(&self, mut emit: impl FnMut(&[u8])) {
         match self {
             Self::Put { index, frame } => {

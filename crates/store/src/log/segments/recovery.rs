@@ -1,13 +1,13 @@
 //! Finds the log in the segment files at startup, and distinguishes a torn write from damage.
 //!
-//! [`scan_segment`] verifies every sector of one file. It finds the consecutive complete writes at the file's start,
-//! and collects *fragments* of later writes from the rest. [`reconstruct_log`] then combines the scans. The newest
-//! complete write names the oldest live one, and all writes between the two must exist. Files without any of those
-//! writes are spares.
+//! [`scan_segment`] verifies every sector of one file. It finds the consecutive complete writes at
+//! the file's start, and collects *fragments* of later writes from the rest. [`reconstruct_log`]
+//! then combines the scans. The newest complete write names the oldest live one, and all writes
+//! between the two must exist. Files without any of those writes are spares.
 //!
-//! Each write is synced before the next one starts. A crash can therefore leave fragments of only one write, the next,
-//! and only where that write would have been placed. Any other fragment of a later write is damage. See rules 1 to 4 of
-//! ADR 0007.
+//! Each write is synced before the next one starts. A crash can therefore leave fragments of only
+//! one write, the next, and only where that write would have been placed. Any other fragment of a
+//! later write is damage. See rules 1 to 4 of ADR 0007.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +25,8 @@ const MIB: usize = 1024 * 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct WriteFragment {
     write_number: u64,
-    /// The sector at which the write would have started, or `None` if that is before the start of the file.
+    /// The sector at which the write would have started, or `None` if that is before the start of
+    /// the file.
     start_sector: Option<u32>,
 }
 
@@ -39,8 +40,9 @@ pub(super) struct SegmentScan {
 }
 
 impl SegmentScan {
-    /// Checks that the file has a length with which a segment can have been created, because a crash never changes it.
-    /// The segment size depends on the volume, so it need not be the `configured` one.
+    /// Checks that the file has a length with which a segment can have been created, because a
+    /// crash never changes it. The segment size depends on the volume, so it need not be the
+    /// `configured` one.
     pub(super) fn check_length(&self, configured: usize) -> io::Result<()> {
         let unit = if configured.is_multiple_of(MIB) {
             MIB as u64
@@ -64,7 +66,8 @@ impl SegmentScan {
     }
 }
 
-/// A sequence of complete writes with consecutive numbers, which starts at the first sector of a segment.
+/// A sequence of complete writes with consecutive numbers, which starts at the first sector of a
+/// segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CompleteWrites {
     /// The number of the first write.
@@ -121,7 +124,8 @@ pub(super) fn scan_segment(segment: Segment) -> io::Result<SegmentScan> {
 #[derive(Default)]
 struct WriteScanner {
     writes: Option<CompleteWrites>,
-    /// The latest header and the first sector of the write that is being read, while none of its sectors is missing.
+    /// The latest header and the first sector of the write that is being read, while none of its
+    /// sectors is missing.
     current: Option<(SectorHeader, u32)>,
     /// Set at the first sector that does not continue the complete writes.
     prefix_ended: bool,
@@ -165,7 +169,8 @@ impl WriteScanner {
         }
     }
 
-    /// Ends the sequence of complete writes. An unfinished write, and all later sectors, can only be fragments.
+    /// Ends the sequence of complete writes. An unfinished write, and all later sectors, can only
+    /// be fragments.
     fn end_prefix(&mut self) {
         self.prefix_ended = true;
         if let Some((header, start_sector)) = self.current.take() {
@@ -190,11 +195,13 @@ impl WriteScanner {
     }
 }
 
-/// Determines the live segments from the scans of all files, and whether the log ends with a torn write.
+/// Determines the live segments from the scans of all files, and whether the log ends with a torn
+/// write.
 ///
 /// # Errors
 ///
-/// `InvalidData` if a live write is missing or duplicated, or there is a fragment that a crash cannot explain.
+/// `InvalidData` if a live write is missing or duplicated, or there is a fragment that a crash
+/// cannot explain.
 pub(super) fn reconstruct_log(scans: Vec<SegmentScan>) -> io::Result<LogLayout> {
     let last = scans.iter().filter_map(|item| Some((item, item.writes?)));
     let Some((newest, writes)) = last.max_by_key(|(_, writes)| writes.last) else {
@@ -238,8 +245,8 @@ pub(super) fn reconstruct_log(scans: Vec<SegmentScan>) -> io::Result<LogLayout> 
     })
 }
 
-/// Returns whether there are fragments of the write that follows the last complete one. Fails if they are in the wrong
-/// position, or if there are fragments of a later write.
+/// Returns whether there are fragments of the write that follows the last complete one. Fails if
+/// they are in the wrong position, or if there are fragments of a later write.
 fn check_fragments(
     scans: &[SegmentScan],
     newest: Option<(&Arc<Segment>, CompleteWrites)>,
@@ -254,8 +261,8 @@ fn check_fragments(
             _ if live.iter().any(|(live, _)| is_this_segment(live)) => None,
             _ => Some(0),
         };
-        // Fragments with lower numbers are harmless. They are left from an earlier use of the file, or from a torn
-        // write that was later repeated elsewhere.
+        // Fragments with lower numbers are harmless. They are left from an earlier use of the file,
+        // or from a torn write that was later repeated elsewhere.
         for fragment in scan
             .fragments
             .iter()

@@ -1,7 +1,7 @@
 //! The 512-byte sector, which is the unit of checksums in the log.
 //!
-//! Every sector identifies its write and its position in it, so recovery can recognize missing, stale and misdirected
-//! sectors without any other metadata.
+//! Every sector identifies its write and its position in it, so recovery can recognize missing,
+//! stale and misdirected sectors without any other metadata.
 
 /// The unit that a disk is assumed to write atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
@@ -10,7 +10,8 @@ const HEADER_BYTES: usize = 24;
 /// The number of bytes of a write's payload that one sector holds.
 pub(super) const PAYLOAD_BYTES: usize = SECTOR_BYTES - HEADER_BYTES;
 
-/// The initial value of each checksum, so that a sector of another program's file is not valid here.
+/// The initial value of each checksum, so that a sector of another program's file is not valid
+/// here.
 const CHECKSUM_SEED: u32 = 0x7472_6c67;
 
 /// Identifies the atomic write to which a sector belongs, and the sector's position in it.
@@ -18,8 +19,9 @@ const CHECKSUM_SEED: u32 = 0x7472_6c67;
 pub(super) struct SectorHeader {
     /// Writes are numbered from 1 without gaps, across segments and restarts.
     pub(super) write_number: u64,
-    /// A random number that is chosen whenever the log is opened. A torn write's number is used again after the
-    /// restart, and this keeps the sectors of the two attempts from combining into one complete write.
+    /// A random number that is chosen whenever the log is opened. A torn write's number is used
+    /// again after the restart, and this keeps the sectors of the two attempts from combining into
+    /// one complete write.
     pub(super) attempt: u32,
     /// The position of this sector in the write, starting at 0.
     pub(super) index: u32,

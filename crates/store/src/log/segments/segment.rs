@@ -13,11 +13,11 @@ const EXTENSION: &str = "segment";
 /// The extension of a segment while it is being created.
 const TEMP_EXTENSION: &str = "new";
 
-/// A new segment is synced after each this many bytes of zeros, so that a concurrent sync of the log does not have to
-/// wait for the whole file.
+/// A new segment is synced after each this many bytes of zeros, so that a concurrent sync of the
+/// log does not have to wait for the whole file.
 const ZERO_FILL_SYNC_BYTES: usize = 1024 * 1024;
-/// The size of each write of zeros. The page cache may keep a large write in one folio. Without `O_DIRECT`, it would
-/// then write back the whole folio whenever one sector changes.
+/// The size of each write of zeros. The page cache may keep a large write in one folio. Without
+/// `O_DIRECT`, it would then write back the whole folio whenever one sector changes.
 const ZERO_FILL_WRITE_BYTES: usize = 4096;
 
 /// The location of a segment file that is to be created.
@@ -29,8 +29,8 @@ pub(super) struct SegmentSpec<'a> {
     pub(super) sync: bool,
 }
 
-/// One file of the log. It is fully allocated when it is created, so that syncing a later write does not have to update
-/// file system metadata.
+/// One file of the log. It is fully allocated when it is created, so that syncing a later write
+/// does not have to update file system metadata.
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) path: PathBuf,
@@ -70,8 +70,8 @@ impl Segment {
         Self::create(spec, sectors, |file| file.write_all_at(content, 0))
     }
 
-    /// Fills and syncs a temporary file and then renames it, so that a crash never leaves a partial segment under its
-    /// final name.
+    /// Fills and syncs a temporary file and then renames it, so that a crash never leaves a partial
+    /// segment under its final name.
     fn create(
         SegmentSpec { dir, number, sync }: SegmentSpec<'_>,
         sectors: u32,
@@ -92,8 +92,8 @@ impl Segment {
         match try_create() {
             Ok(()) => Ok(Self { path, sectors }),
             Err(error) => {
-                // Free the space, because the disk may be full. If that fails, the next start removes the temporary
-                // file or recovers the complete one.
+                // Free the space, because the disk may be full. If that fails, the next start
+                // removes the temporary file or recovers the complete one.
                 let _ = fs::remove_file(&temp_path);
                 let _ = fs::remove_file(&path);
                 Err(error)
@@ -124,8 +124,8 @@ impl Segment {
         })
     }
 
-    /// Opens the file with `O_DIRECT` if the file system supports that for single sectors, and otherwise without it.
-    /// The buffers and offsets of all writes must be aligned to sectors.
+    /// Opens the file with `O_DIRECT` if the file system supports that for single sectors, and
+    /// otherwise without it. The buffers and offsets of all writes must be aligned to sectors.
     pub(super) fn open_for_writing(&self) -> io::Result<File> {
         let open = |flags: rustix::fs::OFlags| {
             let flags = flags.bits() as i32;

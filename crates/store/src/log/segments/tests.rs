@@ -1,7 +1,7 @@
 //! Tests of the segment format under crashes and disk faults.
 //!
-//! The tests copy the log's files into a [`DiskImage`], revert or damage sectors in it, and open the result as a new
-//! log.
+//! The tests copy the log's files into a [`DiskImage`], revert or damage sectors in it, and open
+//! the result as a new log.
 
 mod crashes;
 mod damage;
@@ -68,8 +68,8 @@ impl LogDir {
         SegmentLog::open(self.path(), &self.options)
     }
 
-    /// Returns the log's files as a killed process leaves them, but without `ACTIVE`, like the log of an earlier
-    /// release.
+    /// Returns the log's files as a killed process leaves them, but without `ACTIVE`, like the log
+    /// of an earlier release.
     fn segment_files(&self) -> DiskImage {
         let mut image = self.all_files();
         image.remove(Path::new(super::active::FILE_NAME));
@@ -135,7 +135,8 @@ fn set_value(log: &SegmentLog, name: &'static str, value: &[u8]) {
     log.write(&[LogOp::SetValue { name, value }]).unwrap();
 }
 
-/// Returns the sectors in which `after` differs from `before`. A file that is new counts as all zeros in `before`.
+/// Returns the sectors in which `after` differs from `before`. A file that is new counts as all
+/// zeros in `before`.
 fn changed_sectors(before: &DiskImage, after: &DiskImage) -> Vec<(PathBuf, usize)> {
     let mut sectors = Vec::new();
     for (path, bytes) in after {

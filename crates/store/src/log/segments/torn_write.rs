@@ -9,8 +9,8 @@ use super::recovery::{reconstruct_log, scan_segment};
 use super::sector::{SECTOR_BYTES, SectorHeader};
 use super::segment::{Segment, SegmentFiles};
 
-/// Adds part of a write of `written.len()` sectors to the log in `dir`, as a power failure would. Only the sectors for
-/// which `written` is true are stored.
+/// Adds part of a write of `written.len()` sectors to the log in `dir`, as a power failure would.
+/// Only the sectors for which `written` is true are stored.
 ///
 /// # Errors
 ///

@@ -15,23 +15,24 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// The candidates for the base port, divided by ten. They are below the range that Linux assigns to outgoing
-/// connections.
+/// The candidates for the base port, divided by ten. They are below the range that Linux assigns to
+/// outgoing connections.
 const PORT_BLOCKS: Range<u16> = 1_200..3_190;
 const ATTEMPTS: usize = 100;
-/// The offset of a port that no node uses in its block of ten. Binding it keeps other ephemeral clusters out of the
-/// block.
+/// The offset of a port that no node uses in its block of ten. Binding it keeps other ephemeral
+/// clusters out of the block.
 const LOCK_OFFSET: u16 = 9;
 
-/// The reserved ports and the temporary directory of an ephemeral cluster. Dropping this value releases the ports and
-/// deletes the directory.
+/// The reserved ports and the temporary directory of an ephemeral cluster. Dropping this value
+/// releases the ports and deletes the directory.
 pub(super) struct EphemeralResources {
     _locks: Vec<TcpListener>,
     _directory: TempDir,
 }
 
 impl EphemeralResources {
-    /// Reserves free ports, creates a temporary directory, and stores the base port and the directory in `args`.
+    /// Reserves free ports, creates a temporary directory, and stores the base port and the
+    /// directory in `args`.
     pub(super) fn prepare(args: &mut LocalArgs) -> Result<Self, Failure> {
         let mut bases = (0..ATTEMPTS).map(|_| rand::random_range(PORT_BLOCKS) * 10);
         let (base, locks) = bases

@@ -19,8 +19,8 @@ pub(super) enum ClusterEvent {
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls the admin port until the node is ready, and then sends [`ClusterEvent::Ready`]. It returns early if the node
-/// exits.
+/// Polls the admin port until the node is ready, and then sends [`ClusterEvent::Ready`]. It returns
+/// early if the node exits.
 pub(super) async fn poll_readiness(
     position: usize,
     port: u16,

@@ -5,8 +5,8 @@ use trellis_cli::client::{Client, Credentials};
 
 use super::ports::Ports;
 
-/// Adds the other groups to the routing table of the first, skipping those that it already lists. `groups` holds the
-/// ports of one node of each group.
+/// Adds the other groups to the routing table of the first, skipping those that it already lists.
+/// `groups` holds the ports of one node of each group.
 pub(super) fn connect(groups: &[Ports]) -> Result<(), String> {
     let Some((first, others)) = groups
         .split_first()

@@ -1,6 +1,7 @@
 //! The port numbers of the nodes of `trellis local`.
 
-/// The four consecutive ports of a node. Each node's ports are ten higher than those of the previous node.
+/// The four consecutive ports of a node. Each node's ports are ten higher than those of the
+/// previous node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ports {
     /// The beanstalkd port.

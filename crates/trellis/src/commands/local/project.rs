@@ -6,8 +6,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Runs `trellis apply` against a local API port. Its report goes to standard error, because an ephemeral cluster
-/// reserves standard output for its addresses.
+/// Runs `trellis apply` against a local API port. Its report goes to standard error, because an
+/// ephemeral cluster reserves standard output for its addresses.
 pub(super) fn apply(file: &Path, api_port: u16) -> Result<(), String> {
     let run = || {
         Command::new(std::env::current_exe()?)

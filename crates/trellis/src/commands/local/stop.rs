@@ -10,8 +10,8 @@ use super::events::ClusterEvent;
 /// How long the nodes have to exit after the second SIGTERM, and again after SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time between the first SIGTERM, which starts a graceful shutdown, and the second, which stops a node
-/// immediately. It is short, because no node remains that could take over.
+/// The time between the first SIGTERM, which starts a graceful shutdown, and the second, which
+/// stops a node immediately. It is short, because no node remains that could take over.
 const SECOND_SIGNAL_DELAY: Duration = Duration::from_millis(150);
 
 /// Sends `signal` to every running node.
@@ -27,8 +27,8 @@ pub(super) fn signal_all(pids: &[Option<u32>], signal: Signal) {
     }
 }
 
-/// Stops all nodes, and escalates while any is running: SIGTERM for a graceful shutdown, a second SIGTERM for an
-/// immediate one, and then SIGKILL.
+/// Stops all nodes, and escalates while any is running: SIGTERM for a graceful shutdown, a second
+/// SIGTERM for an immediate one, and then SIGKILL.
 pub(super) async fn stop_all(pids: &mut [Option<u32>], events: &mut mpsc::Receiver<ClusterEvent>) {
     let steps = [
         (Signal::TERM, SECOND_SIGNAL_DELAY),

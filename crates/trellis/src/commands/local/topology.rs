@@ -1,4 +1,5 @@
-//! Records the topology of a local cluster in its directory, and locks the directory while the cluster runs.
+//! Records the topology of a local cluster in its directory, and locks the directory while the
+//! cluster runs.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -15,8 +16,8 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// The parameters of a local cluster that cannot change after its creation, because the nodes know each other by their
-/// ports. They are stored in [`TOPOLOGY_FILE`].
+/// The parameters of a local cluster that cannot change after its creation, because the nodes know
+/// each other by their ports. They are stored in [`TOPOLOGY_FILE`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Topology {
     base_port: u16,
@@ -44,7 +45,8 @@ fn find_foreign_file(dir: &Path) -> io::Result<Option<String>> {
     };
     for item in entries {
         let name = item?.file_name().to_string_lossy().into_owned();
-        // Mount points and home directories contain hidden files. A node tolerates them in its data directory too.
+        // Mount points and home directories contain hidden files. A node tolerates them in its data
+        // directory too.
         let is_expected =
             name.starts_with("node-") || name.starts_with('.') || name == "lost+found";
         if !is_expected {
@@ -71,12 +73,12 @@ fn check_ports_free(args: &LocalArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An exclusive lock on the topology file, held while the cluster runs. The kernel releases it even if the process is
-/// killed.
+/// An exclusive lock on the topology file, held while the cluster runs. The kernel releases it even
+/// if the process is killed.
 pub(super) struct ClusterLock(#[expect(dead_code, reason = "the open file holds the lock")] File);
 
-/// Checks or creates the topology file with [`check_or_create`], and locks it. It fails with [`Exit::DataDir`] if the
-/// cluster is already running.
+/// Checks or creates the topology file with [`check_or_create`], and locks it. It fails with
+/// [`Exit::DataDir`] if the cluster is already running.
 pub(super) fn lock(args: &LocalArgs) -> Result<ClusterLock, Failure> {
     check_or_create(args)?;
     let dir = args.data_dir.display();
@@ -135,7 +137,8 @@ fn check_or_create(args: &LocalArgs) -> Result<(), Failure> {
                     ),
                 ));
             }
-            // Check the ports first. Once the topology is stored, a later start cannot choose others.
+            // Check the ports first. Once the topology is stored, a later start cannot choose
+            // others.
             check_ports_free(args)?;
             let text = toml::to_string(&requested).map_err(|error| dir_failure(&error))?;
             fs::create_dir_all(dir).map_err(|error| dir_failure(&error))?;

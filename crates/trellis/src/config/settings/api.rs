@@ -15,11 +15,13 @@ use crate::config::{Config, ConfigError, DEFAULT_API_LISTEN};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ApiPortSettings {
     pub address: SocketAddr,
-    /// Whether `address` is the default. If it is, and the port is in use, the node starts without the API.
+    /// Whether `address` is the default. If it is, and the port is in use, the node starts without
+    /// the API.
     pub is_default: bool,
     /// Which clients need a token.
     pub token_policy: TokenPolicy,
-    /// The host names that are accepted without a token (`api_hosts`), which prevents DNS rebinding.
+    /// The host names that are accepted without a token (`api_hosts`), which prevents DNS
+    /// rebinding.
     pub hosts: Vec<String>,
     /// The price of a million queue operations, for usage reports.
     pub price_per_million: Option<f64>,
@@ -28,7 +30,8 @@ pub(crate) struct ApiPortSettings {
 }
 
 impl ApiPortSettings {
-    /// Returns `None` if the API is off, or if its default address overlaps with `listen` or `others`.
+    /// Returns `None` if the API is off, or if its default address overlaps with `listen` or
+    /// `others`.
     pub(super) fn check(
         config: &Config,
         listen: &[ListenAddress],

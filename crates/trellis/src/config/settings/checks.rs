@@ -1,4 +1,5 @@
-//! Checks of individual settings and addresses. Each error names the key, its value and what was expected.
+//! Checks of individual settings and addresses. Each error names the key, its value and what was
+//! expected.
 
 use std::{
     net::{SocketAddr, ToSocketAddrs as _},
@@ -10,8 +11,8 @@ use trellis_beanstalk::ListenAddress;
 
 use crate::config::ConfigError;
 
-/// Returns whether two listeners would conflict. An unspecified address overlaps with any other on the same port, and
-/// port 0 with none.
+/// Returns whether two listeners would conflict. An unspecified address overlaps with any other on
+/// the same port, and port 0 with none.
 pub(super) fn overlaps(first: SocketAddr, second: SocketAddr) -> bool {
     let ips_overlap =
         first.ip() == second.ip() || first.ip().is_unspecified() || second.ip().is_unspecified();
@@ -45,8 +46,8 @@ pub(super) fn check_distinct(
     Ok(())
 }
 
-/// Checks a `tracing` filter. A target without a level is rejected, because it is probably a misspelled level and would
-/// hide all other messages.
+/// Checks a `tracing` filter. A target without a level is rejected, because it is probably a
+/// misspelled level and would hide all other messages.
 pub(super) fn check_filter(filter: &str) -> Result<(), ConfigError> {
     const LEVELS: [&str; 6] = ["error", "warn", "info", "debug", "trace", "off"];
     let invalid = |found: String| {
@@ -120,8 +121,8 @@ pub(super) fn in_range(key: &str, value: u64, min: u64, max: u64) -> Result<u64,
     }
 }
 
-/// Checks a duration of 1 to 32,767 seconds (about 9 hours), which is the range that the keepalive socket options
-/// accept.
+/// Checks a duration of 1 to 32,767 seconds (about 9 hours), which is the range that the keepalive
+/// socket options accept.
 pub(super) fn check_seconds(key: &str, value: u64) -> Result<Duration, ConfigError> {
     in_range(key, value, 1, 32_767).map(Duration::from_secs)
 }
@@ -140,8 +141,9 @@ pub(super) fn check_host_port(key: &str, text: &str) -> Result<(), ConfigError> 
     }
 }
 
-/// Checks that other nodes can reach the advertised address. It must not be unspecified, or loopback if one of `others`
-/// has a non-loopback IP address. Host names are accepted without being resolved.
+/// Checks that other nodes can reach the advertised address. It must not be unspecified, or
+/// loopback if one of `others` has a non-loopback IP address. Host names are accepted without being
+/// resolved.
 pub(super) fn check_peer_address<'a>(
     peer_address: &str,
     mut others: impl Iterator<Item = &'a String>,
@@ -166,9 +168,11 @@ pub(super) fn check_peer_address<'a>(
     }
 }
 
-/// Fails if this node listens for peers only on loopback although one of `others` is on another machine.
+/// Fails if this node listens for peers only on loopback although one of `others` is on another
+/// machine.
 ///
-/// If the advertised port differs from the port of `peer_listen`, a local proxy is assumed to forward the connections.
+/// If the advertised port differs from the port of `peer_listen`, a local proxy is assumed to
+/// forward the connections.
 pub(super) fn check_peer_listen<'a>(
     peer_listen: SocketAddr,
     peer_address: &str,
@@ -180,7 +184,8 @@ pub(super) fn check_peer_listen<'a>(
     if !peer_listen.ip().is_loopback() || port != Some(peer_listen.port()) {
         return Ok(());
     }
-    // Host names are resolved only for this check. A name that does not resolve yet is not considered remote.
+    // Host names are resolved only for this check. A name that does not resolve yet is not
+    // considered remote.
     let is_remote = |other: &&String| {
         let resolved = other
             .to_socket_addrs()
@@ -201,10 +206,11 @@ pub(super) fn check_peer_listen<'a>(
     }
 }
 
-/// Returns the shortest node lease with which the surviving nodes keep their clients when the leader fails. All values
-/// are in milliseconds.
+/// Returns the shortest node lease with which the surviving nodes keep their clients when the
+/// leader fails. All values are in milliseconds.
 ///
-/// A node may be without a leader for twice the maximum election timeout, plus two rounds of messages.
+/// A node may be without a leader for twice the maximum election timeout, plus two rounds of
+/// messages.
 pub(super) fn min_node_lease_ms(heartbeat: u64, election_max: u64) -> u64 {
     let leaderless_ms = election_max * 2 + heartbeat * 2 + 200;
     // A node disconnects its clients after 0.8 of the lease without a leader (design 7.6).
@@ -229,8 +235,8 @@ pub(super) fn resolve_address(key: &str, text: &str) -> Result<SocketAddr, Confi
         })
 }
 
-/// Parses one entry of `listen`: beanstalkd's `ADDR` or `unix:PATH`, or `ADDR:PORT` or `tls:ADDR:PORT`. A host name
-/// yields a listener for each of its addresses.
+/// Parses one entry of `listen`: beanstalkd's `ADDR` or `unix:PATH`, or `ADDR:PORT` or
+/// `tls:ADDR:PORT`. A host name yields a listener for each of its addresses.
 pub(crate) fn parse_listen(text: &str, port: u16) -> Result<Vec<ListenAddress>, ConfigError> {
     if let Some(address) = text.strip_prefix("tls:") {
         // A TLS listener needs an explicit port, because the default one is for plaintext clients.

@@ -1,4 +1,5 @@
-//! Validates the allow lists and TLS settings of a node's ports, and the admin port's authentication.
+//! Validates the allow lists and TLS settings of a node's ports, and the admin port's
+//! authentication.
 
 use std::path::{Path, PathBuf};
 
@@ -27,12 +28,14 @@ pub(crate) struct SecuritySettings {
     pub admin_access: Option<PathBuf>,
     /// `None` if TLS between nodes is off.
     pub peer_tls: Option<PeerTlsSettings>,
-    /// The certificate directory of the `tls:` listeners, and whether clients must present a certificate. `None` if
-    /// there is no such listener.
+    /// The certificate directory of the `tls:` listeners, and whether clients must present a
+    /// certificate. `None` if there is no such listener.
     pub client_tls: Option<(PathBuf, ClientCertificates)>,
-    /// The certificate directory of the admin port, and whether TLS is required. `None` if TLS is off.
+    /// The certificate directory of the admin port, and whether TLS is required. `None` if TLS is
+    /// off.
     pub admin_tls: Option<(PathBuf, bool)>,
-    /// The certificate directory of the HTTP API, and whether TLS is required. `None` if TLS is off.
+    /// The certificate directory of the HTTP API, and whether TLS is required. `None` if TLS is
+    /// off.
     pub api_tls: Option<(PathBuf, bool)>,
 }
 
@@ -41,8 +44,8 @@ pub(crate) struct SecuritySettings {
 pub(crate) struct PeerTlsSettings {
     /// The directory with the node's certificate and key, and the CAs of its peers.
     pub dir: PathBuf,
-    /// A peer's certificate must be valid for one of these names or, if the list is empty, for the host that was
-    /// dialed.
+    /// A peer's certificate must be valid for one of these names or, if the list is empty, for the
+    /// host that was dialed.
     pub names: Vec<String>,
     /// Whether plaintext connections are refused.
     pub required: bool,

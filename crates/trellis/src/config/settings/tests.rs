@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Validates the defaults after `change`. Like `trellis config check`, it treats a warning as an error.
+/// Validates the defaults after `change`. Like `trellis config check`, it treats a warning as an
+/// error.
 fn check(change: impl FnOnce(&mut Config)) -> Result<Settings, String> {
     let mut config = Config {
         name: "trellis-0".to_owned(),
@@ -135,8 +136,8 @@ fn a_port_conflict_disables_the_api_only_on_its_default_address() {
     assert!(!open.expect("an API").is_default);
 }
 
-/// The membership stores `peer_address`. If that is unspecified or loopback, other nodes would connect to their own
-/// machine.
+/// The membership stores `peer_address`. If that is unspecified or loopback, other nodes would
+/// connect to their own machine.
 #[test]
 fn an_unreachable_peer_address_is_rejected() {
     let expected = "expected the HOST:PORT at which other nodes can reach this node; peer_address defaults to this node's entry in initial_members, or else to peer_listen";
@@ -193,7 +194,8 @@ fn a_loopback_peer_listener_with_remote_members_causes_a_warning() {
         check("0.0.0.0:11301", own, other),
         check("127.0.0.1:11301", "localhost:11301", "localhost:11311"),
         check("127.0.0.1:11301", "127.0.0.1:11301", "127.0.0.2:11301"),
-        // The different port implies a local proxy that forwards the connections, for example to add encryption.
+        // The different port implies a local proxy that forwards the connections, for example to
+        // add encryption.
         check("127.0.0.1:11301", "10.0.0.1:21301", other),
     ] {
         assert!(accepted.is_ok(), "{accepted:?}");
@@ -207,7 +209,8 @@ fn the_example_for_admin_listen_is_a_loopback_address() {
     assert!(result.ends_with("for example 127.0.0.1:11302"), "{result}");
 }
 
-/// Followers wait `election_max_ms` before they vote for another node, and up to as long again before they campaign.
+/// Followers wait `election_max_ms` before they vote for another node, and up to as long again
+/// before they campaign.
 #[test]
 fn a_node_lease_too_short_for_a_failover_causes_a_warning() {
     let lease = |lease_ms, election_ms| {

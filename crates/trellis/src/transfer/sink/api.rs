@@ -14,8 +14,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a client for the target's HTTP API, or a message that explains why there is none.
 ///
-/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port. A marker tube
-/// verifies that the API belongs to the same cluster, if the token may read that tube.
+/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port. A
+/// marker tube verifies that the API belongs to the same cluster, if the token may read that tube.
 pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
     let to = &target.client.address.clone();
     if target.client.stat("trellis-members").is_err() {
@@ -31,8 +31,9 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
             Ok(None) => Err(format!(
                 "the API at {address} does not belong to the cluster at {to} (--to)"
             )),
-            // A token that is limited to some queues cannot read the marker. An address from `TRELLIS_API` is then
-            // rejected, because it may name another cluster, such as production during a drill.
+            // A token that is limited to some queues cannot read the marker. An address from
+            // `TRELLIS_API` is then rejected, because it may name another cluster, such as
+            // production during a drill.
             Err(error) if !error.has_code(Code::NotAllowed) || !is_trusted => {
                 Err(error.failure.message)
             }
@@ -60,8 +61,8 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
     Err(reason)
 }
 
-/// Returns the default API address of the node at `to`, if an API responds there. The token is not sent, because the
-/// port is only a guess.
+/// Returns the default API address of the node at `to`, if an API responds there. The token is not
+/// sent, because the port is only a guess.
 fn probe_default_api(to: &str) -> Option<String> {
     let (host, port) = to.rsplit_once(':')?;
     let address = format!(

@@ -1,7 +1,8 @@
 //! Recreates the managed queues of a backup in a running cluster.
 //!
-//! The plan is validated before anything is changed. Queues are then created without the limits that could reject their
-//! own messages, and get those limits once the messages are imported. A queue that already exists keeps its settings.
+//! The plan is validated before anything is changed. Queues are then created without the limits
+//! that could reject their own messages, and get those limits once the messages are imported. A
+//! queue that already exists keeps its settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,8 @@ pub(crate) struct RestorePlan {
     pub(crate) api: Client,
     /// The selected queues whose messages go through the import route.
     pub(crate) queues: BTreeSet<TubeName>,
-    /// The jobs of those queues that are too large for the import route, and are put as plain jobs instead.
+    /// The jobs of those queues that are too large for the import route, and are put as plain jobs
+    /// instead.
     oversized: BTreeSet<JobId>,
     /// The queues to create. Each comes after its dead-letter queue.
     new_queues: Vec<NewQueue>,
@@ -49,8 +51,8 @@ pub(crate) struct RestorePlan {
 struct NewQueue {
     name: TubeName,
     settings: ChangedSettings,
-    /// The settings that can reject messages, which are applied last. A queue may have held more than they allow, for
-    /// example as dead letters.
+    /// The settings that can reject messages, which are applied last. A queue may have held more
+    /// than they allow, for example as dead letters.
     limits: ChangedSettings,
     consumer: Option<NewConsumer>,
     pause: Option<u32>,
@@ -196,8 +198,8 @@ impl RestorePlan {
             self.warnings.push(format!("{name}: {} of more than {IMPORTED_MESSAGE_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
         }
         for source in &load.dead_letter_sources {
-            // A redrive to the source queue has the same requirements as a dead-letter queue: permission to send, and
-            // the same Raft group.
+            // A redrive to the source queue has the same requirements as a dead-letter queue:
+            // permission to send, and the same Raft group.
             let mut link = ProposedChange::default();
             link.settings.dead_letter_queue = Some(Some(source.to_string()));
             match preview(&self.api, name.as_str(), &link, false) {
@@ -211,8 +213,8 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// Checks that the messages fit into an existing queue, which keeps its settings. Settings that differ from the
-    /// backup cause warnings.
+    /// Checks that the messages fit into an existing queue, which keeps its settings. Settings that
+    /// differ from the backup cause warnings.
     fn check_existing(
         &mut self,
         name: &TubeName,
@@ -256,7 +258,8 @@ impl RestorePlan {
         Ok(())
     }
 
-    /// Returns the request that restores a queue's consumer, if it has one and the cluster accepts it.
+    /// Returns the request that restores a queue's consumer, if it has one and the cluster accepts
+    /// it.
     fn check_consumer(
         &mut self,
         name: &TubeName,
@@ -265,7 +268,8 @@ impl RestorePlan {
         let Some(saved) = QueueAnnotations::read(annotations).consumer else {
             return Ok(None);
         };
-        // The kind goes through the parser, because a backup from a newer release may have an unknown one.
+        // The kind goes through the parser, because a backup from a newer release may have an
+        // unknown one.
         let result = parse_change(&Map::new(), Some(&json!({ "kind": saved.kind }))).and_then(
             |mut change| {
                 if let Some(consumer) = &mut change.consumer
@@ -303,8 +307,8 @@ impl RestorePlan {
             copier.progress_file.begin_queue(&queue.name)?;
             self.write::<PutQueue>(queue, queue.settings.clone())?;
             copier.report.created.push(queue.name.to_string());
-            // A webhook queue starts paused, as after a full restore, so that a recovery drill does not call production
-            // receivers.
+            // A webhook queue starts paused, as after a full restore, so that a recovery drill does
+            // not call production receivers.
             let is_webhook = queue
                 .consumer
                 .as_ref()

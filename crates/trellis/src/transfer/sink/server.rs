@@ -9,7 +9,8 @@ use crate::transfer::{
     job::Job,
 };
 
-/// A job that is to be buried is first put with this delay of 136 years, so that no worker gets it in between.
+/// A job that is to be buried is first put with this delay of 136 years, so that no worker gets it
+/// in between.
 const BURY_DELAY: Seconds = Seconds(u32::MAX);
 
 /// The server into which an import puts jobs.
@@ -18,7 +19,8 @@ pub(crate) struct Target {
     used: Option<TubeName>,
     /// The server's size limit for a job's body.
     pub(crate) body_bytes_max: u64,
-    /// Whether the server has `reserve-job`, which is needed to bury a job without making it ready first.
+    /// Whether the server has `reserve-job`, which is needed to bury a job without making it ready
+    /// first.
     pub(crate) supports_bury: bool,
 }
 
@@ -84,7 +86,8 @@ impl Target {
         for index in 0..jobs.len() {
             let outcome = match replies.get(index) {
                 Some(Reply::Inserted(target_id)) => PutOutcome::Inserted(*target_id),
-                // beanstalkd buried the job for lack of memory. It is deleted below and counts as rejected.
+                // beanstalkd buried the job for lack of memory. It is deleted below and counts as
+                // rejected.
                 Some(Reply::InsertedBuried(target_id)) => {
                     to_delete.push(*target_id);
                     PutOutcome::NotInserted
@@ -107,8 +110,9 @@ impl Target {
         error.map_or(Ok(()), Err)
     }
 
-    /// Buries jobs that were put with [`BURY_DELAY`]. A job is reserved in between, and would become ready if the
-    /// connection were lost then. Each `reserve-job` is pipelined with its `bury` to keep that time short.
+    /// Buries jobs that were put with [`BURY_DELAY`]. A job is reserved in between, and would
+    /// become ready if the connection were lost then. Each `reserve-job` is pipelined with its
+    /// `bury` to keep that time short.
     pub(crate) fn bury(
         &mut self,
         jobs: impl Iterator<Item = (JobId, Priority)>,
@@ -151,7 +155,8 @@ impl Target {
         }
     }
 
-    /// Switches to a tube with a random name, by which another connection can recognize this server.
+    /// Switches to a tube with a random name, by which another connection can recognize this
+    /// server.
     pub(crate) fn use_marker_tube(&mut self) -> Result<TubeName, ServerError> {
         let name = format!("trellis-import-{:016x}", rand::random::<u64>());
         let name =
@@ -160,7 +165,8 @@ impl Target {
         Ok(name)
     }
 
-    /// Switches to `tube` and waits for the reply. If `use` failed, pipelined puts would go to the previous tube.
+    /// Switches to `tube` and waits for the reply. If `use` failed, pipelined puts would go to the
+    /// previous tube.
     pub(crate) fn use_tube(&mut self, tube: &TubeName) -> Result<(), ServerError> {
         if self.used.as_ref() != Some(tube) {
             match self.client.call(Request::Use(tube.clone()))? {

@@ -23,9 +23,9 @@ use crate::{
     utc,
 };
 
-/// Writes the jobs to a backup from which `trellis restore` can create a cluster. It preserves each job's state,
-/// priority, counters, age and remaining delay, and its ID if Trellis supports it. A job that was reserved becomes
-/// ready.
+/// Writes the jobs to a backup from which `trellis restore` can create a cluster. It preserves each
+/// job's state, priority, counters, age and remaining delay, and its ID if Trellis supports it. A
+/// job that was reserved becomes ready.
 pub(crate) fn write(
     source: &mut FileSource,
     path: &Path,

@@ -68,14 +68,14 @@ fn write_failure(dir: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Disk, reason)
 }
 
-/// Writes binlog files under temporary names and renames them at the end, so that a beanstalkd that starts too early
-/// does not read a partial file.
+/// Writes binlog files under temporary names and renames them at the end, so that a beanstalkd that
+/// starts too early does not read a partial file.
 struct BinlogWriter<'a> {
     dir: &'a Path,
     partial_files: Vec<PathBuf>,
     current: Option<(File, u64)>,
-    /// The directory's `lock` file, if it has one. It keeps beanstalkd from starting a binlog that the final rename
-    /// would replace.
+    /// The directory's `lock` file, if it has one. It keeps beanstalkd from starting a binlog that
+    /// the final rename would replace.
     _lock: Option<File>,
 }
 
@@ -174,7 +174,8 @@ impl Drop for BinlogWriter<'_> {
 mod tests {
     use super::*;
 
-    /// A process cannot conflict with its own `fcntl` lock, so this checks the descriptor, whose closing releases it.
+    /// A process cannot conflict with its own `fcntl` lock, so this checks the descriptor, whose
+    /// closing releases it.
     #[test]
     fn the_lock_is_held_until_the_binlog_is_complete() {
         let dir = tempfile::tempdir().expect("a directory");

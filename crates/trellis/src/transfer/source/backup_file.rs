@@ -19,8 +19,8 @@ use crate::{
     transfer::rows::{ClockPair, to_binlog_header},
 };
 
-/// Reads and verifies a whole backup, without keeping the bodies in memory. Damage is an error unless `salvage` is set,
-/// in which case damaged blocks are skipped and reported.
+/// Reads and verifies a whole backup, without keeping the bodies in memory. Damage is an error
+/// unless `salvage` is set, in which case damaged blocks are skipped and reported.
 pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<FileSource, Failure> {
     let name = path.display().to_string();
     let to_failure = |error: BackupError| backup_failure(&name, &error);
@@ -48,8 +48,8 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                 | BackupError::Aborted(_)),
             ) if salvage => {
                 damages.push(format!("{name} {error}"));
-                // The block after a damaged one may be intact. After two damaged blocks in a row, or a truncation, the
-                // next block cannot be located.
+                // The block after a damaged one may be intact. After two damaged blocks in a row,
+                // or a truncation, the next block cannot be located.
                 if !previous_was_intact || !matches!(error, BackupError::Damaged { .. }) {
                     break;
                 }
@@ -96,7 +96,8 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                     _ => 0,
                 };
                 let header = to_binlog_header(&job, clock);
-                // `import --out` writes plain jobs, which have no trailer, so it needs the checksum of the body alone.
+                // `import --out` writes plain jobs, which have no trailer, so it needs the checksum
+                // of the body alone.
                 let crc = match job.trailer_bytes {
                     0 => crc,
                     _ => crc32c::crc32c(&record.body[..header.body_bytes as usize]),
@@ -114,12 +115,14 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
             }
         }
     }
-    // If the backup is damaged, a missing tube may be in a lost block. The damage is reported instead.
+    // If the backup is damaged, a missing tube may be in a lost block. The damage is reported
+    // instead.
     if damages.is_empty() {
         check_tubes(path, tubes, |name| managed.has_tube(name))?;
     }
     jobs.iter_mut().for_each(|job| managed.fill_in_ttr(job));
-    // Buried jobs go last, in order of burial. The sort is stable, so the others keep their order in the file.
+    // Buried jobs go last, in order of burial. The sort is stable, so the others keep their order
+    // in the file.
     jobs.sort_by_key(|job| (job.header.state == State::Buried, job.order));
     Ok(FileSource {
         jobs,

@@ -118,8 +118,8 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName]) -> Result<FileSource, Failur
     if damages.is_empty() {
         check_tubes(path, tubes, |name| jobs.iter().any(|job| job.tube == *name))?;
     }
-    // Group the jobs by tube, because each change of tube costs a `use` command. Within a tube, buried jobs go last, in
-    // order of burial.
+    // Group the jobs by tube, because each change of tube costs a `use` command. Within a tube,
+    // buried jobs go last, in order of burial.
     jobs.sort_by(|left, right| {
         let sort_key = |job: &LoggedJob<BodyPosition>| match job.header.state {
             State::Buried => (1, job.order),
@@ -157,8 +157,8 @@ pub(crate) fn file_numbers(path: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Takes a shared lock on the `lock` file, which fails while beanstalkd runs in the directory. Returns `None` if the
-/// file cannot be opened, because a copied directory may lack it.
+/// Takes a shared lock on the `lock` file, which fails while beanstalkd runs in the directory.
+/// Returns `None` if the file cannot be opened, because a copied directory may lack it.
 pub(crate) fn lock(path: &Path) -> Result<Option<File>, Failure> {
     let Ok(file) = File::open(path.join("lock")) else {
         return Ok(None);

@@ -1,4 +1,5 @@
-//! The jobs of a backup or a binlog directory. Their metadata is in memory, and their bodies are read on demand.
+//! The jobs of a backup or a binlog directory. Their metadata is in memory, and their bodies are
+//! read on demand.
 
 use std::path::Path;
 
@@ -14,7 +15,8 @@ use crate::exit::{Exit, Failure};
 
 /// The jobs that were read from files. The files are not modified.
 pub(crate) struct FileSource {
-    /// Ordered for efficient transfer. The buried jobs of a tube follow its other jobs, in order of burial.
+    /// Ordered for efficient transfer. The buried jobs of a tube follow its other jobs, in order of
+    /// burial.
     pub(crate) jobs: Vec<LoggedJob<BodyPosition>>,
     /// A description of each part that could not be read.
     pub(crate) damages: Vec<String>,
@@ -31,8 +33,8 @@ impl FileSource {
     }
 }
 
-/// Fails if none of the tubes named with `--tube` exists in the source. If only some are missing, it prints a warning,
-/// because they may simply have been empty.
+/// Fails if none of the tubes named with `--tube` exists in the source. If only some are missing,
+/// it prints a warning, because they may simply have been empty.
 pub(crate) fn check_tubes(
     source: &Path,
     wanted: &[TubeName],

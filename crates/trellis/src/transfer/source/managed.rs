@@ -1,4 +1,5 @@
-//! The data in a backup that plain jobs lack: queue settings, and the keys, labels and failure history of messages.
+//! The data in a backup that plain jobs lack: queue settings, and the keys, labels and failure
+//! history of messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +75,8 @@ impl ManagedMetadata {
         }
     }
 
-    /// Gives a message without a TTR the processing timeout of its queue, because a plain job needs a TTR.
+    /// Gives a message without a TTR the processing timeout of its queue, because a plain job needs
+    /// a TTR.
     pub(crate) fn fill_in_ttr(&self, job: &mut LoggedJob<BodyPosition>) {
         if self.without_ttr.contains(&job.header.job) {
             let timeout = self.queue(&job.tube).map_or_else(
@@ -151,7 +153,8 @@ impl ManagedMetadata {
             buried: job.buried,
             ..ImportedMessage::default()
         };
-        // The values are compared because, below feature level 3, every message stored a copy of its queue's timeout.
+        // The values are compared because, below feature level 3, every message stored a copy of
+        // its queue's timeout.
         if self
             .queue(&job.tube)
             .is_some_and(|queue| queue.policy.processing_timeout != job.ttr)
@@ -181,8 +184,8 @@ impl ManagedMetadata {
         message
     }
 
-    /// Describes, per tube, what the import loses. `queues` are those that become plain tubes, and `uses_api` selects
-    /// the jobs that go through the import route.
+    /// Describes, per tube, what the import loses. `queues` are those that become plain tubes, and
+    /// `uses_api` selects the jobs that go through the import route.
     pub(crate) fn losses<'a>(
         &self,
         queues: impl Iterator<Item = &'a TubeName>,

@@ -17,11 +17,12 @@ use crate::transfer::{
     job::Job,
 };
 
-/// The number of extra connections for stats and peeks. A node executes the reads of one connection one at a time, and
-/// each needs a round trip to a majority.
+/// The number of extra connections for stats and peeks. A node executes the reads of one connection
+/// one at a time, and each needs a round trip to a majority.
 const READ_CONNECTIONS: usize = 16;
 
-/// The most tubes whose stats are requested in one round, and the upper bound of `Source::scan_window`.
+/// The most tubes whose stats are requested in one round, and the upper bound of
+/// `Source::scan_window`.
 const STATS_BATCH_MAX: u64 = 1_024;
 
 /// The server from which an import takes jobs.
@@ -29,11 +30,11 @@ pub(crate) struct Source {
     pub(crate) client: BeanstalkClient,
     readers: Vec<BeanstalkClient>,
     watched: TubeName,
-    /// How many bodies to request at once, so that they fit the byte limit even if each has the server's maximum size.
-    /// It is at least one.
+    /// How many bodies to request at once, so that they fit the byte limit even if each has the
+    /// server's maximum size. It is at least one.
     bodies_per_round: usize,
-    /// How many IDs after a peeked job are scanned for jobs in the same tube and state. It adapts to how many the last
-    /// scan found.
+    /// How many IDs after a peeked job are scanned for jobs in the same tube and state. It adapts
+    /// to how many the last scan found.
     scan_window: u64,
 }
 
@@ -99,8 +100,8 @@ impl Source {
         })
     }
 
-    /// Spreads requests over the read connections, and returns the replies in order. The requests must not depend on a
-    /// connection's state.
+    /// Spreads requests over the read connections, and returns the replies in order. The requests
+    /// must not depend on a connection's state.
     fn read_parallel(&mut self, requests: &[Request]) -> Result<Vec<Reply>, ServerError> {
         let per_connection = requests.len().div_ceil(READ_CONNECTIONS).max(1);
         for (reader, chunk) in self.readers.iter_mut().zip(requests.chunks(per_connection)) {
@@ -184,8 +185,9 @@ impl Source {
             .collect())
     }
 
-    /// Reads a batch of jobs in `state` without reserving them. This is for delayed and buried jobs, and for the ready
-    /// jobs of a paused tube. A reserved job would become ready if the import died.
+    /// Reads a batch of jobs in `state` without reserving them. This is for delayed and buried
+    /// jobs, and for the ready jobs of a paused tube. A reserved job would become ready if the
+    /// import died.
     pub(crate) fn peek_jobs(
         &mut self,
         tube: &TubeName,
@@ -202,7 +204,8 @@ impl Source {
             Some(Reply::NotFound) | None => return Ok(Vec::new()),
             Some(other) => return Err(self.client.unexpected("peek", other)),
         };
-        // A peek returns only one job. Similar jobs were often put together, so scan the IDs that follow it.
+        // A peek returns only one job. Similar jobs were often put together, so scan the IDs that
+        // follow it.
         let last = first.0.saturating_add(self.scan_window);
         let ids: Vec<_> = (first.0..=last).map(JobId).collect();
         let all_stats = self.job_stats(ids.iter().copied())?;
@@ -243,8 +246,8 @@ impl Source {
 }
 
 impl JobStats {
-    /// Returns the remaining delay plus one second. `stats-job` rounds down, and the copy should be late rather than
-    /// early.
+    /// Returns the remaining delay plus one second. `stats-job` rounds down, and the copy should be
+    /// late rather than early.
     fn remaining_delay(&self) -> Seconds {
         match self.state {
             State::Delayed => Seconds(self.time_left.saturating_add(1)),

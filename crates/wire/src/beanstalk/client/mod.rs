@@ -1,5 +1,5 @@
-//! The client side of the beanstalkd protocol. It is used by `trellis proxy`, `trellis import`, forwarding between
-//! groups, benchmarks and tests.
+//! The client side of the beanstalkd protocol. It is used by `trellis proxy`, `trellis import`,
+//! forwarding between groups, benchmarks and tests.
 
 mod encode;
 mod reply_decoder;

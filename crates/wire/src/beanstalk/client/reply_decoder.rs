@@ -7,12 +7,12 @@ use trellis_types::{JobId, TubeName};
 
 use crate::beanstalk::{Reply, lexer::Lexer, proxy::Notice};
 
-/// The maximum length of a reply line, including its CRLF. The longest known line is `USING` with a 200-byte name; the
-/// rest is a safety margin.
+/// The maximum length of a reply line, including its CRLF. The longest known line is `USING` with a
+/// 200-byte name; the rest is a safety margin.
 const REPLY_LINE_BYTES_MAX: usize = 512;
 
-/// Decodes the bytes from a server into replies. After a [`ReplyError`] the position in the stream is unreliable, so
-/// the caller should close the connection.
+/// Decodes the bytes from a server into replies. After a [`ReplyError`] the position in the stream
+/// is unreliable, so the caller should close the connection.
 #[derive(Debug, Default)]
 pub struct ReplyDecoder {
     buffer: BytesMut,
@@ -23,8 +23,8 @@ pub struct ReplyDecoder {
 /// The server sent bytes that are not a valid reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplyError {
-    /// The offending bytes: the invalid line, the start of an overlong line, or the two bytes in place of the CRLF
-    /// after a body.
+    /// The offending bytes: the invalid line, the start of an overlong line, or the two bytes in
+    /// place of the CRLF after a body.
     pub found: Bytes,
 }
 
@@ -75,7 +75,8 @@ impl ReplyDecoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The input buffer, so that a socket can be read directly into it. The caller must only append.
+    /// The input buffer, so that a socket can be read directly into it. The caller must only
+    /// append.
     pub fn buffer_mut(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }

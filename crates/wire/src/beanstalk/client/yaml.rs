@@ -1,7 +1,7 @@
 //! Parses the YAML documents in a server's `OK` replies.
 
-/// Returns the keys and values in the reply to `stats`, `stats-tube` or `stats-job`. Double quotes around a value are
-/// removed: beanstalkd 1.13 writes them, and 1.12 does not.
+/// Returns the keys and values in the reply to `stats`, `stats-tube` or `stats-job`. Double quotes
+/// around a value are removed: beanstalkd 1.13 writes them, and 1.12 does not.
 pub fn parse_stats(yaml: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     lines(yaml).filter_map(|line| {
         let (key, value) = line.split_once(": ")?;

@@ -127,7 +127,8 @@ fn edge_40_job_too_big_is_reported_after_the_body_is_skipped() {
     assert_eq!(drain(&mut decoder), [too_big, list_tube_used()]);
 }
 
-/// The test does not send the 4 GiB body. It checks only that the command line reserves no memory for it.
+/// The test does not send the 4 GiB body. It checks only that the command line reserves no memory
+/// for it.
 #[test]
 fn edge_40_a_huge_announced_length_allocates_nothing() {
     let mut decoder = Decoder::new(u32::MAX);

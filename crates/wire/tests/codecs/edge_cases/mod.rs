@@ -1,5 +1,5 @@
-//! Tests the edge cases of docs/internals/beanstalkd-protocol.md that depend only on parsing. Test names include the number of the edge
-//! case.
+//! Tests the edge cases of docs/internals/beanstalkd-protocol.md that depend only on parsing. Test
+//! names include the number of the edge case.
 //!
 //! The protocol scripts cover the cases that involve jobs, tubes or time.
 

@@ -1,4 +1,5 @@
-//! An Adf.QueueServer client that was written from the protocol's specification and shares no code with `wire::adf`.
+//! An Adf.QueueServer client that was written from the protocol's specification and shares no code
+//! with `wire::adf`.
 //!
 //! This crate's tests, its fuzz target and the API tests against real nodes use it.
 

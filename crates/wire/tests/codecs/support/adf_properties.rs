@@ -1,11 +1,12 @@
-//! The properties that the Adf codec must have for any frame. The tests and the fuzz target share them.
+//! The properties that the Adf codec must have for any frame. The tests and the fuzz target share
+//! them.
 
 use trellis_wire::adf::{Encoding, RequestError, Success};
 
 use super::adf_client::FrameFormat;
 
-/// Decodes `frame` in both encodings. Asserts that a valid request round-trips, and that the test client can parse
-/// every response.
+/// Decodes `frame` in both encodings. Asserts that a valid request round-trips, and that the test
+/// client can parse every response.
 pub(crate) fn check(frame: &[u8]) {
     for (encoding, format) in [
         (Encoding::Json, FrameFormat::Json),

@@ -1,14 +1,16 @@
-//! Drivers that feed chunked input to the beanstalkd decoders. The tests and the fuzz targets share them.
+//! Drivers that feed chunked input to the beanstalkd decoders. The tests and the fuzz targets share
+//! them.
 
 use trellis_wire::beanstalk::{
     DecodeStep, Decoder,
     client::{ReplyDecoder, ReplyError},
 };
 
-/// Decodes `bytes` as requests and returns all steps. The input is fed in chunks that cycle through `chunk_sizes`, or
-/// whole if that list has no nonzero size.
+/// Decodes `bytes` as requests and returns all steps. The input is fed in chunks that cycle through
+/// `chunk_sizes`, or whole if that list has no nonzero size.
 ///
-/// Asserts that each step consumes input, and that the decoder buffers at most one line or body between chunks.
+/// Asserts that each step consumes input, and that the decoder buffers at most one line or body
+/// between chunks.
 #[allow(
     dead_code,
     reason = "each fuzz target uses only one of the two functions"
@@ -36,7 +38,8 @@ pub(crate) fn decode_requests(
             if step == DecodeStep::NeedMore {
                 break;
             }
-            // One byte is enough: an overlong line that began in an earlier chunk may end with only its LF.
+            // One byte is enough: an overlong line that began in an earlier chunk may end with only
+            // its LF.
             assert!(consumed > 0, "{step:?} consumed no input");
             steps.push(step);
         }
@@ -60,7 +63,8 @@ pub(crate) fn decode_requests(
     steps
 }
 
-/// Decodes `bytes` as replies, up to and including the first error. The input is chunked as in [`decode_requests`].
+/// Decodes `bytes` as replies, up to and including the first error. The input is chunked as in
+/// [`decode_requests`].
 #[allow(
     dead_code,
     reason = "each fuzz target uses only one of the two functions"

@@ -8,7 +8,8 @@
 //! | `reserve` | Wait for a delivery to the consumer |
 //! | `delete` | Acknowledge the delivery |
 //!
-//! AMQP does not confirm acknowledgements, so a delete gets its reply without waiting for the broker.
+//! AMQP does not confirm acknowledgements, so a delete gets its reply without waiting for the
+//! broker.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,7 +28,8 @@ pub(super) struct Amqp {
     tube: Option<TubeName>,
     input: BytesMut,
     replies: ReorderBuffer<RequestKind>,
-    /// The broker has confirmed all messages that this connection published, up to this delivery tag.
+    /// The broker has confirmed all messages that this connection published, up to this delivery
+    /// tag.
     confirmed_up_to: u64,
     /// The delivery tags above `confirmed_up_to` that were confirmed individually.
     confirmed_out_of_order: BTreeSet<u64>,
@@ -195,8 +197,8 @@ impl Amqp {
         Ok(())
     }
 
-    /// Handles a publisher confirm, which covers one tag or, with `multiple`, all tags up to it. Confirms may arrive in
-    /// any order, but puts get their replies in publishing order.
+    /// Handles a publisher confirm, which covers one tag or, with `multiple`, all tags up to it.
+    /// Confirms may arrive in any order, but puts get their replies in publishing order.
     fn on_confirm(&mut self, tag: u64, multiple: bool) {
         if multiple {
             while self.confirmed_up_to < tag {
@@ -211,7 +213,8 @@ impl Amqp {
         {
             self.confirm_next();
         }
-        // Drop the tags that were confirmed individually and are now also covered by a cumulative confirm.
+        // Drop the tags that were confirmed individually and are now also covered by a cumulative
+        // confirm.
         while self
             .confirmed_out_of_order
             .first()
@@ -231,8 +234,8 @@ impl Amqp {
     fn on_message(&mut self, tag: u64, body: Bytes, out: &mut BytesMut) {
         let job = JobId(tag);
         if self.replies.is_empty() {
-            // This client has no request pending, so it will not reserve the prefetched message. Requeue it for the
-            // clients that are still waiting.
+            // This client has no request pending, so it will not reserve the prefetched message.
+            // Requeue it for the clients that are still waiting.
             write_method(CHANNEL, BASIC_REJECT, out, |out| {
                 out.put_u64(tag);
                 out.put_u8(1); // Set the `requeue` flag.

@@ -6,9 +6,11 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::Codec;
 
-/// Pipelines a put or delete for each message of a batch, and returns one reply when all have completed.
+/// Pipelines a put or delete for each message of a batch, and returns one reply when all have
+/// completed.
 ///
-/// The inner codec must turn one reserve into a whole batch of replies. Only one request may be in flight.
+/// The inner codec must turn one reserve into a whole batch of replies. Only one request may be in
+/// flight.
 #[derive(Debug)]
 pub(super) struct Batched<D> {
     inner: D,

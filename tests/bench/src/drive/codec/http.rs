@@ -1,5 +1,5 @@
-//! The codec for Trellis's HTTP API. A put sends a batch of messages, a reserve pulls as many, and a delete
-//! acknowledges them.
+//! The codec for Trellis's HTTP API. A put sends a batch of messages, a reserve pulls as many, and
+//! a delete acknowledges them.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 use super::{Codec, CodecOptions};
 
-/// The long-polling time of a pull or an SQS receive. If no message arrives in this time, the request is repeated.
+/// The long-polling time of a pull or an SQS receive. If no message arrives in this time, the
+/// request is repeated.
 pub(super) const WAIT_SECONDS: u32 = 20;
 const HEADERS_MAX: usize = 16;
 
@@ -89,7 +90,8 @@ impl Http {
     }
 }
 
-/// Removes the next complete response from `input` and returns its body. A status other than 2xx is an error.
+/// Removes the next complete response from `input` and returns its body. A status other than 2xx is
+/// an error.
 pub(super) fn take_response(input: &mut BytesMut) -> anyhow::Result<Option<BytesMut>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
@@ -122,8 +124,8 @@ pub(super) fn to_letters(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Returns the JSON body of a request that sends `count` messages. Each message is a JSON string that, with its quotes,
-/// is as long as `body`.
+/// Returns the JSON body of a request that sends `count` messages. Each message is a JSON string
+/// that, with its quotes, is as long as `body`.
 pub(crate) fn send_body(body: &[u8], count: usize) -> String {
     let text = to_letters(body.get(2..).unwrap_or_default());
     let message = format!(r#"{{"body":"{text}"}}"#);
@@ -170,7 +172,8 @@ impl Codec for Http {
             Pending::NoOp => Response::default(),
             _ => match take_response(&mut self.input)? {
                 None => return Ok(None),
-                // This response describes the queue and has a different schema, so it is not parsed.
+                // This response describes the queue and has a different schema, so it is not
+                // parsed.
                 Some(_) if matches!(pending, Pending::Create) => Response::default(),
                 Some(body) => serde_json::from_slice(&body)?,
             },

@@ -1,7 +1,9 @@
-//! Codecs, which let one driver load servers with different protocols and time them in the same way.
+//! Codecs, which let one driver load servers with different protocols and time them in the same
+//! way.
 //!
-//! The driver deals only in beanstalkd requests and replies. A [`Codec`] translates each request into its server's
-//! protocol, and the server's responses back into beanstalkd replies. Codecs do no I/O.
+//! The driver deals only in beanstalkd requests and replies. A [`Codec`] translates each request
+//! into its server's protocol, and the server's responses back into beanstalkd replies. Codecs do
+//! no I/O.
 
 mod amqp;
 mod batched;
@@ -36,11 +38,14 @@ pub(crate) enum Protocol {
     Http,
     /// The JSON protocol of Amazon SQS, without signatures: put is a send, and reserve a receive.
     Sqs,
-    /// Redis: put is LPUSH, reserve is BRPOPLPUSH to the connection's own list, and delete is LREM from that list.
+    /// Redis: put is LPUSH, reserve is BRPOPLPUSH to the connection's own list, and delete is LREM
+    /// from that list.
     Redis,
-    /// NATS JetStream: a work-queue stream with three replicas, a pull consumer, and confirmed acknowledgements.
+    /// NATS JetStream: a work-queue stream with three replicas, a pull consumer, and confirmed
+    /// acknowledgements.
     Nats,
-    /// AMQP 0-9-1: a quorum queue, publisher confirms, and acknowledgements, which the protocol does not confirm.
+    /// AMQP 0-9-1: a quorum queue, publisher confirms, and acknowledgements, which the protocol
+    /// does not confirm.
     Amqp,
     /// etcd's gRPC API: put writes a new key, and delete removes it. There is no reserve.
     Etcd,
@@ -56,8 +61,8 @@ pub(super) trait Codec: Debug + Send {
 
     /// Returns the next reply, in request order, or `None` if it has not arrived completely.
     ///
-    /// The codec may append further output to `out`, such as the next step of a handshake. An error ends the
-    /// connection.
+    /// The codec may append further output to `out`, such as the next step of a handshake. An error
+    /// ends the connection.
     fn decode(&mut self, out: &mut BytesMut) -> anyhow::Result<Option<Reply>>;
 }
 
@@ -66,8 +71,8 @@ pub(super) trait Codec: Debug + Send {
 pub(super) struct CodecOptions {
     /// Unique among the connections of a run.
     pub(super) connection_id: usize,
-    /// Whether this connection must create the server-side objects for its tube. Only NATS uses this, for the stream
-    /// and its consumer.
+    /// Whether this connection must create the server-side objects for its tube. Only NATS uses
+    /// this, for the stream and its consumer.
     pub(super) creates_tube: bool,
     /// The most operations that the connection has in flight.
     pub(super) depth: usize,

@@ -1,8 +1,8 @@
 //! The codec for NATS JetStream, over the NATS text protocol.
 //!
-//! A tube is a work-queue stream with three replicas and one durable pull consumer. A put publishes a message and waits
-//! for JetStream's acknowledgement. A reserve pulls one message, or one batch. A delete acknowledges a message and
-//! waits for the server to confirm that.
+//! A tube is a work-queue stream with three replicas and one durable pull consumer. A put publishes
+//! a message and waits for JetStream's acknowledgement. A reserve pulls one message, or one batch.
+//! A delete acknowledges a message and waits for the server to confirm that.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,8 @@ pub(super) struct Nats {
     connect_sent: bool,
     input: BytesMut,
     replies: ReorderBuffer<ReplyKey>,
-    /// The number of the latest create, put or acknowledgement. The reply subject of such a request ends in its number.
+    /// The number of the latest create, put or acknowledgement. The reply subject of such a request
+    /// ends in its number.
     last_request: u64,
     last_job: u64,
     /// The subject on which each reserved job must be acknowledged.
@@ -34,8 +35,8 @@ enum ReplyKey {
     Ping,
     /// A request whose reply arrives on an inbox subject with this number.
     Numbered(u64, RequestKind),
-    /// A pulled message arrives with the subject on which it was published, so pulls cannot be told apart and complete
-    /// in order.
+    /// A pulled message arrives with the subject on which it was published, so pulls cannot be told
+    /// apart and complete in order.
     Pull,
 }
 
@@ -47,7 +48,8 @@ enum RequestKind {
     Ack,
 }
 
-/// The expiry of a pull, and the consumer's `ack_wait`. It is much longer than the driver's default timeout.
+/// The expiry of a pull, and the consumer's `ack_wait`. It is much longer than the driver's default
+/// timeout.
 const PULL_EXPIRES_NS: u64 = 600_000_000_000;
 
 impl Nats {
@@ -89,10 +91,11 @@ impl Nats {
         format!("_INBOX.bench{}.", self.options.connection_id)
     }
 
-    /// Parses the next protocol operation without consuming it, or returns `None` if it is incomplete.
+    /// Parses the next protocol operation without consuming it, or returns `None` if it is
+    /// incomplete.
     ///
-    /// Returns the length of its first line without CRLF, the length of its payload with CRLF, and the fields of the
-    /// line.
+    /// Returns the length of its first line without CRLF, the length of its payload with CRLF, and
+    /// the fields of the line.
     fn peek_operation(&self) -> anyhow::Result<Option<(usize, usize, Vec<String>)>> {
         let Some(line_length) = self.input.windows(2).position(|pair| pair == b"\r\n") else {
             return Ok(None);

@@ -1,8 +1,8 @@
 //! The codec for Redis, which speaks RESP.
 //!
-//! It follows the *reliable queue* pattern of the Redis documentation. A put is an `LPUSH` to the tube's list. A
-//! reserve is a `BRPOPLPUSH` from there to the connection's own processing list, and a delete is an `LREM` from that
-//! list.
+//! It follows the *reliable queue* pattern of the Redis documentation. A put is an `LPUSH` to the
+//! tube's list. A reserve is a `BRPOPLPUSH` from there to the connection's own processing list, and
+//! a delete is an `LREM` from that list.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +20,8 @@ pub(super) struct Redis {
     tube: Option<TubeName>,
     input: BytesMut,
     pending: VecDeque<RequestKind>,
-    /// The latest job ID given to a reserved element. List elements have no IDs, so the codec assigns them.
+    /// The latest job ID given to a reserved element. List elements have no IDs, so the codec
+    /// assigns them.
     last_job: u64,
     /// The bodies of the reserved jobs, because `LREM` identifies an element by its value.
     reserved: BTreeMap<JobId, Bytes>,
@@ -28,7 +29,8 @@ pub(super) struct Redis {
 
 #[derive(Debug)]
 enum RequestKind {
-    /// A `PING` that stands in for a request without an equivalent in Redis, with the reply to return for it.
+    /// A `PING` that stands in for a request without an equivalent in Redis, with the reply to
+    /// return for it.
     Ping(Reply),
     Put,
     Reserve,
@@ -56,7 +58,8 @@ impl Redis {
         }
     }
 
-    /// Consumes the next value, or returns `None` if it is incomplete. A RESP error is returned as an error.
+    /// Consumes the next value, or returns `None` if it is incomplete. A RESP error is returned as
+    /// an error.
     fn take_value(&mut self) -> anyhow::Result<Option<Value>> {
         let Some(line_length) = self.input.windows(2).position(|pair| pair == b"\r\n") else {
             return Ok(None);

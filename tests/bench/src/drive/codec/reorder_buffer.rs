@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use trellis_wire::beanstalk::Reply;
 
-/// The pending requests in the order in which they were sent, each with a key and, once it has arrived, its reply.
+/// The pending requests in the order in which they were sent, each with a key and, once it has
+/// arrived, its reply.
 #[derive(Debug)]
 pub(super) struct ReorderBuffer<K> {
     requests: VecDeque<(K, Option<Reply>)>,
@@ -27,8 +28,8 @@ impl<K: Copy> ReorderBuffer<K> {
         self.requests.push_back((key, Some(reply)));
     }
 
-    /// Assigns `reply` to the oldest request that has no reply and whose key matches. Returns false if there is no such
-    /// request.
+    /// Assigns `reply` to the oldest request that has no reply and whose key matches. Returns false
+    /// if there is no such request.
     pub(super) fn complete(&mut self, matches_key: impl Fn(K) -> bool, reply: Reply) -> bool {
         let slot = self
             .requests

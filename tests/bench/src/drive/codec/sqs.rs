@@ -1,5 +1,6 @@
-//! The codec for the JSON protocol of Amazon SQS, without signatures. A put sends a batch of messages, a reserve
-//! receives as many, and a delete deletes them. A batch of one uses the actions for single messages.
+//! The codec for the JSON protocol of Amazon SQS, without signatures. A put sends a batch of
+//! messages, a reserve receives as many, and a delete deletes them. A batch of one uses the actions
+//! for single messages.
 
 use anyhow::{Context, bail};
 use bytes::{Bytes, BytesMut};
@@ -69,7 +70,8 @@ impl Sqs {
         if self.batch == 1 { single } else { batch }
     }
 
-    /// Returns the JSON body of a send or a delete. Each message gets one of the JSON-encoded `values` in its `field`.
+    /// Returns the JSON body of a send or a delete. Each message gets one of the JSON-encoded
+    /// `values` in its `field`.
     fn request_body(&self, field: &str, values: &[String]) -> String {
         let url = &self.queue_url;
         if let [value] = values {
@@ -227,7 +229,8 @@ mod tests {
         String::from_utf8_lossy(&out).into_owned()
     }
 
-    /// Feeds a response to the codec. Returns the decoded reply, and any follow-up request that the codec wrote.
+    /// Feeds a response to the codec. Returns the decoded reply, and any follow-up request that the
+    /// codec wrote.
     fn respond(sqs: &mut Sqs, status: u16, body: &str) -> (anyhow::Result<Option<Reply>>, String) {
         let (length, mut out) = (body.len(), BytesMut::new());
         sqs.feed(

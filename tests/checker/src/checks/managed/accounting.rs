@@ -1,5 +1,5 @@
-//! Checks M1, M3, M7 and M9: every message is accounted for, delivered unaltered and eventually processed, and
-//! operations have valid results. It also checks the limits on moves (M4).
+//! Checks M1, M3, M7 and M9: every message is accounted for, delivered unaltered and eventually
+//! processed, and operations have valid results. It also checks the limits on moves (M4).
 
 use super::{
     failures, timing,
@@ -11,7 +11,8 @@ use crate::{
     workload::scenario::{Action, Consumer, Exhausted, Operation},
 };
 
-/// Checks that one send creates only one message, and that a message is not delivered again after it is done.
+/// Checks that one send creates only one message, and that a message is not delivered again after
+/// it is done.
 pub(super) fn check_identity(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (message, observed) in trace.deliveries() {
         if observed.delivery.id != message.deliveries[0].delivery.id {
@@ -37,8 +38,8 @@ pub(super) fn check_identity(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// Checks the events that can be judged one at a time: delivered bodies, limited moves, queue deletions and unexpected
-/// responses.
+/// Checks the events that can be judged one at a time: delivered bodies, limited moves, queue
+/// deletions and unexpected responses.
 pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     let scenario = trace.scenario;
     // A put with an unknown outcome may arrive after the deletion.
@@ -50,7 +51,8 @@ pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> 
     for (time, event) in trace.events {
         let (invariant, description) = match event {
             Event::Delivered(delivery) => {
-                // These consumers receive the body as embedded JSON, which drops surrounding whitespace.
+                // These consumers receive the body as embedded JSON, which drops surrounding
+                // whitespace.
                 let is_embedded_json =
                     matches!(delivery.consumer, Consumer::Lease | Consumer::Batch);
                 let sent = scenario
@@ -82,8 +84,8 @@ pub(super) fn check_responses(trace: &ScenarioTrace<'_>) -> Result<(), Finding> 
     Ok(())
 }
 
-/// Checks that the queue's counters add up, and that each acknowledged message was processed, still exists, or is gone
-/// for a counted reason.
+/// Checks that the queue's counters add up, and that each acknowledged message was processed, still
+/// exists, or is gone for a counted reason.
 pub(super) fn check_audit(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (time, totals) in trace.counters() {
         if totals.sent + totals.moved_in

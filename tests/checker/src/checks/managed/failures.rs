@@ -1,7 +1,8 @@
 //! Checks M2 and M8: the cluster counts the failures that consumers caused, and no others.
 //!
-//! The workload's consumers never give up on a pending request, and settle well within their timeout. Any failure that
-//! they did not choose is therefore the cluster's fault. That includes deliveries that no consumer saw.
+//! The workload's consumers never give up on a pending request, and settle well within their
+//! timeout. Any failure that they did not choose is therefore the cluster's fault. That includes
+//! deliveries that no consumer saw.
 
 use super::trace::{DeliveryTrace, MessageTrace, ScenarioTrace};
 use crate::{
@@ -10,14 +11,15 @@ use crate::{
     workload::scenario::{Action, LONG_TIMEOUT_S, Operation, TIMEOUT_S},
 };
 
-/// The numbers of the faults that cut the clients' network. A healthy cluster cannot distinguish them from failures of
-/// a worker.
+/// The numbers of the faults that cut the clients' network. A healthy cluster cannot distinguish
+/// them from failures of a worker.
 const CLIENT_FAULTS: [u32; 2] = [16, 19];
 /// A delivery that a client fault delayed can still begin this long after the fault has ended.
 const CLIENT_RECOVERY_TIME: Nanos = 5 * SECOND;
 /// The maximum time from a delivery until the cluster has counted its timeout.
 const TIMEOUT_DETECTION_MAX: Nanos = (LONG_TIMEOUT_S as u64 + 4) * SECOND;
-/// The maximum time by which a webhook receiver and a node may disagree about the order of responses.
+/// The maximum time by which a webhook receiver and a node may disagree about the order of
+/// responses.
 const REORDERING_MAX: Nanos = SECOND;
 
 /// Whether the cluster may have counted this delivery as a failure by the time `as_of`.
@@ -31,8 +33,8 @@ fn may_count_as_failure(
         Some((_, Action::Fail | Action::Crash)) => true,
         Some((_, Action::Abandon)) => !granting_node_died(trace, observed),
         Some((_, Action::Unavailable)) if trace.scenario.no_grace => true,
-        // During an outage, an error may count only if the receiver also gave another kind of response at about that
-        // time.
+        // During an outage, an error may count only if the receiver also gave another kind of
+        // response at about that time.
         Some((time, Action::Unavailable)) => {
             let earlier = message
                 .deliveries
@@ -50,7 +52,8 @@ fn may_count_as_failure(
     }
 }
 
-/// Whether the node that granted the delivery was killed while the delivery was certainly still running.
+/// Whether the node that granted the delivery was killed while the delivery was certainly still
+/// running.
 fn granting_node_died(trace: &ScenarioTrace<'_>, observed: &DeliveryTrace<'_>) -> bool {
     let timeout = observed.delivery.timeout_s.unwrap_or(TIMEOUT_S);
     let running = observed.received_at
@@ -83,7 +86,8 @@ fn must_count_as_failure(
     // A late response of a replaced consumer is ignored.
     let replaced = matches!(trace.scenario.operation, Some(Operation::Replace(_)));
     match observed.action {
-        // The circuit breaker may spare the messages of a busy queue, and those that follow an outage.
+        // The circuit breaker may spare the messages of a busy queue, and those that follow an
+        // outage.
         Some((_, Action::Fail)) if observed.delivery.consumer.is_webhook() => {
             trace.scenario.messages.len() == 1 && trace.scenario.outage.is_none() && healthy()
         }
@@ -94,8 +98,8 @@ fn must_count_as_failure(
     }
 }
 
-/// Returns the maximum number of failures that `deliveries` can have cost the message by `as_of`. After a client fault
-/// there is no limit.
+/// Returns the maximum number of failures that `deliveries` can have cost the message by `as_of`.
+/// After a client fault there is no limit.
 fn failures_max(
     trace: &ScenarioTrace<'_>,
     message: &MessageTrace<'_>,
@@ -116,7 +120,8 @@ fn failures_max(
         .count() as u64
 }
 
-/// Whether `deliveries` can have made the message dead by `as_of`, by a rejection or by using up its retries.
+/// Whether `deliveries` can have made the message dead by `as_of`, by a rejection or by using up
+/// its retries.
 pub(super) fn may_be_dead(
     trace: &ScenarioTrace<'_>,
     message: &MessageTrace<'_>,
@@ -129,8 +134,8 @@ pub(super) fn may_be_dead(
         || failures_max(trace, message, deliveries, as_of) > trace.scenario.max_retries.into()
 }
 
-/// Checks that the cluster counts no more failures than consumers caused. A violation is reported as M2, or as M5 if
-/// the scenario has an outage.
+/// Checks that the cluster counts no more failures than consumers caused. A violation is reported
+/// as M2, or as M5 if the scenario has an outage.
 pub(super) fn check_upper_bound(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,
@@ -176,7 +181,8 @@ pub(super) fn check_upper_bound(
     Ok(())
 }
 
-/// Checks M8: the failures that must count appear in the queue's counters and use up the message's retries.
+/// Checks M8: the failures that must count appear in the queue's counters and use up the message's
+/// retries.
 pub(super) fn check_lower_bound(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,

@@ -1,5 +1,5 @@
-//! Checks M10: message history agrees with what clients saw, and has gaps only after its own limit, a full disk or a
-//! restore.
+//! Checks M10: message history agrees with what clients saw, and has gaps only after its own limit,
+//! a full disk or a restore.
 
 use super::trace::ScenarioTrace;
 use crate::{Coverage, Finding, Invariant, history::managed::Event};

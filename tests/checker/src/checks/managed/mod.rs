@@ -1,5 +1,6 @@
-//! Checks the invariants of managed queues, M1 to M10, separately for each scenario. Most checks apply only to
-//! scenarios that began at feature level 3 or later, and those in `retention` need level 4.
+//! Checks the invariants of managed queues, M1 to M10, separately for each scenario. Most checks
+//! apply only to scenarios that began at feature level 3 or later, and those in `retention` need
+//! level 4.
 
 mod accounting;
 mod failures;

@@ -1,5 +1,5 @@
-//! Checks M4: a message with an ordered key is delivered only after the earlier messages with that key have left the
-//! queue.
+//! Checks M4: a message with an ordered key is delivered only after the earlier messages with that
+//! key have left the queue.
 
 use super::{
     failures, timing,

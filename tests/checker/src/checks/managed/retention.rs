@@ -1,5 +1,5 @@
-//! Checks the upper bound of M6: no message is delivered after its retention period, and an expired message is
-//! discarded promptly.
+//! Checks the upper bound of M6: no message is delivered after its retention period, and an expired
+//! message is discarded promptly.
 
 use super::{
     timing::RESTORE,
@@ -11,15 +11,16 @@ use crate::{
     workload::scenario::{LONG_TIMEOUT_S, Operation, Route},
 };
 
-/// The longest that a healthy cluster takes to respond, or to pass a granted delivery to its consumer.
+/// The longest that a healthy cluster takes to respond, or to pass a granted delivery to its
+/// consumer.
 const LATENCY: Nanos = SECOND;
 /// The maximum duration of a delivery, including one extension of its lease.
 const DELIVERY_MAX: Nanos = (2 * LONG_TIMEOUT_S as u64 + 2) * SECOND;
 /// The maximum backoff that a message keeps when it is moved.
 const SOURCE_BACKOFF_MAX: Nanos = 2 * SECOND;
 
-/// Returns the time by which the message has certainly expired. Returns `None` if that is unknown, or if a restore
-/// before `as_of` may have postponed it.
+/// Returns the time by which the message has certainly expired. Returns `None` if that is unknown,
+/// or if a restore before `as_of` may have postponed it.
 fn expiry(trace: &ScenarioTrace<'_>, message: &MessageTrace<'_>, as_of: Nanos) -> Option<Nanos> {
     // A schedule sends its message after the acknowledgement.
     let sent = message
@@ -69,7 +70,8 @@ pub(super) fn check_no_late_delivery(
     Ok(())
 }
 
-/// Checks that the backlog of a healthy cluster includes no expired message, unless a delivery of it may be in flight.
+/// Checks that the backlog of a healthy cluster includes no expired message, unless a delivery of
+/// it may be in flight.
 pub(super) fn check_discarded(
     trace: &ScenarioTrace<'_>,
     coverage: &mut Coverage,

@@ -44,8 +44,8 @@ pub(super) fn check_delays(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// Checks that a leased message is not delivered again before the lease is settled or expires, even if the granting
-/// node dies. A restore is the only exception.
+/// Checks that a leased message is not delivered again before the lease is settled or expires, even
+/// if the granting node dies. A restore is the only exception.
 pub(super) fn check_leases(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (message, lease) in trace
         .deliveries()
@@ -86,7 +86,8 @@ pub(super) fn check_leases(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
-/// Checks that the `expired` counter does not exceed the number of messages that were old enough to expire.
+/// Checks that the `expired` counter does not exceed the number of messages that were old enough to
+/// expire.
 pub(super) fn check_retention(trace: &ScenarioTrace<'_>) -> Result<(), Finding> {
     for (time, counters) in trace.counters() {
         let old_enough = trace

@@ -9,8 +9,8 @@ use crate::{
     workload::scenario::{Action, Consumer, Message, Operation, Route, Scenario},
 };
 
-/// The feature level from which failures, order, leases, early expiry, webhooks and message history are checked. The
-/// upper bound of retention needs level 4.
+/// The feature level from which failures, order, leases, early expiry, webhooks and message history
+/// are checked. The upper bound of retention needs level 4.
 const STRICT_LEVEL_MIN: u32 = 3;
 
 /// The events of one scenario, grouped by message and delivery.
@@ -24,7 +24,8 @@ pub(super) struct ScenarioTrace<'a> {
     pub(super) level: u32,
     /// The messages that the producer has started to send, indexed by message number.
     pub(super) messages: Vec<MessageTrace<'a>>,
-    /// When the operator's action (the scenario's [`Operation`]) began and when it was acknowledged.
+    /// When the operator's action (the scenario's [`Operation`]) began and when it was
+    /// acknowledged.
     pub(super) operation_interval: Option<(Nanos, Nanos)>,
 }
 
@@ -35,8 +36,8 @@ pub(super) struct MessageTrace<'a> {
     pub(super) send_started_at: Nanos,
     pub(super) acknowledged_at: Option<Nanos>,
     pub(super) deliveries: Vec<DeliveryTrace<'a>>,
-    /// The message's number of attempts when the operator moved it into the main queue. `None` unless it was certainly
-    /// moved.
+    /// The message's number of attempts when the operator moved it into the main queue. `None`
+    /// unless it was certainly moved.
     pub(super) attempts_before_move: Option<u32>,
 }
 
@@ -78,7 +79,8 @@ impl MessageTrace<'_> {
 }
 
 impl<'a> ScenarioTrace<'a> {
-    /// Returns `None` if `events` does not start with [`Event::Began`], or refers to an unknown message or delivery.
+    /// Returns `None` if `events` does not start with [`Event::Began`], or refers to an unknown
+    /// message or delivery.
     pub(super) fn new(run: &'a Run, events: &'a [(Nanos, Event)]) -> Option<Self> {
         let (_, Event::Began { scenario, level }) = events.first()? else {
             return None;
@@ -176,7 +178,8 @@ impl<'a> ScenarioTrace<'a> {
         self.run.header.bounds.early_ms * MILLI
     }
 
-    /// Returns a finding as an error. Its excerpt lists the scenario's settings and the deliveries of `messages`.
+    /// Returns a finding as an error. Its excerpt lists the scenario's settings and the deliveries
+    /// of `messages`.
     pub(super) fn violation(
         &self,
         invariant: Invariant,

@@ -1,5 +1,5 @@
-//! Checks M5: changes of a queue's consumer or a schedule's URL take effect, and the circuit breaker starves no
-//! message. The module `failures` checks that an outage costs no retries.
+//! Checks M5: changes of a queue's consumer or a schedule's URL take effect, and the circuit
+//! breaker starves no message. The module `failures` checks that an outage costs no retries.
 
 use super::trace::ScenarioTrace;
 use crate::{
@@ -8,8 +8,8 @@ use crate::{
     workload::scenario::{Consumer, Operation},
 };
 
-/// The longest wait for a message's first delivery: the minute that the circuit breaker may take, plus the message's
-/// delay and the backlog before it.
+/// The longest wait for a message's first delivery: the minute that the circuit breaker may take,
+/// plus the message's delay and the backlog before it.
 const FIRST_ATTEMPT_DELAY_MAX: u64 = 80 * SECOND;
 
 /// Checks that a message sent after the consumer was replaced does not go to the old consumer.
@@ -61,7 +61,8 @@ pub(super) fn check_url_changes(
             }
             Event::UrlRun { body, url, stored } => {
                 let is_possible = |change| change == current || uncertain.contains(&change);
-                // The URL may differ from the body only if a late change took effect between the run and its delivery.
+                // The URL may differ from the body only if a late change took effect between the
+                // run and its delivery.
                 if ![body, url, stored].into_iter().all(is_possible)
                     || (url != body && stored == body)
                 {

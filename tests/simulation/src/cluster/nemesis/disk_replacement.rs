@@ -1,4 +1,5 @@
-//! The faults that replace a node's disk: a restore from a backup, a stale copy, and a duplicate on another host.
+//! The faults that replace a node's disk: a restore from a backup, a stale copy, and a duplicate on
+//! another host.
 
 use rand::RngExt;
 
@@ -23,14 +24,15 @@ const RESTORE_WAIT_MS: u64 = 6_000;
 impl Nemesis {
     /// Plans a restore, which postpones further faults until it has happened or timed out.
     pub(super) fn plan_restore(&mut self, world: &World) {
-        // The first node of a restored cluster starts alone, so no other clock could outvote its wrong wall clock.
+        // The first node of a restored cluster starts alone, so no other clock could outvote its
+        // wrong wall clock.
         if self.extra_host.is_none() && self.skewed_host != Some(0) {
             self.restore_deadline_ms = world.now + RESTORE_WAIT_MS;
         }
     }
 
-    /// Restores the cluster from a backup if no fault is active and all nodes are ready. The nodes start after a random
-    /// downtime.
+    /// Restores the cluster from a backup if no fault is active and all nodes are ready. The nodes
+    /// start after a random downtime.
     pub(super) fn try_restore(&mut self, world: &mut World) {
         if !self.active_faults.is_empty() || !world.now.is_multiple_of(100) {
             return;
@@ -62,8 +64,8 @@ impl Nemesis {
         );
     }
 
-    /// Returns whether another disk may be lost. All initial members must be running, no fault may be active, a
-    /// restored cluster must be complete, and the lost disks must remain a minority.
+    /// Returns whether another disk may be lost. All initial members must be running, no fault may
+    /// be active, a restored cluster must be complete, and the lost disks must remain a minority.
     pub(super) fn may_lose_disk(&self, world: &World) -> bool {
         let node_count = world.clients.nodes.len();
         let running = world
@@ -76,8 +78,8 @@ impl Nemesis {
             && !world.awaits_initial_members()
     }
 
-    /// Saves a copy of the host's disk for a later [`Fault::StaleDisk`], unless one is already saved. The host must
-    /// have no process.
+    /// Saves a copy of the host's disk for a later [`Fault::StaleDisk`], unless one is already
+    /// saved. The host must have no process.
     pub(super) fn save_stale_disk(&mut self, world: &mut World, index: usize) {
         let dir = &mut world.hosts[index].dir;
         let (copy, current) = (dir.after_crash(0), dir.after_crash(0));
@@ -87,8 +89,8 @@ impl Nemesis {
             .or_insert(copy.detach_identity());
     }
 
-    /// Starts a duplicate of the node on a new host, and returns that host's index. The original keeps running, or is
-    /// frozen or killed for a while.
+    /// Starts a duplicate of the node on a new host, and returns that host's index. The original
+    /// keeps running, or is frozen or killed for a while.
     pub(super) fn start_duplicate(&mut self, world: &mut World, index: usize) -> usize {
         let duplicate = world.add_duplicate(index);
         let ends_at_ms = world.now + self.random.random_range(300..3_000);
@@ -131,18 +133,19 @@ impl Nemesis {
         }
     }
 
-    /// Ends a stale disk fault, and returns whether the node had stopped. Unless it is running normally, its process is
-    /// killed and its disk is wiped.
+    /// Ends a stale disk fault, and returns whether the node had stopped. Unless it is running
+    /// normally, its process is killed and its disk is wiped.
     pub(super) fn end_stale_disk(&mut self, world: &mut World, index: usize) -> bool {
         let host = &world.hosts[index];
         let stage = host.status().map(|status| status.stage);
         let stopped = host.process.is_none() || stage == Some("stopped");
         if stage == Some("running") {
-            // It is possible that no peer knew of a newer state. The node then continues as a normal member.
+            // It is possible that no peer knew of a newer state. The node then continues as a
+            // normal member.
             return false;
         }
-        // If the fault ends early, the node may still be waiting for replies to its hello. Kill it too, so that it
-        // cannot stop later, when that would be a violation.
+        // If the fault ends early, the node may still be waiting for replies to its hello. Kill it
+        // too, so that it cannot stop later, when that would be a violation.
         world.kill(index, true, 0);
         world.wipe(index);
         stopped
@@ -158,8 +161,8 @@ pub(super) fn restart_with_stale_disk(world: &mut World, index: usize, stale_dis
 }
 
 impl World {
-    /// Returns whether a restored cluster still lacks members. Until it has them, one disk may be its majority, and a
-    /// copy of an empty node is as valid as the original.
+    /// Returns whether a restored cluster still lacks members. Until it has them, one disk may be
+    /// its majority, and a copy of an empty node is as valid as the original.
     pub(super) fn awaits_initial_members(&self) -> bool {
         self.hosts[0].dir.identity.get().awaits_initial_members
     }

@@ -20,8 +20,9 @@ impl Nemesis {
             blocked_packets_at_start,
             ..
         } = active;
-        // A fault without a check below counts once it was injected. The simulation applies it directly, so unlike a
-        // chaos nemesis it cannot fail to be installed. The count does not show that a node noticed it.
+        // A fault without a check below counts once it was injected. The simulation applies it
+        // directly, so unlike a chaos nemesis it cannot fail to be installed. The count does not
+        // show that a node noticed it.
         let mut took_effect = true;
         match undo {
             Undo::Start => {
@@ -30,7 +31,8 @@ impl Nemesis {
                         took_effect = self.end_stale_disk(world, *index);
                     }
                     if fault == Fault::FailedSync {
-                        // A node that had nothing to sync is still running, so the fault had no effect.
+                        // A node that had nothing to sync is still running, so the fault had no
+                        // effect.
                         took_effect = world.hosts[*index].process.is_none();
                         world.kill(*index, true, 0);
                     }

@@ -176,9 +176,9 @@ impl Nemesis {
             }
             Fault::WallStep => {
                 let victim = *self.skewed_host.get_or_insert(victim);
-                // Clocks step only forward. In a cold start of two nodes, a clock that is behind would be the lower
-                // median, and cluster time would jump to catch up at the next cold start. The nodes could not detect
-                // this.
+                // Clocks step only forward. In a cold start of two nodes, a clock that is behind
+                // would be the lower median, and cluster time would jump to catch up at the next
+                // cold start. The nodes could not detect this.
                 let steps_ms = [3_600_000, 30_000, 10_000, 600_000];
                 let step = steps_ms.choose(&mut self.random).copied().unwrap_or(1);
                 world.step_wall_clock(victim, step);
@@ -203,8 +203,8 @@ impl Nemesis {
                 (vec![victim], 0, Undo::Nothing)
             }
             Fault::Drain => {
-                // This is the shutdown sequence after `SIGTERM`, without its waits for webhooks and WebSocket sessions.
-                // The process is killed and restarted when the fault ends.
+                // This is the shutdown sequence after `SIGTERM`, without its waits for webhooks and
+                // WebSocket sessions. The process is killed and restarted when the fault ends.
                 let limit = self.random.random_range(0..3_000);
                 world.hosts[victim].spawn(move |node| async move {
                     node.cluster()
@@ -276,14 +276,15 @@ impl Nemesis {
             }
             Fault::Restore => return self.plan_restore(world),
             Fault::CopiedDisk => {
-                // A copy of a node that has not joined yet may join first, and then the original must stop.
+                // A copy of a node that has not joined yet may join first, and then the original
+                // must stop.
                 let is_empty =
                     (world.hosts[victim].status()).is_some_and(|status| status.last_log == 0);
                 if !self.active_faults.is_empty() || world.awaits_initial_members() || is_empty {
                     return;
                 }
-                // Postpone other faults. If the original were unreachable for several seconds, the duplicate could
-                // legitimately take its place as a node that has moved.
+                // Postpone other faults. If the original were unreachable for several seconds, the
+                // duplicate could legitimately take its place as a node that has moved.
                 self.next_fault_ms = world.now + DUPLICATE_GRACE_MS;
                 (
                     vec![self.start_duplicate(world, victim)],
@@ -297,8 +298,8 @@ impl Nemesis {
         self.add_active_fault(world, fault, label, hosts, ends_at_ms, undo);
     }
 
-    /// Chooses an initial member that is running and has no active fault. If the leader qualifies, it is chosen at
-    /// least half the time.
+    /// Chooses an initial member that is running and has no active fault. If the leader qualifies,
+    /// it is chosen at least half the time.
     fn choose_victim(&mut self, world: &World) -> Option<usize> {
         let candidates: Vec<usize> = world
             .running_hosts()
@@ -313,7 +314,8 @@ impl Nemesis {
         candidates.choose(&mut self.random).copied()
     }
 
-    /// Chooses how many unsynced appends survive a power cut: usually none, and sometimes a random prefix.
+    /// Chooses how many unsynced appends survive a power cut: usually none, and sometimes a random
+    /// prefix.
     fn choose_kept_appends(&mut self, world: &World, index: usize) -> usize {
         let unsynced = world.hosts[index].dir.log.unsynced_appends();
         if self.random.random_bool(0.4) {
@@ -336,8 +338,8 @@ impl Nemesis {
     }
 }
 
-/// Sets the node's job limit, which it derives from its memory at startup, and restarts it. A node that is down gets
-/// the new limit at its next start.
+/// Sets the node's job limit, which it derives from its memory at startup, and restarts it. A node
+/// that is down gets the new limit at its next start.
 pub(super) fn restart_with_memory(world: &mut World, index: usize, jobs_max: u64) {
     world.hosts[index].jobs_max = jobs_max;
     if world.hosts[index].process.is_some() {

@@ -21,8 +21,8 @@ pub(in crate::cluster) struct Nemesis {
     pub(super) lost_disks: usize,
     /// The host of the node that [`Fault::AddNode`] added.
     pub(super) extra_host: Option<usize>,
-    /// The only host whose wall clock may be stepped. A cold start uses the lower median of a majority's wall clocks,
-    /// so it tolerates one that is ahead.
+    /// The only host whose wall clock may be stepped. A cold start uses the lower median of a
+    /// majority's wall clocks, so it tolerates one that is ahead.
     pub(super) skewed_host: Option<usize>,
     /// Copies of disks, by host index, that were taken when [`Fault::Kill`] killed the process.
     pub(super) stale_disks: BTreeMap<usize, DataDir>,

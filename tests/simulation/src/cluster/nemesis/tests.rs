@@ -53,8 +53,8 @@ fn wait_until_all_ready(world: &mut World) {
     );
 }
 
-/// If the fault ends just after the node has detected its stale disk, and before the world has sampled its status, the
-/// stop must not be reported as a violation.
+/// If the fault ends just after the node has detected its stale disk, and before the world has
+/// sampled its status, the stop must not be reported as a violation.
 #[test]
 fn a_stale_disk_fault_can_be_healed_at_any_time() {
     trellis_consensus::run_blocking_inline();
@@ -70,7 +70,8 @@ fn a_stale_disk_fault_can_be_healed_at_any_time() {
         world.kill(0, true, 0);
         nemesis.save_stale_disk(&mut world, 0);
         world.start(0);
-        // The node becomes ready before its peers learn its new epoch, which they need to recognize the stale disk.
+        // The node becomes ready before its peers learn its new epoch, which they need to recognize
+        // the stale disk.
         wait_until_all_ready(&mut world);
         world.run_until(3_000, |_| false);
 

@@ -9,7 +9,8 @@ use super::packet::Packet;
 pub(super) struct Link {
     pub(super) quality: LinkQuality,
     pub(super) cut: bool,
-    /// The data and FIN packets that arrived while the link was cut. They are retransmitted when it is healed.
+    /// The data and FIN packets that arrived while the link was cut. They are retransmitted when it
+    /// is healed.
     pub(super) held: Vec<Packet>,
 }
 
@@ -20,7 +21,8 @@ pub(in crate::cluster) struct LinkQuality {
     pub(in crate::cluster) base_ms: u64,
     /// The maximum extra latency, chosen separately for each packet.
     pub(in crate::cluster) jitter_ms: u64,
-    /// The probability of losing a packet, per thousand. A loss appears as the delay of a TCP retransmission.
+    /// The probability of losing a packet, per thousand. A loss appears as the delay of a TCP
+    /// retransmission.
     pub(in crate::cluster) lost_permille: u32,
 }
 

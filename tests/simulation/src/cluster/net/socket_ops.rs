@@ -105,8 +105,8 @@ impl Net {
         }
     }
 
-    /// Returns the result of `ready` if it has one, and otherwise registers the waker in `slot`. Returns `if_closed` if
-    /// the connection no longer exists.
+    /// Returns the result of `ready` if it has one, and otherwise registers the waker in `slot`.
+    /// Returns `if_closed` if the connection no longer exists.
     fn poll<T>(
         &self,
         connection: TcpConnectionId,

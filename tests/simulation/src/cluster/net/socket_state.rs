@@ -21,7 +21,8 @@ pub(super) struct SocketState {
     pub(super) received: BytesMut,
     /// The number of bytes that have been sent to this side and have not arrived.
     pub(super) bytes_in_flight: usize,
-    /// The arrival time of the latest ordered packet to this side. Later ones do not arrive before it.
+    /// The arrival time of the latest ordered packet to this side. Later ones do not arrive before
+    /// it.
     pub(super) last_arrival_ms: u64,
     /// Whether the peer's FIN has arrived, so that no more data will follow.
     pub(super) fin_received: bool,
@@ -45,7 +46,8 @@ impl SocketState {
         }
     }
 
-    /// Moves the wakers in the slots `which` to `woken`. The caller wakes them after unlocking the network.
+    /// Moves the wakers in the slots `which` to `woken`. The caller wakes them after unlocking the
+    /// network.
     pub(super) fn wake(&mut self, which: &[usize], woken: &mut Vec<Waker>) {
         for which in which {
             woken.extend(self.wakers[*which].take());

@@ -9,7 +9,8 @@ use super::*;
 const A: HostId = 1;
 const B: HostId = 2;
 
-/// Returns a network with hosts A and B, and both sockets of a connection from A to B. The connection's ID is 1.
+/// Returns a network with hosts A and B, and both sockets of a connection from A to B. The
+/// connection's ID is 1.
 fn connected() -> (Net, Socket, Socket) {
     let net = Net::new(1);
     net.power_on(A, "a");

@@ -1,4 +1,5 @@
-//! Checks that the callers of a queue, and those of its dead-letter queue, cannot affect each other.
+//! Checks that the callers of a queue, and those of its dead-letter queue, cannot affect each
+//! other.
 
 use std::time::Duration;
 

@@ -126,8 +126,9 @@ impl<P: Environment> ScenarioContext<P> {
         self.deliveries().clone()
     }
 
-    /// Returns the `history_s` setting of the scenario's queues. Most scenarios keep message history for an hour, one
-    /// in seven for 3 s, and one in seven not at all. Below feature level 3, none keeps any.
+    /// Returns the `history_s` setting of the scenario's queues. Most scenarios keep message
+    /// history for an hour, one in seven for 3 s, and one in seven not at all. Below feature level
+    /// 3, none keeps any.
     pub(super) fn history_s(&self) -> Option<u32> {
         match self.number % 7 {
             _ if self.level < 3 => None,
@@ -140,7 +141,8 @@ impl<P: Environment> ScenarioContext<P> {
     /// Records a delivery, and returns how the consumer must handle it.
     pub(super) fn on_delivered(&self, delivery: Delivery) -> DeliveryPlan {
         let message = self.scenario.message_of(&delivery.body);
-        // Record under the lock, because the checker numbers deliveries in the order of their records.
+        // Record under the lock, because the checker numbers deliveries in the order of their
+        // records.
         let mut deliveries = self.deliveries();
         self.record(Event::Delivered(delivery.clone()));
         let earlier = deliveries
@@ -185,8 +187,8 @@ impl<P: Environment> ScenarioContext<P> {
         });
     }
 
-    /// Sends a request at most once, trying further nodes only while it cannot connect. Returns `None` if the outcome
-    /// is unknown: after a timeout, an I/O error or a 5xx status.
+    /// Sends a request at most once, trying further nodes only while it cannot connect. Returns
+    /// `None` if the outcome is unknown: after a timeout, an I/O error or a 5xx status.
     pub(super) async fn send_once(&self, request: &Request) -> Option<Response> {
         self.send_once_from(request, &mut self.next_node(), REQUEST_TIMEOUT)
             .await
@@ -211,8 +213,8 @@ impl<P: Environment> ScenarioContext<P> {
         }
     }
 
-    /// Retries a request on one node after another, starting at `node`, until it gets a status below 500 that is not a
-    /// refusal for lack of memory.
+    /// Retries a request on one node after another, starting at `node`, until it gets a status
+    /// below 500 that is not a refusal for lack of memory.
     pub(super) async fn send_retrying_from(
         &self,
         request: &Request,
@@ -222,8 +224,8 @@ impl<P: Environment> ScenarioContext<P> {
         let mut retried = false;
         loop {
             match self.send_once_from(request, &mut node, time_limit).await {
-                // The lack of memory is temporary. With the same idempotency key, the retry affects only the refused
-                // part of a batch.
+                // The lack of memory is temporary. With the same idempotency key, the retry affects
+                // only the refused part of a batch.
                 Some(response) if response.lacks_memory() => {}
                 Some(response) => {
                     return Response {
@@ -242,8 +244,8 @@ impl<P: Environment> ScenarioContext<P> {
             .await
     }
 
-    /// Retries a request until it gets a definite response. Fails unless that is a success, or an error with one of
-    /// `allowed_codes`.
+    /// Retries a request until it gets a definite response. Fails unless that is a success, or an
+    /// error with one of `allowed_codes`.
     pub(super) async fn expect_ok(
         &self,
         request: Request,
@@ -264,7 +266,8 @@ impl<P: Environment> ScenarioContext<P> {
         }
     }
 
-    /// Sends a request to two nodes with one idempotency key. Both responses must have the same value in `field`.
+    /// Sends a request to two nodes with one idempotency key. Both responses must have the same
+    /// value in `field`.
     pub(super) async fn expect_same_twice(
         &self,
         request: Request,

@@ -26,12 +26,14 @@ pub(super) const IMPORTED_ATTEMPTS: u32 = 2;
 struct Comparison {
     /// The number of observed deliveries that were found as attempts in the message history.
     attempts: u64,
-    /// Descriptions of what the message history lacks. The checker decides whether a gap is allowed.
+    /// Descriptions of what the message history lacks. The checker decides whether a gap is
+    /// allowed.
     gaps: Vec<String>,
     contradiction: Option<String>,
 }
 
-/// Reads the message history of the main queue, which must be idle, and records the result of the comparison.
+/// Reads the message history of the main queue, which must be idle, and records the result of the
+/// comparison.
 pub(super) async fn compare<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     let mut comparison = Comparison::default();
     let mut by_id: BTreeMap<String, Vec<Observation>> = BTreeMap::new();
@@ -134,8 +136,8 @@ fn compare_timeline<P: Environment>(
     Ok(())
 }
 
-/// Whether a beanstalkd worker lost its reservation, and the message was then deleted. The protocol has no lease IDs,
-/// so that worker's `delete` is indistinguishable from an operator's.
+/// Whether a beanstalkd worker lost its reservation, and the message was then deleted. The protocol
+/// has no lease IDs, so that worker's `delete` is indistinguishable from an operator's.
 fn is_late_delete(timeline: &Value) -> bool {
     let mut attempts = timeline["attempts"].as_array().into_iter().flatten();
     timeline["message"]["finished"]["outcome"] == "deleted"
@@ -167,8 +169,8 @@ fn compare_attempt(attempt: &Value, observed: &Observation) -> Result<(), &'stat
         (Some(Action::Fail), _) => outcome == "failed",
         (Some(Action::Reject), _) => outcome == "rejected",
         (Some(Action::Release), _) => outcome == "released",
-        // No other case is a contradiction. For example, an acknowledgement can be confirmed after its attempt has
-        // timed out.
+        // No other case is a contradiction. For example, an acknowledgement can be confirmed after
+        // its attempt has timed out.
         _ => true,
     };
     is_possible
@@ -176,8 +178,8 @@ fn compare_attempt(attempt: &Value, observed: &Observation) -> Result<(), &'stat
         .ok_or("an attempt has another outcome")
 }
 
-/// Compares the finished messages that a search finds with the queue's counters. Finding more is a contradiction, and
-/// finding fewer is a gap.
+/// Compares the finished messages that a search finds with the queue's counters. Finding more is a
+/// contradiction, and finding fewer is a gap.
 async fn compare_search<P: Environment>(
     context: &ScenarioContext<P>,
     comparison: &mut Comparison,

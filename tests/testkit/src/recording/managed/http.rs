@@ -48,7 +48,8 @@ impl Request {
         Self::new(method, &format!("queues/{queue}{suffix}"))
     }
 
-    /// Creates an SQS request. It is unsigned, because the nodes of the workload require no authentication.
+    /// Creates an SQS request. It is unsigned, because the nodes of the workload require no
+    /// authentication.
     pub(super) fn sqs(action: &str) -> Self {
         let request = Self {
             method_and_path: "POST /".to_owned(),
@@ -67,8 +68,8 @@ impl Request {
         self
     }
 
-    /// Sends the request on a new connection and waits for the response without a time limit. The error `NotConnected`
-    /// means that nothing was sent.
+    /// Sends the request on a new connection and waits for the response without a time limit. The
+    /// error `NotConnected` means that nothing was sent.
     pub(super) async fn send<P: Environment>(
         &self,
         environment: &P,

@@ -1,5 +1,5 @@
-//! Checks that a partly refused batch preserves the order within a key: after one message is refused, later ones with
-//! its key are too.
+//! Checks that a partly refused batch preserves the order within a key: after one message is
+//! refused, later ones with its key are too.
 
 use serde_json::{Value, json};
 use trellis_checker::history::managed::Event;

@@ -1,8 +1,10 @@
-//! Runs the checker's workload for managed queues over the HTTP API, SQS, WebSockets and the beanstalkd protocol.
+//! Runs the checker's workload for managed queues over the HTTP API, SQS, WebSockets and the
+//! beanstalkd protocol.
 //!
-//! The workload is a seeded sequence of *scenarios*, several of which run concurrently. Each creates its own queues,
-//! sends and consumes messages, audits what remains, and deletes the queues. Its clients record what they observe as
-//! events in the history, and the checker verifies them after the run.
+//! The workload is a seeded sequence of *scenarios*, several of which run concurrently. Each
+//! creates its own queues, sends and consumes messages, audits what remains, and deletes the
+//! queues. Its clients record what they observe as events in the history, and the checker verifies
+//! them after the run.
 
 mod callers;
 mod context;
@@ -54,7 +56,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Creates the load that `header` describes, for the first `nodes` nodes of a cluster at feature level `level`.
+    /// Creates the load that `header` describes, for the first `nodes` nodes of a cluster at
+    /// feature level `level`.
     pub fn new(header: &Header, nodes: usize, level: u32) -> Arc<Self> {
         Arc::new(Self {
             seed: header.seed,
@@ -67,8 +70,8 @@ impl Load {
         })
     }
 
-    /// Reports that the cluster has reached this feature level. Scenarios that start from now on use its features and
-    /// are checked by its rules.
+    /// Reports that the cluster has reached this feature level. Scenarios that start from now on
+    /// use its features and are checked by its rules.
     pub fn raise_level(&self, level: u32) {
         self.level.fetch_max(level, Ordering::Relaxed);
     }
@@ -83,8 +86,8 @@ impl Load {
         self.stopped.store(true, Ordering::Relaxed);
     }
 
-    /// Runs scenarios until the load is stopped and all of them are complete. Returns at once if the run has no managed
-    /// load.
+    /// Runs scenarios until the load is stopped and all of them are complete. Returns at once if
+    /// the run has no managed load.
     pub async fn run<P: Environment>(self: Arc<Self>, shared: Arc<RunContext<P>>) {
         let mut running = JoinSet::new();
         loop {

@@ -1,7 +1,7 @@
 //! Drives one scenario: creates its queues, operates on them, audits them and deletes them.
 //!
-//! A request that timed out may still arrive later. Where the API allows it, requests are therefore conditional or name
-//! a selection, so that a late duplicate changes nothing.
+//! A request that timed out may still arrive later. Where the API allows it, requests are therefore
+//! conditional or name a selection, so that a late duplicate changes nothing.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -26,8 +26,8 @@ use super::{
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// How long consumers get to produce dead letters before a redrive.
 const REDRIVE_DELAY: Duration = Duration::from_millis(1_500);
-/// The number of batches of 100 delayed messages that are added to a queue so that its deletion takes several log
-/// entries.
+/// The number of batches of 100 delayed messages that are added to a queue so that its deletion
+/// takes several log entries.
 const BALLAST_BATCHES: usize = 3;
 
 struct Operator<'a, P> {
@@ -37,13 +37,13 @@ struct Operator<'a, P> {
     tasks: JoinSet<()>,
     /// The queues other than the main one that are deleted at the end of the scenario.
     auxiliary_queues: Vec<String>,
-    /// The latest request that set a webhook consumer was retried. A late duplicate of it could undo a replacement of
-    /// the consumer.
+    /// The latest request that set a webhook consumer was retried. A late duplicate of it could
+    /// undo a replacement of the consumer.
     consumer_request_retried: bool,
 }
 
-/// Runs the scenario. An error describes a response that the API does not allow, or a webhook receiver that could not
-/// start.
+/// Runs the scenario. An error describes a response that the API does not allow, or a webhook
+/// receiver that could not start.
 pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Result<(), String> {
     let scenario = &context.scenario;
     let mut operator = Operator {
@@ -210,8 +210,8 @@ impl<P: Environment> Operator<'_, P> {
             ),
             Operation::Delete => {
                 let ballast = json!({"messages": vec![json!({"body": 0, "delay_s": 43_200}); 100]});
-                // Only every third scenario adds these messages, because each ID costs a request when a node's final
-                // state is read.
+                // Only every third scenario adds these messages, because each ID costs a request
+                // when a node's final state is read.
                 let batches = if context.number.is_multiple_of(3) {
                     BALLAST_BATCHES
                 } else {
@@ -256,8 +256,8 @@ impl<P: Environment> Operator<'_, P> {
         Ok(())
     }
 
-    /// Moves all messages of the source queue into the main queue. Returns them with their attempt counts if it is
-    /// certain that one action moved them all, and otherwise an empty list.
+    /// Moves all messages of the source queue into the main queue. Returns them with their attempt
+    /// counts if it is certain that one action moved them all, and otherwise an empty list.
     async fn move_source(&mut self) -> Result<Vec<(usize, u32)>, String> {
         let context = self.context;
         let source = context.name("source");
@@ -319,7 +319,8 @@ impl<P: Environment> Operator<'_, P> {
                 &["queue_not_found"],
             )
         };
-        // A node of release 1f0abf3 quarantines itself if a message disappears while it is being selected.
+        // A node of release 1f0abf3 quarantines itself if a message disappears while it is being
+        // selected.
         let must_pause = self.context.level < 3 && queue == self.queue;
         if must_pause {
             if self.context.scenario.retention_s.is_some() {
@@ -364,7 +365,8 @@ impl<P: Environment> Operator<'_, P> {
             .await
     }
 
-    /// Lists the queue's messages in `states`, each as its index in the scenario and its attempt count.
+    /// Lists the queue's messages in `states`, each as its index in the scenario and its attempt
+    /// count.
     async fn list(&self, queue: &str, states: &[&str]) -> Result<Vec<(usize, u32)>, String> {
         let mut found = Vec::new();
         for state in states {
@@ -399,8 +401,8 @@ impl<P: Environment> Operator<'_, P> {
         Ok((counters, stats["backlog"] == stats["queue"]["buried"]))
     }
 
-    /// Waits until the scenario's schedules have run and the main queue is idle. Returns false instead if the circuit
-    /// breaker may keep the remaining messages waiting indefinitely.
+    /// Waits until the scenario's schedules have run and the main queue is idle. Returns false
+    /// instead if the circuit breaker may keep the remaining messages waiting indefinitely.
     async fn wait_until_idle(&self) -> Result<bool, String> {
         let context = self.context;
         let plans = &context.scenario.messages;
@@ -438,7 +440,8 @@ impl<P: Environment> Operator<'_, P> {
     async fn audit(&self) -> Result<(), String> {
         let context = self.context;
         if context.scenario.exhausted == Exhausted::DeadLetter && context.level >= 3 {
-            // This deletion must be refused. The audit below shows whether it removed any dead letters.
+            // This deletion must be refused. The audit below shows whether it removed any dead
+            // letters.
             let response = context
                 .send_retrying(&self.delete_request(&context.name("dead")).await?)
                 .await;
@@ -476,8 +479,8 @@ impl<P: Environment> Operator<'_, P> {
         loop {
             if !started {
                 let response = context.send_once(&self.delete_request(queue).await?).await;
-                // `in_use` means that a late duplicate request has recreated the main queue, which refers to this one.
-                // Give up in that case.
+                // `in_use` means that a late duplicate request has recreated the main queue, which
+                // refers to this one. Give up in that case.
                 if response.is_some_and(|response| response.body["code"] == "in_use") {
                     return Ok(());
                 }
@@ -490,7 +493,8 @@ impl<P: Environment> Operator<'_, P> {
                 });
                 return Ok(());
             }
-            // From feature level 3, the cluster must finish a deletion that has started without a further request.
+            // From feature level 3, the cluster must finish a deletion that has started without a
+            // further request.
             started = context.level >= 3
                 && queue == self.queue
                 && stats["queue"]["settings"]["closed"] == true;

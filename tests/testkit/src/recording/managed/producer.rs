@@ -134,8 +134,8 @@ async fn schedule<P: Environment>(
     (context.send_once(&request.json(&payload)).await?.status < 300).then_some(())
 }
 
-/// Creates a paused schedule and triggers it manually, twice with the same idempotency key. Both requests must return
-/// the same message ID.
+/// Creates a paused schedule and triggers it manually, twice with the same idempotency key. Both
+/// requests must return the same message ID.
 async fn run_schedule<P: Environment>(
     context: &ScenarioContext<P>,
     message: usize,

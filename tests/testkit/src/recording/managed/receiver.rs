@@ -1,5 +1,5 @@
-//! The webhook receiver of a scenario. It responds to each delivery as the scenario plans, and simulates outages and
-//! limited capacity.
+//! The webhook receiver of a scenario. It responds to each delivery as the scenario plans, and
+//! simulates outages and limited capacity.
 
 use std::{
     io,
@@ -26,7 +26,8 @@ use trellis_checker::{
 use super::{Environment, context::ScenarioContext, http::HttpMessage};
 use crate::recording::webhook::{Endpoint, Responder, Webhook};
 
-/// Returns the value of the `x-queue` header and the ID prefix, if the scenario configures its webhooks with them.
+/// Returns the value of the `x-queue` header and the ID prefix, if the scenario configures its
+/// webhooks with them.
 pub(super) fn options<P>(context: &ScenarioContext<P>) -> Option<(&str, &'static str)> {
     (context.level >= 3 && context.number.is_multiple_of(2))
         .then_some((context.scenario.queue.as_str(), "test-"))
@@ -105,8 +106,8 @@ pub(super) fn start<P: Environment>(
     Ok(url)
 }
 
-/// Creates an endpoint on a real socket. The socket is bound at once, but refuses connections until `serve` starts
-/// listening.
+/// Creates an endpoint on a real socket. The socket is bound at once, but refuses connections until
+/// `serve` starts listening.
 pub(in crate::recording) fn listen(address: Ipv4Addr, handler: Responder) -> io::Result<Endpoint> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((address, 0).into())?;

@@ -1,10 +1,12 @@
 //! An SQS client with a FIFO queue and a dead-letter queue.
 //!
-//! It covers the state that only SQS creates: metadata stored after a body (*trailers*, design 16.8), several messages
-//! of one group in flight, delays that preserve a group's order, deduplication that outlasts dead-lettering, move
-//! tasks, and receipt handles that outlast their delivery.
+//! It covers the state that only SQS creates: metadata stored after a body (*trailers*,
+//! design 16.8), several messages of one group in flight, delays that preserve a group's order,
+//! deduplication that outlasts dead-lettering, move tasks, and receipt handles that outlast their
+//! delivery.
 //!
-//! A request that timed out may still arrive later, so the checks allow for a receive whose response no client sees.
+//! A request that timed out may still arrive later, so the checks allow for a receive whose
+//! response no client sees.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -34,7 +36,8 @@ struct Client<'a, P> {
     dead_letter_queue: String,
 }
 
-/// Runs in every fourth scenario, from feature level 3. An error describes a response that the protocol does not allow.
+/// Runs in every fourth scenario, from feature level 3. An error describes a response that the
+/// protocol does not allow.
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     if context.level < 3 || context.number % 4 != 1 {
         return Ok(());
@@ -77,8 +80,9 @@ fn number(value: &Value) -> Option<u64> {
 }
 
 impl<P: Environment> Client<'_, P> {
-    /// Retries a request until it gets a definite response other than throttling. Fails unless that is a success or has
-    /// one of the error types in `allowed_errors`, which are separated by spaces.
+    /// Retries a request until it gets a definite response other than throttling. Fails unless that
+    /// is a success or has one of the error types in `allowed_errors`, which are separated by
+    /// spaces.
     async fn call(
         &self,
         action: &str,
@@ -154,8 +158,8 @@ impl<P: Environment> Client<'_, P> {
         }
     }
 
-    /// Creates both queues and sends each ordered message twice, to check deduplication. The first message of each
-    /// group is delayed, and the others are not.
+    /// Creates both queues and sends each ordered message twice, to check deduplication. The first
+    /// message of each group is delayed, and the others are not.
     async fn send_ordered(&self) -> Result<(), String> {
         for queue in [&self.dead_letter_queue, &self.queue] {
             let attributes =
@@ -177,7 +181,8 @@ impl<P: Environment> Client<'_, P> {
         Ok(())
     }
 
-    /// Calls `ReceiveMessage`, verifies the attributes of the messages, and returns each with its number.
+    /// Calls `ReceiveMessage`, verifies the attributes of the messages, and returns each with its
+    /// number.
     async fn receive(&self, visibility: u32) -> Result<Vec<(u64, Value)>, String> {
         let payload = json!({
             "QueueUrl": self.queue,
@@ -224,7 +229,8 @@ impl<P: Environment> Client<'_, P> {
                     json!({"Id": number.to_string(), "ReceiptHandle": message["ReceiptHandle"]}),
                 );
             }
-            // An entry fails if the cluster was restored meanwhile. Its message is then delivered again.
+            // An entry fails if the cluster was restored meanwhile. Its message is then delivered
+            // again.
             if !entries.is_empty() {
                 self.call(
                     "DeleteMessageBatch",
@@ -258,7 +264,8 @@ impl<P: Environment> Client<'_, P> {
             .await?;
         self.set_max_receive_count(1_000).await?;
         let source = json!({"SourceArn": arn(&self.dead_letter_queue)});
-        // An earlier attempt of this request may have started the task. Releases differ in the error for that.
+        // An earlier attempt of this request may have started the task. Releases differ in the
+        // error for that.
         self.call(
             "StartMessageMoveTask",
             source.clone(),
@@ -286,8 +293,8 @@ impl<P: Environment> Client<'_, P> {
         }
     }
 
-    /// Acts as a worker that is slower than the visibility timeout of a standard queue. Its oldest handle must still
-    /// delete the message.
+    /// Acts as a worker that is slower than the visibility timeout of a standard queue. Its oldest
+    /// handle must still delete the message.
     async fn settle_late(&self, queue: &str) -> Result<(), String> {
         self.call("CreateQueue", json!({"QueueName": queue}), "")
             .await?;

@@ -1,7 +1,7 @@
 //! Changes the URL and the body of a schedule together, and records where each run arrives.
 //!
-//! Such a change takes several log entries. Each is requested only once, so that the cluster has to complete or ignore
-//! one that a fault interrupts.
+//! Such a change takes several log entries. Each is requested only once, so that the cluster has to
+//! complete or ignore one that a fault interrupts.
 
 use std::{
     collections::BTreeMap,
@@ -25,8 +25,8 @@ const CHANGES: u32 = 24;
 const CHANGES_PER_RUN: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Maps a message ID to the body and the URL of its first delivery. Both are given as the number of the change that set
-/// them.
+/// Maps a message ID to the body and the URL of its first delivery. Both are given as the number of
+/// the change that set them.
 type Deliveries = Arc<Mutex<BTreeMap<String, (Option<u32>, u32)>>>;
 
 struct Schedule<'a, P> {
@@ -41,8 +41,8 @@ struct Schedule<'a, P> {
 }
 
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
-    // Releases below feature level 3 do not make these changes atomically. From that level, every fourth scenario runs
-    // the check.
+    // Releases below feature level 3 do not make these changes atomically. From that level, every
+    // fourth scenario runs the check.
     if context.level < 3 || context.number % 4 != 1 {
         return Ok(());
     }
@@ -76,7 +76,8 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
 }
 
 impl<P: Environment> Schedule<'_, P> {
-    /// Starts a receiver with a new URL for `change`, and returns the request that sets this URL and the matching body.
+    /// Starts a receiver with a new URL for `change`, and returns the request that sets this URL
+    /// and the matching body.
     fn prepare_change(&mut self, change: u32) -> Result<Request, String> {
         let deliveries = self.deliveries.clone();
         let handler: Responder = Arc::new(move |webhook| {
@@ -100,8 +101,8 @@ impl<P: Environment> Schedule<'_, P> {
         number(&schedule["body"]).ok_or_else(|| format!("a schedule has a wrong body: {schedule}"))
     }
 
-    /// Waits until the URL of the schedule's queue matches the stored body. The scheduler must complete an interrupted
-    /// change without a further request.
+    /// Waits until the URL of the schedule's queue matches the stored body. The scheduler must
+    /// complete an interrupted change without a further request.
     async fn wait_for_url(&self) -> Result<(), String> {
         loop {
             let expected = self.urls.get(self.stored_change().await? as usize);

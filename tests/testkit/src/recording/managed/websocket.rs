@@ -44,8 +44,8 @@ impl<P: Environment> WebSocket<P> {
             .await
     }
 
-    /// Returns the next text frame as JSON, or `None` if the connection closes or fails, or no frame starts within
-    /// `idle`.
+    /// Returns the next text frame as JSON, or `None` if the connection closes or fails, or no
+    /// frame starts within `idle`.
     pub(super) async fn receive(&mut self, idle: Duration) -> Option<Value> {
         loop {
             timeout(idle, self.0.fill_buf()).await.ok()?.ok()?;
@@ -65,8 +65,8 @@ impl<P: Environment> WebSocket<P> {
         }
     }
 
-    /// Closes the connection in an orderly way, so the server returns the unsettled messages without counting a
-    /// failure.
+    /// Closes the connection in an orderly way, so the server returns the unsettled messages
+    /// without counting a failure.
     pub(super) async fn close(mut self) {
         if self.write(CLOSE, &GOING_AWAY.to_be_bytes()).await.is_ok() {
             let _ = self.0.read_to_end(&mut Vec::new()).await;

@@ -1,7 +1,8 @@
-//! The workers of a scenario: beanstalkd reserves, HTTP pulls with leases, and batches over a WebSocket.
+//! The workers of a scenario: beanstalkd reserves, HTTP pulls with leases, and batches over a
+//! WebSocket.
 //!
-//! A worker does not drop a connection because a node is slow, since the cluster could count that as a worker crash. It
-//! leaves the slow session running and starts another on the next node.
+//! A worker does not drop a connection because a node is slow, since the cluster could count that
+//! as a worker crash. It leaves the slow session running and starts another on the next node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,8 +36,8 @@ const FOREVER: Duration = Duration::from_secs(24 * 3_600);
 const WAIT_S: u32 = 2;
 /// The maximum number of deliveries or batches in a beanstalkd or WebSocket session.
 const SESSION_LENGTH: usize = 3;
-/// The timeout of one attempt to settle or extend a lease. It is short, so that a worker reaches a healthy node before
-/// the lease ends.
+/// The timeout of one attempt to settle or extend a lease. It is short, so that a worker reaches a
+/// healthy node before the lease ends.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long a worker keeps its connection open to let a delivery time out.
 const HANG_DURATION: Duration = Duration::from_secs(2 * LONG_TIMEOUT_S as u64);
@@ -234,7 +235,8 @@ async fn beanstalk_session<P: Environment>(
     Some(())
 }
 
-/// Turns `Reject` into `Fail`, because the beanstalkd and batch workers do not declare messages dead.
+/// Turns `Reject` into `Fail`, because the beanstalkd and batch workers do not declare messages
+/// dead.
 fn without_reject(action: Action) -> Action {
     match action {
         Action::Reject => Action::Fail,
@@ -273,8 +275,8 @@ async fn batch_session<P: Environment>(
             break;
         };
         sleep(first.work_time).await;
-        // A crash, a timeout or a release cannot be limited to one message, so the first such action applies to the
-        // whole batch.
+        // A crash, a timeout or a release cannot be limited to one message, so the first such
+        // action applies to the whole batch.
         let mut actions = plans.iter().map(|(plan, _)| plan.action);
         let batch_action = actions
             .find(|action| matches!(action, Action::Crash | Action::Abandon | Action::Release));

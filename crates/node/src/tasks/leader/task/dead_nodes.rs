@@ -1,8 +1,10 @@
-//! Suspends the incarnations of nodes whose process appears to have ended, without waiting for missed pings.
+//! Suspends the incarnations of nodes whose process appears to have ended, without waiting for
+//! missed pings.
 //!
-//! A stream also closes at every election, so a closed stream only triggers a probe of the node. A new leader also
-//! probes the other nodes, unless they are suspended or have no open incarnation. The leader proposes nothing until the
-//! probe completes, because the next entry could give a job to a worker of the dead node.
+//! A stream also closes at every election, so a closed stream only triggers a probe of the node. A
+//! new leader also probes the other nodes, unless they are suspended or have no open incarnation.
+//! The leader proposes nothing until the probe completes, because the next entry could give a job
+//! to a worker of the dead node.
 
 use std::time::Duration;
 
@@ -15,12 +17,13 @@ use trellis_types::{ConnectionId, IncarnationId, SessionId};
 use super::LeaderTask;
 use crate::{PeerCalls, leader::liveness_log::log_liveness_changes};
 
-/// The host of a dead process refuses the connection within a round trip. A node that does not respond at all is left
-/// to the liveness check.
+/// The host of a dead process refuses the connection within a round trip. A node that does not
+/// respond at all is left to the liveness check.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 
 impl LeaderTask {
-    /// Probes the nodes of the selected incarnations, and suspends the incarnations that no longer exist.
+    /// Probes the nodes of the selected incarnations, and suspends the incarnations that no longer
+    /// exist.
     pub(super) async fn suspend_dead(&mut self, select: impl Fn(IncarnationId) -> bool) {
         let Some(peers) = self.context.peers().filter(|_| !self.quorum_lost()) else {
             return;
@@ -52,8 +55,8 @@ impl LeaderTask {
     }
 }
 
-/// Returns true if the node no longer has the incarnation, or if requests to it fail at once. Tries twice, because the
-/// first request can fail on a connection that broke earlier.
+/// Returns true if the node no longer has the incarnation, or if requests to it fail at once. Tries
+/// twice, because the first request can fail on a connection that broke earlier.
 async fn is_dead(peers: &dyn PeerCalls, incarnation: IncarnationId) -> bool {
     let connection = ConnectionId(0);
     for _ in 0..2 {

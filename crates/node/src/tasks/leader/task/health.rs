@@ -7,8 +7,9 @@ use super::{LeaderTask, ProposalKind};
 use crate::incidents::Faults;
 
 impl LeaderTask {
-    /// Records pending faults. If a delivery has timed out and the leader has observed the cluster up to that time, it
-    /// also confirms this, so that the state machine can decide whether the timeout counts as a failure.
+    /// Records pending faults. If a delivery has timed out and the leader has observed the cluster
+    /// up to that time, it also confirms this, so that the state machine can decide whether the
+    /// timeout counts as a failure.
     pub(super) async fn check_health(&mut self, incarnations: &[IncarnationView]) {
         let now = self.next_timestamp();
         let active = incarnations.iter().filter(|view| !view.suspended);
@@ -55,7 +56,8 @@ impl LeaderTask {
     }
 }
 
-/// The commands that record `faults` in this group. Below level 4 a fault of one queue is recorded for all.
+/// The commands that record `faults` in this group. Below level 4 a fault of one queue is recorded
+/// for all.
 fn fault_commands(faults: &Faults, machine: &Machine) -> Vec<LeaderCommand> {
     if !machine.records_faults() {
         return Vec::new();

@@ -11,8 +11,8 @@ use super::{LeaderTask, ProposalKind};
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 impl LeaderTask {
-    /// Proposes `commands` in one entry. Before an incarnation is suspended, expired or replaced, the entry revokes the
-    /// reservations that none of its clients can have received.
+    /// Proposes `commands` in one entry. Before an incarnation is suspended, expired or replaced,
+    /// the entry revokes the reservations that none of its clients can have received.
     #[deny(
         clippy::wildcard_enum_match_arm,
         clippy::match_wildcard_for_single_variants
@@ -81,8 +81,8 @@ impl LeaderTask {
         }
     }
 
-    /// Lets the reservations of an incarnation that is about to end outlive it, so that its workers can reconnect and
-    /// finish them, for as long as `keep_reservations` allows.
+    /// Lets the reservations of an incarnation that is about to end outlive it, so that its workers
+    /// can reconnect and finish them, for as long as `keep_reservations` allows.
     fn orphan_reservations(
         &mut self,
         incarnation: IncarnationId,
@@ -100,8 +100,8 @@ impl LeaderTask {
         }
     }
 
-    /// Proposes to open an incarnation that has a stream, unless the state machine has already opened this epoch or a
-    /// later one, or the node is retired.
+    /// Proposes to open an incarnation that has a stream, unless the state machine has already
+    /// opened this epoch or a later one, or the node is retired.
     pub(super) async fn open_incarnation(&mut self, incarnation: IncarnationId) {
         let (is_new, retired) = self.consensus.with_machine(|machine| {
             let highest = machine

@@ -167,7 +167,8 @@ impl LeaderTask {
     }
 }
 
-/// Asks the node to close the stream. If the channel is full, the node notices that the pings have stopped instead.
+/// Asks the node to close the stream. If the channel is full, the node notices that the pings have
+/// stopped instead.
 fn send_end(downstream: &mpsc::Sender<FromLeader>, reason: Reason) {
     let _ = downstream.try_send(FromLeader::End(pb::ForwardEnd {
         reason: reason.into(),

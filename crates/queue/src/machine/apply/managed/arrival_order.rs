@@ -1,5 +1,5 @@
-//! Delivers an ordered key's ready messages in order of arrival, regardless of priority, from feature level 3 (ADR
-//! 0016).
+//! Delivers an ordered key's ready messages in order of arrival, regardless of priority, from
+//! feature level 3 (ADR 0016).
 
 use trellis_types::{JobId, Timestamp};
 
@@ -9,8 +9,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Returns whether the queue delivers each key's messages in order of arrival, which requires ordered keys and
-    /// feature level 3.
+    /// Returns whether the queue delivers each key's messages in order of arrival, which requires
+    /// ordered keys and feature level 3.
     pub(super) fn is_fifo(&self, tube: TubeId) -> bool {
         self.has(Feature::ArrivalOrder)
             && self
@@ -18,8 +18,8 @@ impl Machine {
                 .is_some_and(|managed| managed.config.policy.per_key.ordered)
     }
 
-    /// Finds the latest message that has the same key as `id` and is not ready. If it is delayed and has never been
-    /// delivered, returns when it becomes due.
+    /// Finds the latest message that has the same key as `id` and is not ready. If it is delayed
+    /// and has never been delivered, returns when it becomes due.
     pub(super) fn last_delay_in_message_group(&self, id: JobId) -> Option<Timestamp> {
         if !self.has(Feature::Sqs) {
             return None;
@@ -38,8 +38,8 @@ impl Machine {
         }
     }
 
-    /// Returns the next ready message of the key of `previous`, for a pull that takes consecutive messages. The key has
-    /// no head at this point, because `previous` is in flight.
+    /// Returns the next ready message of the key of `previous`, for a pull that takes consecutive
+    /// messages. The key has no head at this point, because `previous` is in flight.
     pub(super) fn next_consecutive(&self, tube: TubeId, previous: JobId) -> Option<JobId> {
         let managed = self.managed(tube).filter(|_| self.is_fifo(tube))?;
         if managed.is_delivery_blocked(self.tubes.get(tube)?.reserved) {

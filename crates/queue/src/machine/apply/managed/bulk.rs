@@ -1,8 +1,9 @@
 //! Bulk commands, which delete, retry, redrive or move many messages in one step (ADR 0016).
 //!
-//! The caller selects messages with a read, and sends their IDs together with a cutoff. Because they can change in
-//! between, the state machine checks each one again. From feature level 3, a retry, redrive or move keeps the order of
-//! arrival, and is refused as a whole if the messages do not fit into their targets.
+//! The caller selects messages with a read, and sends their IDs together with a cutoff. Because
+//! they can change in between, the state machine checks each one again. From feature level 3, a
+//! retry, redrive or move keeps the order of arrival, and is refused as a whole if the messages do
+//! not fit into their targets.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +20,11 @@ use crate::{
 };
 
 impl Machine {
-    /// Applies the operation to the listed messages that still match the selection, and returns how many it changed.
+    /// Applies the operation to the listed messages that still match the selection, and returns how
+    /// many it changed.
     ///
-    /// Messages that arrived or were buried after the cutoff are skipped, so a repeated command does not affect them.
+    /// Messages that arrived or were buried after the cutoff are skipped, so a repeated command
+    /// does not affect them.
     pub(crate) fn apply_bulk(&mut self, command: &BulkCommand, out: &mut Outcome) -> ManagedReply {
         let Some(tube) = self.tube_ids.get(&command.tube).copied() else {
             return ManagedReply::BulkApplied(0);
@@ -68,8 +71,8 @@ impl Machine {
                 .is_none_or(|phase| self.phase_of(id, queue) == Some(phase))
     }
 
-    /// Returns a sort key that puts the messages in `queue` first, in their order, and then its dead letters in other
-    /// queues.
+    /// Returns a sort key that puts the messages in `queue` first, in their order, and then its
+    /// dead letters in other queues.
     fn arrival_rank(&self, id: JobId, queue: TubeId) -> Option<(bool, u64)> {
         let job = self.jobs.get(id)?;
         if job.tube == queue {
@@ -79,8 +82,8 @@ impl Machine {
         }
     }
 
-    /// Checks that all messages fit into their target queues. Moving only those that fit could reorder the messages of
-    /// a key.
+    /// Checks that all messages fit into their target queues. Moving only those that fit could
+    /// reorder the messages of a key.
     fn check_target_capacity(
         &self,
         jobs: &[JobId],
@@ -100,7 +103,8 @@ impl Machine {
                 let (messages, bytes) = added.entry(target).or_default();
                 *messages = messages.saturating_add(1);
                 *bytes = bytes.saturating_add(job.body_bytes.into());
-                // A job of a plain tube, or a converted one, may not have reserved memory for a failure yet.
+                // A job of a plain tube, or a converted one, may not have reserved memory for a
+                // failure yet.
                 let missing = self
                     .failure_bytes_in(target)
                     .saturating_sub(self.failure_bytes_of(job.id, job.tube));
@@ -117,8 +121,8 @@ impl Machine {
             })
     }
 
-    /// Returns the source queue of a dead letter, if it exists and is not closed. From feature level 4, a recreated
-    /// queue of the same name counts as the source.
+    /// Returns the source queue of a dead letter, if it exists and is not closed. From feature
+    /// level 4, a recreated queue of the same name counts as the source.
     fn redrive_target(&self, id: JobId) -> Option<TubeId> {
         let source = if self.has(Feature::RedriveByName) {
             self.queue_named(&self.attributes.get(&id)?.dead_letter.as_ref()?.queue)?
@@ -142,7 +146,8 @@ impl Machine {
             BulkOperation::Delete { include_in_flight } if is_in_flight && !include_in_flight => {
                 false
             }
-            // From feature level 3, a dead letter that is in flight in another queue is left to that queue's workers.
+            // From feature level 3, a dead letter that is in flight in another queue is left to
+            // that queue's workers.
             BulkOperation::Delete { .. }
                 if is_in_flight
                     && self.has(Feature::DeadLetterOwnership)
@@ -183,7 +188,8 @@ impl Machine {
         }
     }
 
-    /// Makes a dead letter ready in its source queue. Returns false if there is no such queue or it is closed.
+    /// Makes a dead letter ready in its source queue. Returns false if there is no such queue or it
+    /// is closed.
     fn redrive(&mut self, id: JobId, out: &mut Outcome) -> bool {
         let Some(source) = self.redrive_target(id) else {
             return false;
@@ -197,8 +203,8 @@ impl Machine {
         true
     }
 
-    /// Clears a message's failure count, and its dead-letter details if they refer to its current queue. A dead letter
-    /// from another queue keeps its source.
+    /// Clears a message's failure count, and its dead-letter details if they refer to its current
+    /// queue. A dead letter from another queue keeps its source.
     pub(crate) fn reset_failures(&mut self, id: JobId) {
         let tube = self.jobs.get(id).map(|job| job.tube);
         let died_here = self.dead_letter_source(id) == tube;
@@ -223,7 +229,8 @@ impl Machine {
             && arrival.map_or(0, |arrival| arrival.sequence) < cutoff.next_sequence
     }
 
-    /// Returns whether the message arrived before the cutoff and, if it is buried, was also buried before it.
+    /// Returns whether the message arrived before the cutoff and, if it is buried, was also buried
+    /// before it.
     pub fn precedes_cutoff(&self, id: JobId, cutoff: Cutoff) -> bool {
         let burial_sequence = match self.jobs.get(id).map(|job| job.state) {
             Some(PackedState::Buried(sequence)) => sequence,
@@ -232,8 +239,8 @@ impl Machine {
         burial_sequence < cutoff.next_sequence && self.arrived_before(id, cutoff)
     }
 
-    /// Returns the message's phase from the point of view of `queue`. A message that is in another queue counts as
-    /// dead.
+    /// Returns the message's phase from the point of view of `queue`. A message that is in another
+    /// queue counts as dead.
     fn phase_of(&self, id: JobId, queue: TubeId) -> Option<Phase> {
         let job = self.jobs.get(id)?;
         if job.tube != queue {

@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Validates a command without applying it. Returns the memory that the queue is charged before and after the
-    /// change, or the error with which the command would fail now.
+    /// Validates a command without applying it. Returns the memory that the queue is charged before
+    /// and after the change, or the error with which the command would fail now.
     pub fn check_set_queue(&self, command: &SetQueue) -> Result<(u64, u64), QueueError> {
         let existing = self.tube_ids.get(&command.tube).copied();
         let queue = existing.and_then(|tube| self.managed(tube));
@@ -48,8 +48,8 @@ impl Machine {
         let jobs = existing
             .and_then(|tube| self.tubes.get(tube))
             .map_or(0, |tube| tube.job_count());
-        // From feature level 4, a converted job reserves its memory when it first fails. Otherwise the tubes that most
-        // need a limit could not get one.
+        // From feature level 4, a converted job reserves its memory when it first fails. Otherwise
+        // the tubes that most need a limit could not get one.
         let (failure_bytes, backlog) = if is_new && !self.has(Feature::LazyConversion) {
             (jobs.saturating_mul(FAILURE_BYTES), 0)
         } else {
@@ -69,8 +69,8 @@ impl Machine {
 
     /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
     ///
-    /// The messages stay where they are. Changing the per-key policy or, from feature level 4, enabling or disabling
-    /// retention takes time that grows with the backlog.
+    /// The messages stay where they are. Changing the per-key policy or, from feature level 4,
+    /// enabling or disabling retention takes time that grows with the backlog.
     pub(crate) fn set_queue(&mut self, command: &SetQueue, out: &mut Outcome) -> ManagedReply {
         let (size_before, size) = match self.check_set_queue(command) {
             Ok(sizes) => sizes,
@@ -140,8 +140,8 @@ impl Machine {
             if old_policy.rate != command.policy.rate {
                 self.reset_token_bucket(tube);
             }
-            // Refreshing all heads can take seconds in a queue with very many keys, so do it only if the per-key policy
-            // has changed.
+            // Refreshing all heads can take seconds in a queue with very many keys, so do it only
+            // if the per-key policy has changed.
             if old_policy.per_key != command.policy.per_key {
                 self.invalidate_all_heads(tube);
             }
@@ -154,14 +154,16 @@ impl Machine {
         ManagedReply::QueueSet { version }
     }
 
-    /// Removes the settings that the current feature level does not support, because older nodes would ignore them.
+    /// Removes the settings that the current feature level does not support, because older nodes
+    /// would ignore them.
     fn policy_at_current_level(&self, policy: &Policy) -> Policy {
         let mut policy = policy.clone();
         policy.restrict_to(self.meta.feature_level);
         policy
     }
 
-    /// A tube that has had jobs buries exhausted messages, so that converting it loses none. A new queue drops them.
+    /// A tube that has had jobs buries exhausted messages, so that converting it loses none. A new
+    /// queue drops them.
     fn default_exhausted_action(&self, tube: TubeId) -> ExhaustedAction {
         if self.tubes.get(tube).is_some_and(|tube| tube.total_jobs > 0) {
             ExhaustedAction::Bury
@@ -195,7 +197,8 @@ impl Machine {
         }
     }
 
-    /// Checks that the chain of dead-letter queues that starts at `first` exists and does not lead back to `queue`.
+    /// Checks that the chain of dead-letter queues that starts at `first` exists and does not lead
+    /// back to `queue`.
     fn check_dead_letter_chain(
         &self,
         queue: &TubeName,
@@ -213,8 +216,8 @@ impl Machine {
             let managed = managed.ok_or(QueueError::NoDeadLetterQueue)?;
             next = managed.config.policy.dead_letter_queue.clone();
         }
-        // The chain is longer than the number of queues, so it has a loop elsewhere. This check prevents such loops, so
-        // this is unreachable.
+        // The chain is longer than the number of queues, so it has a loop elsewhere. This check
+        // prevents such loops, so this is unreachable.
         Err(QueueError::DeadLetterLoop)
     }
 

@@ -1,9 +1,9 @@
 //! A queue's counters: totals, statistics over time, order numbers and the rate limiter.
 //!
-//! The rate limiter (ADR 0012) is a token bucket. Instead of a token count, it stores the time at which it will be full
-//! again. A delivery that empties it sets `empty_until` and a timer, and the queue delivers nothing until that timer
-//! has fired. Whether the bucket is empty is stored instead of computed from the time, so that a restarted node cannot
-//! deliver earlier than the others.
+//! The rate limiter (ADR 0012) is a token bucket. Instead of a token count, it stores the time at
+//! which it will be full again. A delivery that empties it sets `empty_until` and a timer, and the
+//! queue delivers nothing until that timer has fired. Whether the bucket is empty is stored instead
+//! of computed from the time, so that a restarted node cannot deliver earlier than the others.
 
 use trellis_types::{Timestamp, limits};
 
@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Applies `update` to a queue's totals, and adds the difference to the entry's report. Does nothing for a plain
-    /// tube.
+    /// Applies `update` to a queue's totals, and adds the difference to the entry's report. Does
+    /// nothing for a plain tube.
     pub(super) fn update_totals(&mut self, tube: TubeId, update: impl FnOnce(&mut Totals)) {
         if self.managed(tube).is_none() {
             return;
@@ -31,8 +31,8 @@ impl Machine {
         }
     }
 
-    /// Closes the time buckets that have ended. This runs only when the totals are updated, so an idle queue keeps its
-    /// last bucket open.
+    /// Closes the time buckets that have ended. This runs only when the totals are updated, so an
+    /// idle queue keeps its last bucket open.
     fn roll_time_buckets(&mut self, tube: TubeId) {
         for resolution in Resolution::ALL {
             let number = resolution.bucket_at(self.meta.now);
@@ -40,7 +40,8 @@ impl Machine {
                 .managed(tube)
                 .is_some_and(|managed| managed.stats.series(resolution).current_bucket != number);
             if !has_ended {
-                // If this bucket has not ended, the longer ones that contain it have not ended either.
+                // If this bucket has not ended, the longer ones that contain it have not ended
+                // either.
                 return;
             }
             self.mark_dirty(Key::TimeSeries(tube, resolution));
@@ -73,7 +74,8 @@ impl Machine {
         }
     }
 
-    /// Allocates an order number that is above the queue's earlier allocations and above the IDs of all existing jobs.
+    /// Allocates an order number that is above the queue's earlier allocations and above the IDs of
+    /// all existing jobs.
     pub(super) fn next_order(&mut self, tube: TubeId) -> u64 {
         let next_job = self.meta.next_job;
         self.mark_dirty(Key::Counters(tube));
@@ -100,8 +102,8 @@ impl Machine {
             .saturating_sub(days.totals_at_start.operations)
     }
 
-    /// Takes a rate-limit token for a delivery. If that empties the bucket, it stays empty for at least
-    /// [`limits::REFILL_MS_MIN`], so that a queue with a high rate needs few timers.
+    /// Takes a rate-limit token for a delivery. If that empties the bucket, it stays empty for at
+    /// least [`limits::REFILL_MS_MIN`], so that a queue with a high rate needs few timers.
     pub(super) fn take_token(&mut self, tube: TubeId) {
         let now = self.meta.now;
         let Some(rate) = self
@@ -176,7 +178,8 @@ fn token_interval_us(rate: Rate) -> u64 {
         .max(1)
 }
 
-/// Returns the number of operations that are metered for a body: one per 64 KiB, rounded up, and at least one.
+/// Returns the number of operations that are metered for a body: one per 64 KiB, rounded up, and at
+/// least one.
 pub(super) fn metered_operations(body_bytes: u32) -> u64 {
     u64::from(body_bytes)
         .div_ceil(limits::OPERATION_BYTES)

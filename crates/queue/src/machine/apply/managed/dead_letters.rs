@@ -1,7 +1,7 @@
 //! Maintains the [`DeadLetterIndex`](crate::machine::state::DeadLetterIndex).
 //!
-//! The index is derived from the message attributes: a message leaves it when its attributes are marked dirty, and is
-//! added again at the end of the entry.
+//! The index is derived from the message attributes: a message leaves it when its attributes are
+//! marked dirty, and is added again at the end of the entry.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ fn adjust_count<K: Ord>(counts: &mut BTreeMap<K, u64>, key: K, is_added: bool) {
 }
 
 impl Machine {
-    /// Adds a dead letter to the index if `present` is set, and removes it otherwise. Ignores a message that is not a
-    /// dead letter or has no `Arrival`.
+    /// Adds a dead letter to the index if `present` is set, and removes it otherwise. Ignores a
+    /// message that is not a dead letter or has no `Arrival`.
     pub(crate) fn index_dead_letter(&mut self, job: JobId, present: bool) {
         let attributes = self.attributes.get(&job);
         let Some((dead_letter, arrival)) =
@@ -71,8 +71,9 @@ impl Machine {
         }
     }
 
-    /// Returns the source queue of a dead letter, which may no longer exist. The result is [`SOURCE_BY_NAME`] for an
-    /// imported one if no queue has the name of its source. Returns `None` for other messages.
+    /// Returns the source queue of a dead letter, which may no longer exist. The result is
+    /// [`SOURCE_BY_NAME`] for an imported one if no queue has the name of its source. Returns
+    /// `None` for other messages.
     pub(crate) fn dead_letter_source(&self, job: JobId) -> Option<TubeId> {
         let DeadLetterInfo { queue, tube, .. } = self.attributes.get(&job)?.dead_letter.as_ref()?;
         match *tube {

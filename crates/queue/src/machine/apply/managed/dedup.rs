@@ -1,11 +1,13 @@
-//! Deduplication records, which keep a repeated request or message from taking effect twice (design 16.5).
+//! Deduplication records, which keep a repeated request or message from taking effect twice
+//! (design 16.5).
 //!
-//! A record is stored under a hash of the client's idempotency key or deduplication ID, mixed with the identity of the
-//! queue. It lists the messages that the original sent or pulled. The lookup and the command that it guards are one
-//! atomic step, so a retry through any node finds the record.
+//! A record is stored under a hash of the client's idempotency key or deduplication ID, mixed with
+//! the identity of the queue. It lists the messages that the original sent or pulled. The lookup
+//! and the command that it guards are one atomic step, so a retry through any node finds the
+//! record.
 //!
-//! Lookups ignore an expired record, so it can be removed lazily. Sends and pulls remove a few, as do puts when memory
-//! is full. From feature level 4, a timer removes the rest.
+//! Lookups ignore an expired record, so it can be removed lazily. Sends and pulls remove a few, as
+//! do puts when memory is full. From feature level 4, a timer removes the rest.
 
 use trellis_types::Timestamp;
 
@@ -21,7 +23,8 @@ use crate::{
     managed::{DedupRecord, IdempotencyKey},
 };
 
-/// The timer removes expired records only at multiples of this interval, so that it causes few log entries.
+/// The timer removes expired records only at multiples of this interval, so that it causes few log
+/// entries.
 const SWEEP_INTERVAL_MS: u64 = 5_000;
 
 impl Machine {
@@ -60,8 +63,8 @@ impl Machine {
         }
     }
 
-    /// Returns when the timer next removes an expired record. Below feature level 4 there is no timer, and only
-    /// commands remove them.
+    /// Returns when the timer next removes an expired record. Below feature level 4 there is no
+    /// timer, and only commands remove them.
     pub(crate) fn next_dedup_sweep(&self) -> Option<Timestamp> {
         if !self.has(Feature::DedupSweep) {
             return None;
@@ -72,8 +75,8 @@ impl Machine {
         at.map(Timestamp)
     }
 
-    /// Removes up to `limit` expired records of any queue, oldest first. Sends and pulls pass twice the number of
-    /// records that they can add, so that expired records do not accumulate.
+    /// Removes up to `limit` expired records of any queue, oldest first. Sends and pulls pass twice
+    /// the number of records that they can add, so that expired records do not accumulate.
     pub(crate) fn remove_expired_dedup(&mut self, limit: usize) {
         for _ in 0..limit {
             match self.dedup_records.by_expiry.first() {
@@ -88,8 +91,9 @@ impl Machine {
 
     /// Returns the key of a request's deduplication record, and the request's fingerprint.
     ///
-    /// From feature level 3, idempotency keys are scoped to their caller. An existing record under the unscoped key
-    /// still matches until it expires, so that a retry across the upgrade is recognized.
+    /// From feature level 3, idempotency keys are scoped to their caller. An existing record under
+    /// the unscoped key still matches until it expires, so that a retry across the upgrade is
+    /// recognized.
     pub(super) fn request_dedup_key(
         &self,
         tube: TubeId,
@@ -107,8 +111,8 @@ impl Machine {
         (key, idempotency_key.fingerprint)
     }
 
-    /// Mixes the queue's salt and tube ID into a hash. Queues therefore do not share records, and a recreated queue
-    /// does not find those of its predecessor.
+    /// Mixes the queue's salt and tube ID into a hash. Queues therefore do not share records, and a
+    /// recreated queue does not find those of its predecessor.
     pub(super) fn dedup_key(&self, tube: TubeId, hash: [u64; 2]) -> [u64; 2] {
         let salt = self
             .managed(tube)

@@ -1,9 +1,10 @@
 //! Deletes a queue, optionally with its messages (ADR 0016).
 //!
-//! The command checks all conditions before it changes anything. It removes an empty queue at once. Otherwise it marks
-//! the queue as closed and being deleted, and the queue's retention timer then deletes the messages, a bounded number
-//! per log entry. Only those in flight are deleted all at once, in the last step. The mark and the timer are
-//! replicated, so the deletion finishes even if the node that requested it fails.
+//! The command checks all conditions before it changes anything. It removes an empty queue at once.
+//! Otherwise it marks the queue as closed and being deleted, and the queue's retention timer then
+//! deletes the messages, a bounded number per log entry. Only those in flight are deleted all at
+//! once, in the last step. The mark and the timer are replicated, so the deletion finishes even if
+//! the node that requested it fails.
 
 use trellis_types::{Seconds, Timestamp};
 
@@ -18,8 +19,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Turns a queue back into a plain tube, at once or after deleting its messages. The tube is then removed too,
-    /// unless it is still in use.
+    /// Turns a queue back into a plain tube, at once or after deleting its messages. The tube is
+    /// then removed too, unless it is still in use.
     pub(crate) fn drop_queue(&mut self, command: &DropQueue, out: &mut Outcome) -> ManagedReply {
         let tube = self.tube_ids.get(&command.tube).copied();
         let Some((tube, managed)) = tube.and_then(|tube| Some((tube, self.managed(tube)?))) else {
@@ -56,7 +57,8 @@ impl Machine {
         ManagedReply::QueueDropped
     }
 
-    /// Deletes one message that is not in flight. If none is left, deletes the messages in flight and the queue itself.
+    /// Deletes one message that is not in flight. If none is left, deletes the messages in flight
+    /// and the queue itself.
     pub(super) fn continue_deletion(&mut self, tube: TubeId, out: &mut Outcome) {
         let waiting = self.tubes.get(tube).and_then(|tube| {
             self.peek_ready(&tube.name)
@@ -65,8 +67,8 @@ impl Machine {
         });
         if let Some(job) = waiting {
             self.remove_message(job, RemovalReason::Deleted);
-            // Setting the timer to the current time lets timers that were due earlier fire before the deletion
-            // continues.
+            // Setting the timer to the current time lets timers that were due earlier fire before
+            // the deletion continues.
             self.set_retention_check(tube, self.meta.now);
             return;
         }

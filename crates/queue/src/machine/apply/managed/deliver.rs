@@ -1,8 +1,9 @@
 //! Pulls, which deliver a batch of messages to a worker or block until one is ready.
 //!
-//! A blocked pull waits in the same wait queues as a blocked `reserve`. A pull with an idempotency key leaves a
-//! deduplication record, which names the blocked session or lists the delivered messages. A retry through any node then
-//! replaces the blocked pull or receives the same messages, so that a lost reply does not strand them (design 16.5).
+//! A blocked pull waits in the same wait queues as a blocked `reserve`. A pull with an idempotency
+//! key leaves a deduplication record, which names the blocked session or lists the delivered
+//! messages. A retry through any node then replaces the blocked pull or receives the same messages,
+//! so that a lost reply does not strand them (design 16.5).
 
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
 
@@ -16,14 +17,16 @@ use crate::{
     },
 };
 
-/// Below feature level 4, a pull's deduplication record expires this long after the latest deadline of its leases.
+/// Below feature level 4, a pull's deduplication record expires this long after the latest deadline
+/// of its leases.
 const PULL_DEDUP_GRACE_MS: u64 = 60_000;
 
 impl Machine {
     /// Delivers ready messages, or blocks the session until there are some.
     ///
-    /// A retry with the same idempotency key replaces the original pull if that is still blocked. If the original was
-    /// served, the retry receives those of its messages that are still in the same delivery.
+    /// A retry with the same idempotency key replaces the original pull if that is still blocked.
+    /// If the original was served, the retry receives those of its messages that are still in the
+    /// same delivery.
     pub(crate) fn pull(
         &mut self,
         session: SessionId,
@@ -55,15 +58,16 @@ impl Machine {
                 }) => self.finish_blocked_reserve(earlier_session, CommandReply::TimedOut, out),
                 Some(record) => {
                     let replayed = self.replay_leases(&record);
-                    // Some SQS consumers use one ID for every receive, and an empty replay would starve them.
+                    // Some SQS consumers use one ID for every receive, and an empty replay would
+                    // starve them.
                     if !replayed.is_empty() || !self.is_sqs_pull(pull.worker.as_deref()) {
                         return reply(ManagedReply::Pulled(replayed));
                     }
                     self.remove_dedup(hash);
                 }
                 None if self.has_memory(1, limits::JOB_MEMORY_BYTES, MemoryPurpose::Delivery) => {}
-                // Memory is full, but workers must be able to drain the queue to free it. Serve the pull without a
-                // deduplication record.
+                // Memory is full, but workers must be able to drain the queue to free it. Serve the
+                // pull without a deduplication record.
                 None if self.has(Feature::MemoryAccounting) => dedup_key = None,
                 None => return reply(ManagedReply::Refused(QueueError::MemoryFull)),
             }
@@ -98,7 +102,8 @@ impl Machine {
         CommandStatus::Blocked
     }
 
-    /// Delivers the message `id` ahead of its turn, if the queue can deliver now and the message is eligible.
+    /// Delivers the message `id` ahead of its turn, if the queue can deliver now and the message is
+    /// eligible.
     fn pull_by_id(
         &mut self,
         tube: TubeId,
@@ -123,8 +128,8 @@ impl Machine {
         })
     }
 
-    /// Returns whether a message is ready and its key allows it to be delivered. Does not check the limits of the whole
-    /// queue.
+    /// Returns whether a message is ready and its key allows it to be delivered. Does not check the
+    /// limits of the whole queue.
     pub fn is_eligible(&self, id: JobId) -> bool {
         let is_fifo = self.queue_of(id).is_some_and(|tube| self.is_fifo(tube));
         let may_start = |message_group| {
@@ -137,7 +142,8 @@ impl Machine {
             && self.message_group_of(id).is_none_or(may_start)
     }
 
-    /// Returns the messages of an earlier pull that are still in flight with the same attempt number.
+    /// Returns the messages of an earlier pull that are still in flight with the same attempt
+    /// number.
     fn replay_leases(&self, record: &DedupRecord) -> Vec<PulledMessage> {
         let is_active = |item: &&DedupItem| {
             self.reservations.contains_key(&item.job)
@@ -184,9 +190,9 @@ impl Machine {
 
     /// Reserves ready messages for a pull, in delivery order, up to its limits.
     ///
-    /// The first message is exempt from the byte limit. Beyond their first messages, all pulls in one log entry
-    /// together get at most [`limits::PULLED_PER_ENTRY_MAX`], so that the end of a pause cannot deliver a whole backlog
-    /// in one step.
+    /// The first message is exempt from the byte limit. Beyond their first messages, all pulls in
+    /// one log entry together get at most [`limits::PULLED_PER_ENTRY_MAX`], so that the end of a
+    /// pause cannot deliver a whole backlog in one step.
     pub(crate) fn deliver(
         &mut self,
         tube: TubeId,
@@ -272,8 +278,8 @@ impl Machine {
         );
     }
 
-    /// Updates a queue's totals, rate limiter and deduplication state for a delivery that has begun. Does nothing for a
-    /// plain tube.
+    /// Updates a queue's totals, rate limiter and deduplication state for a delivery that has
+    /// begun. Does nothing for a plain tube.
     pub(crate) fn on_delivery_started(&mut self, job: JobId, tube: TubeId, body_bytes: u32) {
         if self.managed(tube).is_none() {
             return;
@@ -317,7 +323,8 @@ impl Machine {
     }
 }
 
-/// Returns the holder of a pull's reservations. A lease belongs to no session, which the default session ID represents.
+/// Returns the holder of a pull's reservations. A lease belongs to no session, which the default
+/// session ID represents.
 fn holder_for(lease: bool, session: SessionId) -> SessionId {
     if lease { SessionId::default() } else { session }
 }

@@ -1,7 +1,9 @@
-//! Documents: small named values, such as tokens and schedules, that are opaque to the state machine (design 16.6).
+//! Documents: small named values, such as tokens and schedules, that are opaque to the state
+//! machine (design 16.6).
 //!
-//! A write is a compare-and-swap on the document's version, so of two concurrent writers only one succeeds. A write can
-//! also send a message in the same step. This lets a schedule record a run and send its message exactly once.
+//! A write is a compare-and-swap on the document's version, so of two concurrent writers only one
+//! succeeds. A write can also send a message in the same step. This lets a schedule record a run
+//! and send its message exactly once.
 
 use bytes::Bytes;
 use trellis_types::limits;
@@ -22,8 +24,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Returns the error with which the creation of a document of this size would fail now, if any. Assumes a kind that
-    /// may not use the memory headroom.
+    /// Returns the error with which the creation of a document of this size would fail now, if any.
+    /// Assumes a kind that may not use the memory headroom.
     pub fn new_document_error(&self, name: &str, value_bytes: usize) -> Option<QueueError> {
         self.document_error(document_bytes(name, value_bytes), MemoryPurpose::Growth)
     }
@@ -52,8 +54,8 @@ impl Machine {
         let old_bytes = old_bytes.map_or(0, stored_document_bytes);
         let value = command.value.as_ref();
         let new_bytes = value.map_or(0, |value| document_bytes(&command.name, value.len()));
-        // Workers must be able to drain a full cluster. An Adf pull over HTTP needs a document, and a new worker may
-        // need a token.
+        // Workers must be able to drain a full cluster. An Adf pull over HTTP needs a document, and
+        // a new worker may need a token.
         let (charged, purpose) = match command.kind {
             DocumentKind::Pull => (0, MemoryPurpose::Delivery),
             DocumentKind::Token => (new_bytes, MemoryPurpose::Delivery),

@@ -1,13 +1,14 @@
-//! Enforces retention from feature level 4: no message is delivered after its retention period, and an expired one is
-//! discarded promptly.
+//! Enforces retention from feature level 4: no message is delivered after its retention period, and
+//! an expired one is discarded promptly.
 //!
-//! A queue with a retention period indexes its waiting messages, meaning all that are not in flight, by the start of
-//! that period. It has one timer, for the oldest. A log entry fires a bounded number of timers, so expired messages can
-//! remain for several entries, and deliveries therefore check the age too. A message that expires in flight can still
-//! be acknowledged. If its delivery ends in any other way, it is discarded.
+//! A queue with a retention period indexes its waiting messages, meaning all that are not in
+//! flight, by the start of that period. It has one timer, for the oldest. A log entry fires a
+//! bounded number of timers, so expired messages can remain for several entries, and deliveries
+//! therefore check the age too. A message that expires in flight can still be acknowledged. If its
+//! delivery ends in any other way, it is discarded.
 //!
-//! The index and the timer are derived from the rows. A message must be removed from the index before its retention
-//! start changes.
+//! The index and the timer are derived from the rows. A message must be removed from the index
+//! before its retention start changes.
 
 use trellis_types::{JobId, Seconds};
 
@@ -21,8 +22,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Returns the job that a reserve would get from this tube. If the first message has expired, the tube delivers
-    /// nothing until the timer has discarded it.
+    /// Returns the job that a reserve would get from this tube. If the first message has expired,
+    /// the tube delivers nothing until the timer has discarded it.
     pub(crate) fn next_to_deliver(&self, tube: &Tube) -> Option<ReadyKey> {
         tube.first_deliverable().filter(|ready_key| {
             let timer = tube
@@ -33,7 +34,8 @@ impl Machine {
         })
     }
 
-    /// Returns whether a message has exceeded its retention period. Always false below feature level 4.
+    /// Returns whether a message has exceeded its retention period. Always false below feature
+    /// level 4.
     pub(crate) fn is_expired(&self, job: JobId) -> bool {
         let end = || {
             let retention = self.retention_of(self.jobs.get(job)?.tube)?;
@@ -76,8 +78,8 @@ impl Machine {
         }
     }
 
-    /// Adds a waiting message to its queue's age index if `present` is set, and removes it otherwise. Ignores messages
-    /// in flight, and tubes without an index.
+    /// Adds a waiting message to its queue's age index if `present` is set, and removes it
+    /// otherwise. Ignores messages in flight, and tubes without an index.
     pub(crate) fn index_age(&mut self, job: JobId, present: bool) {
         let waiting = self
             .jobs
@@ -101,8 +103,8 @@ impl Machine {
         self.set_expiry_timer(tube);
     }
 
-    /// Builds or drops the age index and resets the timer after the retention period has changed. Building the index
-    /// scans all waiting messages.
+    /// Builds or drops the age index and resets the timer after the retention period has changed.
+    /// Building the index scans all waiting messages.
     pub(super) fn reindex_ages(&mut self, id: TubeId) {
         let has_retention = self.retention_of(id).is_some();
         self.set_expiry_timer(id);

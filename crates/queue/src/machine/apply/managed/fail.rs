@@ -1,8 +1,9 @@
-//! Failed deliveries: retries with exponential backoff, dead-lettering, and moves between queues (design 16.2).
+//! Failed deliveries: retries with exponential backoff, dead-lettering, and moves between queues
+//! (design 16.2).
 //!
-//! A failure is counted, and the message is delayed for its next attempt, in one step. A message that has exhausted its
-//! retries, or that a worker rejects, is *dead*. It moves to the dead-letter queue or, if there is none, is buried or
-//! dropped according to the policy.
+//! A failure is counted, and the message is delayed for its next attempt, in one step. A message
+//! that has exhausted its retries, or that a worker rejects, is *dead*. It moves to the dead-letter
+//! queue or, if there is none, is buried or dropped according to the policy.
 
 use trellis_types::{JobId, Timestamp, TubeName};
 
@@ -32,8 +33,8 @@ pub(crate) struct Failure<'a> {
 }
 
 impl Machine {
-    /// Counts a failure, and then either requeues the message with a backoff or dead-letters it. `update` modifies the
-    /// job before any waiter can receive it.
+    /// Counts a failure, and then either requeues the message with a backoff or dead-letters it.
+    /// `update` modifies the job before any waiter can receive it.
     pub(crate) fn fail_delivery(
         &mut self,
         id: JobId,
@@ -76,10 +77,12 @@ impl Machine {
         self.requeue(id, backoff, update, out);
     }
 
-    /// Returns the delay before the next attempt. It doubles with each failure up to the policy's maximum.
+    /// Returns the delay before the next attempt. It doubles with each failure up to the policy's
+    /// maximum.
     ///
-    /// A jitter of ±20% is then applied, so that messages that failed together are not retried together. The jitter is
-    /// a hash of the queue's salt, the message ID and the failure count, so all nodes compute the same delay.
+    /// A jitter of ±20% is then applied, so that messages that failed together are not retried
+    /// together. The jitter is a hash of the queue's salt, the message ID and the failure count, so
+    /// all nodes compute the same delay.
     fn backoff_ms(&self, tube: TubeId, job: JobId, failures: u32) -> u64 {
         let Some(managed) = self.managed(tube) else {
             return 0;
@@ -98,8 +101,8 @@ impl Machine {
         backoff.saturating_mul(jitter_per_mille) / 1_000
     }
 
-    /// Ends a message's attempts in its queue. Moves it to the dead-letter queue or, if there is none, buries or drops
-    /// it according to the policy.
+    /// Ends a message's attempts in its queue. Moves it to the dead-letter queue or, if there is
+    /// none, buries or drops it according to the policy.
     pub(super) fn dead_letter(
         &mut self,
         id: JobId,
@@ -110,7 +113,8 @@ impl Machine {
         let Some(tube) = self.queue_of(id) else {
             return;
         };
-        // Discard an expired message, because a dead-letter queue would deliver it after its retention period.
+        // Discard an expired message, because a dead-letter queue would deliver it after its
+        // retention period.
         if self.is_expired(id) {
             self.expire(id, out);
             return;
@@ -163,8 +167,8 @@ impl Machine {
                 self.remove_job(id);
             }
             Some(ExhaustedAction::Bury) | None => {
-                // From feature level 3, a dead letter from another queue keeps its original source, so that it can
-                // still be redriven.
+                // From feature level 3, a dead letter from another queue keeps its original source,
+                // so that it can still be redriven.
                 if !self.has(Feature::DeadLetterOwnership)
                     || self
                         .dead_letter_source(id)
@@ -187,8 +191,8 @@ impl Machine {
             .extend(tube.map(|tube| (tube.name.clone(), id, reason)));
     }
 
-    /// Moves a message to the back of another queue or tube, and resets its failure count. Its ID, attempt number and
-    /// body are unchanged.
+    /// Moves a message to the back of another queue or tube, and resets its failure count. Its ID,
+    /// attempt number and body are unchanged.
     pub(super) fn move_message(
         &mut self,
         id: JobId,
@@ -201,7 +205,8 @@ impl Machine {
             return;
         };
         let source = job.tube;
-        // A plain tube has no processing timeout to follow, so a job that moves there needs a fixed TTR.
+        // A plain tube has no processing timeout to follow, so a job that moves there needs a fixed
+        // TTR.
         let ttr = match self.managed(target) {
             Some(_) => job.ttr,
             None => self.ttr_of(job),
@@ -242,8 +247,8 @@ impl Machine {
         self.remove_tube_if_unused(source);
     }
 
-    /// Updates the byte counts and the memory accounting for a job that has changed tubes. The job keeps its key if the
-    /// target is a queue, and loses its attributes otherwise.
+    /// Updates the byte counts and the memory accounting for a job that has changed tubes. The job
+    /// keeps its key if the target is a queue, and loses its attributes otherwise.
     pub(crate) fn on_job_moved(&mut self, id: JobId, source: TubeId, target: TubeId) {
         let bytes = self.jobs.get(id).map_or(0, |job| u64::from(job.body_bytes));
         if let Some(tube) = self.tubes.get_mut(source) {
@@ -269,7 +274,8 @@ impl Machine {
         }
     }
 
-    /// Returns a message's attributes for modification, creating empty ones if necessary, and marks their row dirty.
+    /// Returns a message's attributes for modification, creating empty ones if necessary, and marks
+    /// their row dirty.
     pub(super) fn attributes_mut(&mut self, id: JobId) -> &mut Attributes {
         self.mark_dirty(Key::Attributes(id));
         if !self.attributes.contains_key(&id) {
@@ -292,7 +298,8 @@ impl Machine {
         }
     }
 
-    /// Allows the message's deduplication ID to be used again, unless its mode is [`DedupMode::FullWindow`].
+    /// Allows the message's deduplication ID to be used again, unless its mode is
+    /// [`DedupMode::FullWindow`].
     pub(crate) fn release_dedup(&mut self, id: JobId) {
         let dedup = self
             .attributes
@@ -313,8 +320,8 @@ impl Machine {
             return;
         };
         self.attributes_mut(id).dedup = None;
-        // The message may have outlived its window, and the record may now belong to a newer message with the same
-        // deduplication ID.
+        // The message may have outlived its window, and the record may now belong to a newer
+        // message with the same deduplication ID.
         let first = self
             .dedup_record(dedup)
             .and_then(|dedup| dedup.messages.first());

@@ -1,12 +1,13 @@
 //! Bookkeeping for message history (ADR 0019).
 //!
-//! History must not grow in memory, and `apply` cannot read the disk. `apply` therefore passes the records to the store
-//! and never reads them back. It keeps only a summary of each *segment*: a sequence of one queue's records that are
-//! deleted together.
+//! History must not grow in memory, and `apply` cannot read the disk. `apply` therefore passes the
+//! records to the store and never reads them back. It keeps only a summary of each *segment*: a
+//! sequence of one queue's records that are deleted together.
 //!
-//! A new record goes into the queue's newest segment, or starts a new one. The oldest segment is deleted when the queue
-//! exceeds its age or size limit, or when all history together exceeds the disk budget that the leader has set. One
-//! timestamp per queue, `history_complete_since`, marks the time up to which records may be missing.
+//! A new record goes into the queue's newest segment, or starts a new one. The oldest segment is
+//! deleted when the queue exceeds its age or size limit, or when all history together exceeds the
+//! disk budget that the leader has set. One timestamp per queue, `history_complete_since`, marks
+//! the time up to which records may be missing.
 
 use trellis_types::{Timestamp, limits};
 
@@ -16,19 +17,20 @@ use crate::{
     managed::{HistoryRecord, HistorySegment, SegmentRecord},
 };
 
-/// A new segment starts when the newest one has reached 1/32 of the queue's age limit or size limit.
+/// A new segment starts when the newest one has reached 1/32 of the queue's age limit or size
+/// limit.
 const SEGMENTS_PER_LIMIT: u64 = 32;
 
-/// A segment stays open for at least this long unless it is full, because deleting a segment costs the store a range
-/// deletion.
+/// A segment stays open for at least this long unless it is full, because deleting a segment costs
+/// the store a range deletion.
 const SEGMENT_MS_MIN: u64 = 1_000;
 
-/// When a queue has this many segments, the newest one keeps growing. Changes to the limits could otherwise leave many
-/// small segments.
+/// When a queue has this many segments, the newest one keeps growing. Changes to the limits could
+/// otherwise leave many small segments.
 const SEGMENTS_MAX: usize = 80;
 
-/// The maximum number of segments that one call deletes to meet the disk budget. The leader repeats its command if more
-/// must go.
+/// The maximum number of segments that one call deletes to meet the disk budget. The leader repeats
+/// its command if more must go.
 const SEGMENTS_PER_TRIM_MAX: usize = 1_000;
 
 /// The accounted sizes of a record and of an index entry, without their strings.
@@ -40,7 +42,8 @@ impl Machine {
         self.history_limits(tube).is_some()
     }
 
-    /// Returns the queue's maximum history age in milliseconds and size in bytes, or `None` if it keeps no history.
+    /// Returns the queue's maximum history age in milliseconds and size in bytes, or `None` if it
+    /// keeps no history.
     pub(crate) fn history_limits(&self, tube: TubeId) -> Option<(u64, u64)> {
         let policy = &self.managed(tube)?.config.policy;
         let bytes = policy
@@ -56,7 +59,8 @@ impl Machine {
             let Some((_, bytes_max)) = self.history_limits(tube) else {
                 continue;
             };
-            // Drop the record if the queue and its history are being deleted, or if the disk budget is zero.
+            // Drop the record if the queue and its history are being deleted, or if the disk budget
+            // is zero.
             let is_deleting = self
                 .managed(tube)
                 .is_some_and(|managed| managed.config.deleting);
@@ -127,8 +131,8 @@ impl Machine {
         })
     }
 
-    /// Deletes the segments that exceed the queue's limits, or all segments if it keeps no history. Then updates the
-    /// expiry timer.
+    /// Deletes the segments that exceed the queue's limits, or all segments if it keeps no history.
+    /// Then updates the expiry timer.
     pub(crate) fn trim_history(&mut self, tube: TubeId) {
         let limits = self.history_limits(tube);
         let expires_at = loop {
@@ -149,7 +153,8 @@ impl Machine {
         self.set_history_timer(tube, expires_at);
     }
 
-    /// Deletes the oldest segments, of any queue, while the total size of history exceeds the disk budget.
+    /// Deletes the oldest segments, of any queue, while the total size of history exceeds the disk
+    /// budget.
     pub(crate) fn trim_history_to_budget(&mut self) {
         let budget = self.meta.history_bytes_max.unwrap_or(u64::MAX);
         for _ in 0..SEGMENTS_PER_TRIM_MAX {
@@ -210,10 +215,11 @@ impl Machine {
         tubes.filter(|tube| self.keeps_history(*tube)).collect()
     }
 
-    /// Stores the cluster ID and, if it has changed, records a gap in the history of every queue that keeps one.
+    /// Stores the cluster ID and, if it has changed, records a gap in the history of every queue
+    /// that keeps one.
     ///
-    /// A restored or recovered cluster may lack the last records of the old one. Setting the first ID also counts as a
-    /// change, because the state may come from a backup that predates it.
+    /// A restored or recovered cluster may lack the last records of the old one. Setting the first
+    /// ID also counts as a change, because the state may come from a backup that predates it.
     pub(crate) fn set_history_cluster_id(&mut self, cluster: u64) {
         if !self.has(Feature::MessageHistory) {
             return;
@@ -226,8 +232,8 @@ impl Machine {
         }
     }
 
-    /// Deletes all segments and records a gap up to now. A restore calls this, because a backup contains no history
-    /// records. Returns the keys of the changed rows.
+    /// Deletes all segments and records a gap up to now. A restore calls this, because a backup
+    /// contains no history records. Returns the keys of the changed rows.
     pub fn discard_history(&mut self) -> Vec<Key> {
         for tube in self.queues_with_history() {
             self.clear_history(tube);
@@ -239,8 +245,8 @@ impl Machine {
     }
 }
 
-/// Estimates the bytes that the store writes for a record. All replicas must compute the same value, so the formula is
-/// part of feature level 3.
+/// Estimates the bytes that the store writes for a record. All replicas must compute the same
+/// value, so the formula is part of feature level 3.
 fn record_bytes(record: &HistoryRecord) -> u64 {
     let attempt = record.attempt.iter().flat_map(|attempt| {
         let worker = attempt.worker.iter();

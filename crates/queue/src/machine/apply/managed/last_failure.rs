@@ -1,4 +1,5 @@
-//! Records each queue's latest failure, from feature level 4, so that all nodes report the same status.
+//! Records each queue's latest failure, from feature level 4, so that all nodes report the same
+//! status.
 
 use std::sync::Arc;
 

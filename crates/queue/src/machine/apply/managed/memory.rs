@@ -1,8 +1,8 @@
 //! Memory accounting for replicated state (ADR 0018).
 //!
-//! Every replica must refuse the same commands, so memory is estimated from the state instead of measured, with the
-//! sizes in `state::sizes`. The limit is the job limit times [`JOB_MEMORY_BYTES`]. Below feature level 3, the limit
-//! applies to a count of items instead.
+//! Every replica must refuse the same commands, so memory is estimated from the state instead of
+//! measured, with the sizes in `state::sizes`. The limit is the job limit times
+//! [`JOB_MEMORY_BYTES`]. Below feature level 3, the limit applies to a count of items instead.
 //!
 //! The total is not stored in a row. It is updated with each change, and recounted on loading.
 
@@ -27,21 +27,23 @@ const SMALL_CHANGE_BYTES: u64 = 1_024;
 /// Enough growth to give a queue a consumer with an ordinary URL.
 const NEW_CONSUMER_BYTES: u64 = CONSUMER_BYTES + 2 * SMALL_CHANGE_BYTES;
 
-/// Determines how far an allocation may exceed the memory limit. This headroom lets a full cluster still be observed
-/// and drained.
+/// Determines how far an allocation may exceed the memory limit. This headroom lets a full cluster
+/// still be observed and drained.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum MemoryPurpose {
     /// New jobs, messages, queues and most documents. These get no headroom.
     Growth,
-    /// Statistics, worker details, and the failures of converted jobs. These may exceed the limit by 1/32.
+    /// Statistics, worker details, and the failures of converted jobs. These may exceed the limit
+    /// by 1/32.
     Statistics,
-    /// State that workers need to drain queues, and small changes. These may exceed the limit by 1/16.
+    /// State that workers need to drain queues, and small changes. These may exceed the limit by
+    /// 1/16.
     Delivery,
 }
 
 impl Machine {
-    /// Returns whether `extra_bytes` fit within the limit and the headroom for `purpose`. Always true below feature
-    /// level 3, which counts items instead.
+    /// Returns whether `extra_bytes` fit within the limit and the headroom for `purpose`. Always
+    /// true below feature level 3, which counts items instead.
     pub(super) fn has_free_bytes(&self, extra_bytes: u64, purpose: MemoryPurpose) -> bool {
         let limit = self.memory_bytes_max();
         let headroom = match purpose {
@@ -54,7 +56,8 @@ impl Machine {
             || self.memory_bytes().saturating_add(extra_bytes) <= limit.saturating_add(headroom)
     }
 
-    /// Like [`Self::has_free_bytes`], but below feature level 3 it checks `items` against the job limit.
+    /// Like [`Self::has_free_bytes`], but below feature level 3 it checks `items` against the job
+    /// limit.
     pub(super) fn has_memory(&self, items: u64, bytes: u64, purpose: MemoryPurpose) -> bool {
         let used = self
             .jobs
@@ -67,8 +70,8 @@ impl Machine {
         }
     }
 
-    /// Returns whether a queue or document may change to the new size. Small changes may use the headroom, because they
-    /// are needed to record a schedule's run or a stopped webhook.
+    /// Returns whether a queue or document may change to the new size. Small changes may use the
+    /// headroom, because they are needed to record a schedule's run or a stopped webhook.
     pub(super) fn may_grow(&self, old_bytes: u64, new_bytes: u64) -> bool {
         match new_bytes.saturating_sub(old_bytes) {
             extra_bytes @ ..=SMALL_CHANGE_BYTES => {
@@ -80,9 +83,10 @@ impl Machine {
 
     /// Returns whether a queue that has `backlog` messages may grow although memory is full.
     ///
-    /// Changing the consumer may be the only way to drain such a queue, so a small change is always allowed. A new
-    /// consumer needs headroom, or a backlog of four times the queue's new size. Otherwise, adding consumers to
-    /// thousands of queues with one message each would exhaust the memory.
+    /// Changing the consumer may be the only way to drain such a queue, so a small change is always
+    /// allowed. A new consumer needs headroom, or a backlog of four times the queue's new size.
+    /// Otherwise, adding consumers to thousands of queues with one message each would exhaust the
+    /// memory.
     pub(super) fn may_grow_to_drain(&self, old_bytes: u64, new_bytes: u64, backlog: u64) -> bool {
         let extra_bytes = new_bytes.saturating_sub(old_bytes);
         let has_headroom = extra_bytes <= NEW_CONSUMER_BYTES
@@ -106,7 +110,8 @@ impl Machine {
         self.counts.queues > 0 && !self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
-    /// Returns the accounted memory of all jobs and all managed-queue state, including what is reserved for failures.
+    /// Returns the accounted memory of all jobs and all managed-queue state, including what is
+    /// reserved for failures.
     pub fn memory_bytes(&self) -> u64 {
         let jobs = self.jobs.len().saturating_mul(JOB_MEMORY_BYTES);
         jobs.saturating_add(self.counts.managed_bytes)
@@ -123,7 +128,8 @@ impl Machine {
         reduce(&mut self.counts.managed_bytes, old_bytes);
     }
 
-    /// Returns the memory that a job in this tube reserves for a failure, in addition to [`JOB_MEMORY_BYTES`].
+    /// Returns the memory that a job in this tube reserves for a failure, in addition to
+    /// [`JOB_MEMORY_BYTES`].
     pub(crate) fn failure_bytes_in(&self, tube: TubeId) -> u64 {
         self.managed(tube).map_or(0, |_| FAILURE_BYTES)
     }
@@ -154,8 +160,9 @@ impl Machine {
         }
     }
 
-    /// Returns whether a converted job cannot get attributes now, because memory is full. It may use headroom, so that a
-    /// queue whose jobs all fail can still exhaust their retries and free memory.
+    /// Returns whether a converted job cannot get attributes now, because memory is full. It may
+    /// use headroom, so that a queue whose jobs all fail can still exhaust their retries and free
+    /// memory.
     pub(crate) fn lacks_failure_memory(&self, job: JobId) -> bool {
         !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
     }

@@ -1,15 +1,18 @@
 //! Message groups, which implement ordering, concurrency limits and fairness per key (design 16.4).
 //!
-//! A message group consists of a queue's messages with one key. Its ready messages are kept in `keyed_ready`, outside
-//! the tube's ready set. Only the first of them, the *head*, is also in the ready set, and only while the message group
-//! is *open*. It is open if it has fewer messages in flight than the policy allows and, if keys are ordered, none in
-//! backoff. `reserve` and pulls take the first entry of the ready set, so they need not check these rules.
+//! A message group consists of a queue's messages with one key. Its ready messages are kept in
+//! `keyed_ready`, outside the tube's ready set. Only the first of them, the *head*, is also in the
+//! ready set, and only while the message group is *open*. It is open if it has fewer messages in
+//! flight than the policy allows and, if keys are ordered, none in backoff. `reserve` and pulls
+//! take the first entry of the ready set, so they need not check these rules.
 //!
-//! In a fair queue, each new head is sorted by a newly allocated order number instead of its own. That puts the key
-//! behind the other heads of the same priority, so the keys are served round-robin.
+//! In a fair queue, each new head is sorted by a newly allocated order number instead of its own.
+//! That puts the key behind the other heads of the same priority, so the keys are served
+//! round-robin.
 //!
-//! Heads are updated lazily. A state change only marks the message group as changed, and [`Machine::refresh_heads`]
-//! must run before the ready set is used. It also removes message groups that have become empty.
+//! Heads are updated lazily. A state change only marks the message group as changed, and
+//! [`Machine::refresh_heads`] must run before the ready set is used. It also removes message groups
+//! that have become empty.
 
 use crate::{
     JobState, Key, TubeId,
@@ -41,8 +44,8 @@ impl Machine {
         Some(id)
     }
 
-    /// Updates the counts for a message that enters `state` if `is_added` is set, or leaves it otherwise. The head is
-    /// updated later, by [`Self::refresh_heads`].
+    /// Updates the counts for a message that enters `state` if `is_added` is set, or leaves it
+    /// otherwise. The head is updated later, by [`Self::refresh_heads`].
     pub(crate) fn update_message_group_counts(
         &mut self,
         id: MessageGroupId,
@@ -75,7 +78,8 @@ impl Machine {
         self.changed_message_groups.insert(id);
     }
 
-    /// Marks all message groups of a queue as changed, because the rules that select their heads have changed.
+    /// Marks all message groups of a queue as changed, because the rules that select their heads
+    /// have changed.
     pub(super) fn invalidate_all_heads(&mut self, tube: TubeId) {
         let ids = self.managed(tube).map(|managed| {
             managed
@@ -87,7 +91,8 @@ impl Machine {
         self.changed_message_groups.extend(ids.unwrap_or_default());
     }
 
-    /// Updates the heads of the changed message groups, and of the turns that messages without a key share.
+    /// Updates the heads of the changed message groups, and of the turns that messages without a
+    /// key share.
     pub(crate) fn refresh_heads(&mut self) {
         while let Some(id) = self.changed_message_groups.pop_first() {
             self.refresh_head(id);
@@ -112,7 +117,8 @@ impl Machine {
         let fair = managed.config.policy.per_key.fair;
         let first = self.eligible_head(id);
         let is_same = match (head, first) {
-            // The key keeps its turn as long as its head is the same message with the same priority.
+            // The key keeps its turn as long as its head is the same message with the same
+            // priority.
             (Some(head), Some(first)) if fair && head.order == message_group.order => {
                 (head.priority, head.job) == (first.priority, first.job)
             }
@@ -154,8 +160,8 @@ impl Machine {
         }
     }
 
-    /// Returns the message group's first ready message, with its own order number, or `None` if it has none or is not
-    /// open.
+    /// Returns the message group's first ready message, with its own order number, or `None` if it
+    /// has none or is not open.
     pub(crate) fn eligible_head(&self, id: MessageGroupId) -> Option<ReadyKey> {
         let message_group = self.message_groups.get(&id)?;
         let managed = self.managed(message_group.tube)?;

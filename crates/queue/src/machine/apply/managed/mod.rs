@@ -1,16 +1,18 @@
 //! Managed queues in the state machine (design 16).
 //!
-//! A managed queue is a tube with a policy for retries, dead letters and limits. `apply` enforces the policy, so it
-//! also holds for unmodified beanstalkd workers. A job in a queue is called a *message*. Messages arrive by a send or a
-//! `put`, and are delivered by a pull or a `reserve`. A pull can take a *lease*, which is a reservation that belongs to
-//! no session. The worker then *settles* the delivery by reporting its outcome.
+//! A managed queue is a tube with a policy for retries, dead letters and limits. `apply` enforces
+//! the policy, so it also holds for unmodified beanstalkd workers. A job in a queue is called a
+//! *message*. Messages arrive by a send or a `put`, and are delivered by a pull or a `reserve`. A
+//! pull can take a *lease*, which is a reservation that belongs to no session. The worker then
+//! *settles* the delivery by reporting its outcome.
 //!
 //! A queue uses its tube's indexes for ready, delayed and buried jobs. Its other state is in
 //! [`ManagedQueue`](crate::machine::state::ManagedQueue), which a plain tube does not have.
 //!
-//! A command can allow further deliveries without making a message ready, for example by freeing a concurrency slot. It
-//! then adds the queue to `queues_to_dispatch`. [`Machine::dispatch_pending_queues`] serves the waiters of those queues
-//! after each command and timer.
+//! A command can allow further deliveries without making a message ready, for example by freeing a
+//! concurrency slot. It then adds the queue to `queues_to_dispatch`.
+//! [`Machine::dispatch_pending_queues`] serves the waiters of those queues after each command and
+//! timer.
 
 mod arrival_order;
 mod bulk;
@@ -52,8 +54,8 @@ impl Machine {
         }
     }
 
-    /// Finishes a command or timer. Discards the returned messages that have expired, serves the waiters of
-    /// `queues_to_dispatch`, and updates the heads of message groups.
+    /// Finishes a command or timer. Discards the returned messages that have expired, serves the
+    /// waiters of `queues_to_dispatch`, and updates the heads of message groups.
     pub(super) fn dispatch_pending_queues(&mut self, out: &mut Outcome) {
         self.expire_returned_messages(out);
         while let Some(tube) = self.queues_to_dispatch.pop_first() {

@@ -1,8 +1,9 @@
 //! The rules for SQS receipt handles whose delivery has ended, from feature level 4 (ADR 0020).
 //!
-//! SQS workers expect a handle to outlast its visibility timeout. Otherwise a job that takes longer than the timeout
-//! would be repeated forever, because each worker's delete arrives after the next receive. Other protocols promise that a
-//! message stays with its worker until the lease ends, so a handle never affects a message that they have delivered since.
+//! SQS workers expect a handle to outlast its visibility timeout. Otherwise a job that takes longer
+//! than the timeout would be repeated forever, because each worker's delete arrives after the next
+//! receive. Other protocols promise that a message stays with its worker until the lease ends, so a
+//! handle never affects a message that they have delivered since.
 
 use trellis_types::JobId;
 
@@ -34,7 +35,8 @@ impl Machine {
         });
     }
 
-    /// Settles with a handle that `queue` issued for a delivery that has ended. The message must exist.
+    /// Settles with a handle that `queue` issued for a delivery that has ended. The message must
+    /// exist.
     pub(super) fn settle_late_handle(
         &mut self,
         queue: TubeId,
@@ -65,8 +67,9 @@ impl Machine {
         SettleOutcome::Late
     }
 
-    /// Returns whether `queue` has delivered all attempts after that of `item` over SQS. Never true with ordered keys,
-    /// where a delete would let the key's next message start beside the current attempt.
+    /// Returns whether `queue` has delivered all attempts after that of `item` over SQS. Never true
+    /// with ordered keys, where a delete would let the key's next message start beside the current
+    /// attempt.
     fn has_only_sqs_redeliveries(
         &self,
         queue: TubeId,

@@ -1,7 +1,8 @@
-//! Collects what happens to messages during one log entry: records for message history, and timings for metrics.
+//! Collects what happens to messages during one log entry: records for message history, and timings
+//! for metrics.
 //!
-//! These functions append to the [`EntryReport`](crate::machine::state::EntryReport). At the end of the entry,
-//! `apply` assigns the records to history segments and moves the rest into its outcome.
+//! These functions append to the [`EntryReport`](crate::machine::state::EntryReport). At the end of
+//! the entry, `apply` assigns the records to history segments and moves the rest into its outcome.
 
 use trellis_types::{JobId, Seconds, Timestamp};
 
@@ -32,8 +33,8 @@ impl Machine {
             return;
         };
         let started = match (reservation.reserved_at, self.reservation_length(id)) {
-            // A reservation that another session has claimed with `touch` has no start time. Use the time of the latest
-            // `touch` instead.
+            // A reservation that another session has claimed with `touch` has no start time. Use
+            // the time of the latest `touch` instead.
             (Timestamp(0), Some(length)) if self.has(Feature::OrphanedReservations) => {
                 reservation.deadline.before_ms(length.as_ms())
             }
@@ -102,8 +103,8 @@ impl Machine {
             keeps_body: false,
         });
         match self.report.records.last_mut() {
-            // Add the exit to the record of the attempt that has just ended, so that a message acknowledged on its
-            // first delivery needs only one record.
+            // Add the exit to the record of the attempt that has just ended, so that a message
+            // acknowledged on its first delivery needs only one record.
             Some((last_tube, last))
                 if *last_tube == tube && last.job == id && last.exit.is_none() =>
             {
@@ -121,7 +122,8 @@ impl Machine {
         }
     }
 
-    /// Reports how long a message waited after it became due, if the delivery that has just begun is its first.
+    /// Reports how long a message waited after it became due, if the delivery that has just begun
+    /// is its first.
     pub(super) fn record_wait_time(&mut self, id: JobId, tube: TubeId) {
         if self.jobs.get(id).is_some_and(|job| job.reserves == 1)
             && let Some(due) = self.retention_start(id)

@@ -1,9 +1,10 @@
 //! Defines when a message's retention period starts, and enforces retention below feature level 4.
 //!
-//! The period starts when the message first becomes due in its current queue. Below level 4 there is no index by age.
-//! Instead, a timer per queue runs a *retention check*, which samples the first messages of some priorities and keys,
-//! and discards the oldest if it has expired. A message is never discarded early or in flight, but one that the sample
-//! misses outlives its retention period. From level 4, the `expiry` module enforces retention exactly.
+//! The period starts when the message first becomes due in its current queue. Below level 4 there
+//! is no index by age. Instead, a timer per queue runs a *retention check*, which samples the first
+//! messages of some priorities and keys, and discards the oldest if it has expired. A message is
+//! never discarded early or in flight, but one that the sample misses outlives its retention
+//! period. From level 4, the `expiry` module enforces retention exactly.
 //!
 //! The same timer also drives the deletion of a queue.
 
@@ -20,16 +21,17 @@ use crate::{
     managed::{Arrival, MessageGroupId},
 };
 
-/// The search for a queue's oldest message samples at most this many priorities, and this many keys.
+/// The search for a queue's oldest message samples at most this many priorities, and this many
+/// keys.
 const SAMPLE_SIZE: usize = 64;
 
-/// While a queue has ready messages and more keys than one sample covers, it is checked at least this many times per
-/// retention period.
+/// While a queue has ready messages and more keys than one sample covers, it is checked at least
+/// this many times per retention period.
 const CHECKS_PER_RETENTION: u64 = 64;
 
 impl Machine {
-    /// Below feature level 4, schedules a retention check within one retention period from now, or cancels it if the
-    /// queue has no retention period.
+    /// Below feature level 4, schedules a retention check within one retention period from now, or
+    /// cancels it if the queue has no retention period.
     pub(super) fn schedule_retention_check(&mut self, tube: TubeId) {
         if self.has(Feature::ExactRetention) {
             return;
@@ -51,11 +53,11 @@ impl Machine {
         }
     }
 
-    /// Discards the oldest sampled message if it has expired, and schedules the next check. If the queue is being
-    /// deleted, continues the deletion instead.
+    /// Discards the oldest sampled message if it has expired, and schedules the next check. If the
+    /// queue is being deleted, continues the deletion instead.
     ///
-    /// A message can be discarded late if it is behind a younger one of the same priority or key, or if the queue has
-    /// more keys than the sample covers.
+    /// A message can be discarded late if it is behind a younger one of the same priority or key,
+    /// or if the queue has more keys than the sample covers.
     pub(crate) fn on_retention_check(&mut self, tube: TubeId, out: &mut Outcome) {
         if self
             .managed(tube)
@@ -127,8 +129,8 @@ impl Machine {
         managed.is_some_and(|managed| managed.message_group_ids.len() > SAMPLE_SIZE)
     }
 
-    /// Returns the oldest message of a sample, with the start of its retention period. The sample contains the first
-    /// ready message of some priorities and keys, and the first buried message.
+    /// Returns the oldest message of a sample, with the start of its retention period. The sample
+    /// contains the first ready message of some priorities and keys, and the first buried message.
     fn sample_oldest(&self, tube: TubeId) -> Option<(Timestamp, JobId)> {
         let tube = self.tubes.get(tube)?;
         let buried = tube.buried.first_key_value().map(|(_, job)| *job);
@@ -140,10 +142,11 @@ impl Machine {
             .min()
     }
 
-    /// Returns the first ready message of up to [`SAMPLE_SIZE`] keys, including keys that are blocked.
+    /// Returns the first ready message of up to [`SAMPLE_SIZE`] keys, including keys that are
+    /// blocked.
     ///
-    /// The sample starts at a message group that is derived from the cluster time. It therefore varies between calls at
-    /// different times, but is the same on all nodes.
+    /// The sample starts at a message group that is derived from the cluster time. It therefore
+    /// varies between calls at different times, but is the same on all nodes.
     fn sample_first_per_key<'a>(&'a self, tube: &'a Tube) -> impl Iterator<Item = JobId> + 'a {
         let keyed = tube.managed.as_ref().map(|managed| &managed.keyed_ready);
         let id_range = keyed.and_then(|keyed| Some((keyed.first()?.0.0, keyed.last()?.0.0)));
@@ -167,8 +170,8 @@ impl Machine {
             .take(SAMPLE_SIZE)
     }
 
-    /// Counts the messages of a queue or tube that would have expired at `now` under `retention`. Scans all messages
-    /// that are not in flight.
+    /// Counts the messages of a queue or tube that would have expired at `now` under `retention`.
+    /// Scans all messages that are not in flight.
     pub fn count_expired(&self, name: &TubeName, retention: Seconds, now: Timestamp) -> u64 {
         let Some(tube) = self.tube_by_name(name) else {
             return 0;
@@ -179,7 +182,8 @@ impl Machine {
         u64::try_from(expired.count()).unwrap_or(u64::MAX)
     }
 
-    /// Returns each message of a tube that is not in flight, with the start of its retention period.
+    /// Returns each message of a tube that is not in flight, with the start of its retention
+    /// period.
     pub(super) fn retention_starts<'a>(
         &'a self,
         tube: &'a Tube,
@@ -195,10 +199,11 @@ impl Machine {
             .filter_map(|job| Some((self.retention_start(job)?, job)))
     }
 
-    /// Stores the start of a message's retention period in its attributes, capped at the current time.
+    /// Stores the start of a message's retention period in its attributes, capped at the current
+    /// time.
     ///
-    /// The start is normally computed from the job's creation time and delay, which needs no attributes row. Call this
-    /// before the delay is cut short or overwritten.
+    /// The start is normally computed from the job's creation time and delay, which needs no
+    /// attributes row. Call this before the delay is cut short or overwritten.
     pub(crate) fn pin_retention_start(&mut self, job: JobId) {
         if !self.has(Feature::RetentionAfterDelay)
             || self.queue_of(job).is_none()
@@ -214,8 +219,8 @@ impl Machine {
         arrival.get_or_insert(Arrival { at, sequence: 0 }).at = at;
     }
 
-    /// Returns the start of a message's retention period: when it first became due in its current queue. Below feature
-    /// level 3, the delay of a send is ignored.
+    /// Returns the start of a message's retention period: when it first became due in its current
+    /// queue. Below feature level 3, the delay of a send is ignored.
     pub(super) fn retention_start(&self, job: JobId) -> Option<Timestamp> {
         let arrival = self
             .attributes

@@ -1,7 +1,9 @@
-//! Sends, which add messages to a queue, and the admission checks that they share with puts and moves.
+//! Sends, which add messages to a queue, and the admission checks that they share with puts and
+//! moves.
 //!
-//! There are two kinds of deduplication (design 16.5). A request's idempotency key makes a retry of the request return
-//! the same IDs. A message's deduplication ID makes the queue ignore later messages with the same ID.
+//! There are two kinds of deduplication (design 16.5). A request's idempotency key makes a retry of
+//! the request return the same IDs. A message's deduplication ID makes the queue ignore later
+//! messages with the same ID.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +36,8 @@ use crate::{
 const SEND_DEDUP_WINDOW_MS: u64 = limits::IDEMPOTENCY_WINDOW_MS;
 
 impl Machine {
-    /// Accepts or refuses each message. A retry with the same idempotency key returns the IDs of the messages that were
-    /// accepted before, and tries the refused ones again.
+    /// Accepts or refuses each message. A retry with the same idempotency key returns the IDs of
+    /// the messages that were accepted before, and tries the refused ones again.
     pub(crate) fn send(&mut self, command: &SendCommand, out: &mut Outcome) -> ManagedReply {
         let Some(tube) = self.queue_named(&command.tube) else {
             return ManagedReply::Refused(self.missing_queue_error(&command.tube));
@@ -60,8 +62,8 @@ impl Machine {
             return ManagedReply::Refused(QueueError::MemoryFull);
         }
 
-        // From feature level 4, if a message of an ordered key is refused, the key's later messages in this request are
-        // too. Otherwise they would overtake its retry.
+        // From feature level 4, if a message of an ordered key is refused, the key's later messages
+        // in this request are too. Otherwise they would overtake its retry.
         let keeps_order = self.has(Feature::OrderedRefusals) && self.is_fifo(tube);
         let mut refused_keys = BTreeMap::new();
         let mut outcomes = Vec::with_capacity(command.messages.len());
@@ -109,7 +111,8 @@ impl Machine {
         ManagedReply::Sent(outcomes)
     }
 
-    /// Returns whether the idempotency key of `send` has a deduplication record that has not expired.
+    /// Returns whether the idempotency key of `send` has a deduplication record that has not
+    /// expired.
     pub fn is_repeated_send(&self, command: &SendCommand) -> bool {
         let keyed_request = self.queue_named(&command.tube).zip(command.idempotency_key);
         keyed_request.is_some_and(|(tube, request)| {
@@ -144,8 +147,8 @@ impl Machine {
         match self.check_admission(tube, body_bytes) {
             Err(QueueError::OperationsLimit)
                 if imported.is_some() && self.has_capacity_for_message(body_bytes) => {}
-            // For compatibility with earlier releases, a lack of memory is reported as `StorageLow` only for a message
-            // without a key, labels or deduplication ID.
+            // For compatibility with earlier releases, a lack of memory is reported as `StorageLow`
+            // only for a message without a key, labels or deduplication ID.
             Err(QueueError::StorageLow) if !is_plain && self.is_memory_full() => {
                 return SendOutcome::Refused(QueueError::MemoryFull);
             }
@@ -206,8 +209,8 @@ impl Machine {
                 .then(|| self.last_delay_in_message_group(id))
                 .flatten()
             {
-                // Delay the message even if `until` has passed, because the earlier message's timer may not have fired
-                // yet.
+                // Delay the message even if `until` has passed, because the earlier message's timer
+                // may not have fired yet.
                 Some(until) => JobState::Delayed {
                     until: until.max(self.meta.now.after_ms(message.delay_ms)),
                 },
@@ -242,8 +245,8 @@ impl Machine {
         };
         self.create_job(new_job, out);
         if imported.is_some() {
-            // Undo the metering. The message was metered when it was first sent, and its import must not use up the
-            // producers' quota.
+            // Undo the metering. The message was metered when it was first sent, and its import
+            // must not use up the producers' quota.
             self.update_totals(tube, |totals| {
                 totals.operations = totals
                     .operations
@@ -280,9 +283,9 @@ impl Machine {
 
     /// Counts a new job in its queue's totals, and returns its order number.
     ///
-    /// That is `order` if given, and normally the job's ID otherwise. From feature level 3, a new number is allocated
-    /// if the queue has already allocated numbers up to that ID. Below level 3, one is allocated for a message without
-    /// a key in a fair queue.
+    /// That is `order` if given, and normally the job's ID otherwise. From feature level 3, a new
+    /// number is allocated if the queue has already allocated numbers up to that ID. Below level 3,
+    /// one is allocated for a message without a key in a fair queue.
     pub(crate) fn on_job_inserted(
         &mut self,
         tube: TubeId,
@@ -312,8 +315,8 @@ impl Machine {
         }
     }
 
-    /// Checks whether a queue can accept another message of this size. For a plain tube, it checks only the default
-    /// limit on messages.
+    /// Checks whether a queue can accept another message of this size. For a plain tube, it checks
+    /// only the default limit on messages.
     pub(crate) fn check_admission(&self, tube: TubeId, body_bytes: u32) -> Result<(), QueueError> {
         self.check_queue_limits(tube, 1, body_bytes.into())?;
         let Some(managed) = self.managed(tube) else {
@@ -339,8 +342,8 @@ impl Machine {
             && self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
-    /// Checks that a queue is not closed, and that its size limits allow this many more messages and bytes. A plain
-    /// tube has only the default limit on messages.
+    /// Checks that a queue is not closed, and that its size limits allow this many more messages
+    /// and bytes. A plain tube has only the default limit on messages.
     pub(super) fn check_queue_limits(
         &self,
         tube: TubeId,
@@ -381,19 +384,21 @@ impl Machine {
         }
     }
 
-    /// Returns the error with which a queue's policy would refuse a move of this many messages and bytes now, if any.
+    /// Returns the error with which a queue's policy would refuse a move of this many messages and
+    /// bytes now, if any.
     pub fn move_error(&self, name: &TubeName, messages: u64, bytes: u64) -> Option<QueueError> {
         self.check_queue_limits(self.tube_id(name)?, messages, bytes)
             .err()
     }
 
-    /// Allocates an order number for `position`. Returns `None` if the message uses its default order number.
+    /// Allocates an order number for `position`. Returns `None` if the message uses its default
+    /// order number.
     pub(super) fn order_number(&mut self, tube: TubeId, position: QueuePosition) -> Option<u64> {
         match position {
             QueuePosition::Default => None,
             QueuePosition::Back => Some(self.next_order(tube)),
-            // These numbers decrease from 2^63. Each sorts before the earlier ones, but after all ordinary order
-            // numbers.
+            // These numbers decrease from 2^63. Each sorts before the earlier ones, but after all
+            // ordinary order numbers.
             QueuePosition::Front => Some((1_u64 << 63).saturating_sub(self.allocate_sequence())),
         }
     }

@@ -1,9 +1,10 @@
 //! Settlements, with which workers report the outcome of a delivery (design 16.3).
 //!
-//! A settlement names a message and an attempt number, and is accepted from any session on any node. The attempt number
-//! is a fencing token: only the latest attempt can be settled, and an earlier one has no effect. An acknowledgement of
-//! the latest attempt counts even after that delivery has ended, so that finished work is not repeated. SQS has
-//! [more lenient rules](super::receipt_handles).
+//! A settlement names a message and an attempt number, and is accepted from any session on any
+//! node. The attempt number is a fencing token: only the latest attempt can be settled, and an
+//! earlier one has no effect. An acknowledgement of the latest attempt counts even after that
+//! delivery has ended, so that finished work is not repeated. SQS has [more lenient
+//! rules](super::receipt_handles).
 
 use trellis_types::{JobId, Seconds, limits};
 
@@ -25,7 +26,8 @@ use crate::{
 pub(crate) enum RemovalReason {
     /// A worker acknowledged it.
     Done,
-    /// It was deleted without an acknowledgement, for example by a bulk command or together with its queue.
+    /// It was deleted without an acknowledgement, for example by a bulk command or together with
+    /// its queue.
     Deleted,
     /// It exceeded the retention period.
     Expired,
@@ -63,8 +65,8 @@ impl Machine {
         if item.attempt == 0 || item.attempt > latest_attempt {
             return SettleOutcome::Unknown;
         }
-        // If the message has moved to a dead-letter queue, the caller's permission covers only the attempts that were
-        // made in `queue`.
+        // If the message has moved to a dead-letter queue, the caller's permission covers only the
+        // attempts that were made in `queue`.
         if tube != queue && self.has(Feature::DeadLetterOwnership) {
             let dead_letter = self
                 .attributes
@@ -88,8 +90,8 @@ impl Machine {
         }
         let bytes = job.body_bytes;
         if !is_in_flight {
-            // The delivery has already ended. An acknowledgement still removes the message, even a dead letter, so that
-            // its work is not repeated.
+            // The delivery has already ended. An acknowledgement still removes the message, even a
+            // dead letter, so that its work is not repeated.
             if item.disposition != Disposition::Ack {
                 return SettleOutcome::Stale(latest_attempt);
             }
@@ -110,7 +112,8 @@ impl Machine {
                 };
                 self.fail_delivery(id, failure, |_| {}, out);
             }
-            // A dead letter's details need memory. A job that is buried without them can be retried or moved later.
+            // A dead letter's details need memory. A job that is buried without them can be retried
+            // or moved later.
             Disposition::Reject { .. } if self.lacks_failure_memory(id) => {
                 self.update_totals(tube, |totals| totals.died = totals.died.saturating_add(1));
                 let sequence = self.allocate_sequence();
@@ -168,7 +171,8 @@ impl Machine {
         self.record_response(item.job, outcome, error.map_or("", String::as_str), status);
     }
 
-    /// Returns the tube that contains the message, if that is `queue` or the message is a dead letter from `queue`.
+    /// Returns the tube that contains the message, if that is `queue` or the message is a dead
+    /// letter from `queue`.
     pub(super) fn locate_message(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
         let tube = self.jobs.get(job)?.tube;
         (tube == queue || self.dead_letter_source(job) == Some(queue)).then_some(tube)
@@ -201,8 +205,8 @@ impl Machine {
             .get(&id)
             .and_then(|attributes| attributes.dedup)
             .is_some_and(|(_, mode)| mode == DedupMode::Window);
-        // An acknowledged message keeps its deduplication window. A message that was not processed may be sent again,
-        // except that in `FullWindow` mode only a deletion allows this.
+        // An acknowledged message keeps its deduplication window. A message that was not processed
+        // may be sent again, except that in `FullWindow` mode only a deletion allows this.
         if removal == RemovalReason::Deleted {
             self.clear_dedup(id);
         } else if removal != RemovalReason::Done || !is_window_mode {

@@ -1,8 +1,8 @@
 //! The round-robin turn that messages without a key share in a fair queue, from feature level 3.
 //!
-//! These messages are indexed like a message group with the ID [`UNKEYED`], and only the first is in the tube's ready
-//! set. They do not form a real message group, which would cost each of them an attributes row and subject them to the
-//! per-key limits.
+//! These messages are indexed like a message group with the ID [`UNKEYED`], and only the first is
+//! in the tube's ready set. They do not form a real message group, which would cost each of them an
+//! attributes row and subject them to the per-key limits.
 
 use crate::{
     Feature, Key, TubeId,
@@ -14,8 +14,8 @@ use crate::{
 };
 
 impl Machine {
-    /// Moves the ready messages without a key into or out of the shared turn, as the policy and the feature level
-    /// require.
+    /// Moves the ready messages without a key into or out of the shared turn, as the policy and the
+    /// feature level require.
     pub(super) fn reindex_unkeyed(&mut self, id: TubeId) {
         let Some(managed) = self.managed(id) else {
             return;
@@ -51,8 +51,8 @@ impl Machine {
         }
     }
 
-    /// Updates the head of the shared turn if its first message has changed. The new head gets a new order number,
-    /// which puts it behind the heads of the same priority.
+    /// Updates the head of the shared turn if its first message has changed. The new head gets a
+    /// new order number, which puts it behind the heads of the same priority.
     pub(super) fn advance_shared_turn(&mut self, tube: TubeId) {
         let first = self.first_unkeyed(tube);
         if self
@@ -69,7 +69,8 @@ impl Machine {
         self.set_unkeyed_head(tube, self.first_unkeyed(tube));
     }
 
-    /// Returns the first message of the shared turn, with the turn's order number instead of its own.
+    /// Returns the first message of the shared turn, with the turn's order number instead of its
+    /// own.
     pub(crate) fn first_unkeyed(&self, tube: TubeId) -> Option<ReadyKey> {
         let managed = self.managed(tube)?;
         let (message_group, ready_key) = managed.keyed_ready.first()?;

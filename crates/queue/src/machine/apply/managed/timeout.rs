@@ -1,4 +1,5 @@
-//! Determines how long a worker may keep a message: its own time to run (TTR), or the queue's processing timeout.
+//! Determines how long a worker may keep a message: its own time to run (TTR), or the queue's
+//! processing timeout.
 
 use trellis_types::{JobId, Seconds};
 
@@ -28,9 +29,9 @@ impl Machine {
 
     /// Returns the timeout for a pull that does not specify one.
     ///
-    /// Below feature level 3, a send copied the queue's timeout into the message, and that copy cannot be distinguished
-    /// from the TTR of a put. A message created below level 3 therefore gets the longer of its TTR and the current
-    /// timeout.
+    /// Below feature level 3, a send copied the queue's timeout into the message, and that copy
+    /// cannot be distinguished from the TTR of a put. A message created below level 3 therefore
+    /// gets the longer of its TTR and the current timeout.
     pub(super) fn pull_timeout(&self, job: &Job) -> Seconds {
         if job.id.0 < self.meta.first_level_3_job {
             job.ttr.max(self.processing_timeout(job.tube))
@@ -39,8 +40,8 @@ impl Machine {
         }
     }
 
-    /// Returns the length to which a reservation is extended if the worker specifies none: its original length if that
-    /// is recorded, and otherwise the job's TTR.
+    /// Returns the length to which a reservation is extended if the worker specifies none: its
+    /// original length if that is recorded, and otherwise the job's TTR.
     pub(crate) fn reservation_length(&self, id: JobId) -> Option<Seconds> {
         match self.reservations.get(&id)?.initial_ttr {
             Seconds(0) => self.jobs.get(id).map(|job| self.ttr_of(job)),

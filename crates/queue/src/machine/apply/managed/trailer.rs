@@ -1,5 +1,5 @@
-//! Trailers: metadata, such as SQS attributes, that is stored at the end of a message's body. The state machine keeps
-//! only its length (design 16.8).
+//! Trailers: metadata, such as SQS attributes, that is stored at the end of a message's body. The
+//! state machine keeps only its length (design 16.8).
 
 use trellis_types::JobId;
 

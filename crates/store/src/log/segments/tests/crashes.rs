@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Reverts every subset of the sectors that changed between two images. The log must then have its old contents, or its
-/// new ones if no sector was reverted.
+/// Reverts every subset of the sectors that changed between two images. The log must then have its
+/// old contents, or its new ones if no sector was reverted.
 fn check_all_torn_variants(
     before: &DiskImage,
     after: &DiskImage,
@@ -185,8 +185,8 @@ fn a_partly_created_segment_is_removed() {
     assert_eq!(dir.contents().frames.len(), expected.frames.len() + 20);
 }
 
-/// After a failed sync, the page cache may still return data that is not on disk. Opening the log must make what it has
-/// read durable.
+/// After a failed sync, the page cache may still return data that is not on disk. Opening the log
+/// must make what it has read durable.
 #[test]
 fn opening_the_log_rewrites_the_last_write() {
     let dir = LogDir::new();
@@ -205,7 +205,8 @@ fn opening_the_log_rewrites_the_last_write() {
     );
 }
 
-/// Repeats `action` until the file's modification time advances, because file timestamps are coarse.
+/// Repeats `action` until the file's modification time advances, because file timestamps are
+/// coarse.
 fn repeat_until_modified(path: &Path, before: std::time::SystemTime, action: impl Fn()) {
     for _ in 0..1_000 {
         action();

@@ -3,8 +3,8 @@
 use super::super::active;
 use super::*;
 
-/// Returns a log that spans several segments, with writes of one and of three sectors, together with its image and
-/// contents.
+/// Returns a log that spans several segments, with writes of one and of three sectors, together
+/// with its image and contents.
 fn filled_log() -> (LogDir, DiskImage, LogContents) {
     let dir = LogDir::new();
     let log = dir.open();
@@ -52,8 +52,8 @@ fn a_flipped_bit_is_rejected_even_in_obsolete_sectors() {
     }
 }
 
-/// Fault 36: the disk acknowledged a write that it did not perform. Only for the last write is that indistinguishable
-/// from a crash.
+/// Fault 36: the disk acknowledged a write that it did not perform. Only for the last write is that
+/// indistinguishable from a crash.
 #[test]
 fn a_lost_sector_before_the_last_write_is_rejected() {
     let (_dir, image, original) = filled_log();

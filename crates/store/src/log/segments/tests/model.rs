@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// A random operation. Its indexes are chosen when it is applied, so that they are valid for the current log.
+/// A random operation. Its indexes are chosen when it is applied, so that they are valid for the
+/// current log.
 #[derive(Clone, Debug)]
 enum ModelOp {
     Put {
@@ -156,8 +157,8 @@ fn borrow_ops(owned: &[OwnedLogOp]) -> Vec<LogOp<'_>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// After any sequence of writes and crashes, the log contains all acknowledged writes, and all or nothing of an
-    /// interrupted one.
+    /// After any sequence of writes and crashes, the log contains all acknowledged writes, and all
+    /// or nothing of an interrupted one.
     #[test]
     fn the_log_matches_a_reference_model(writes in prop::collection::vec(write_strategy(), 1..60)) {
         let mut dir = LogDir::new().without_syncs();
@@ -191,7 +192,8 @@ proptest! {
     }
 }
 
-/// Returns the files as a power failure during the last write leaves them, and whether that write survived completely.
+/// Returns the files as a power failure during the last write leaves them, and whether that write
+/// survived completely.
 fn simulate_power_failure(
     before: &DiskImage,
     mut after: DiskImage,
@@ -201,7 +203,8 @@ fn simulate_power_failure(
     for (path, bytes) in before {
         after.entry(path.clone()).or_insert_with(|| bytes.clone());
     }
-    // An oversized file gets its final name only when it is complete, so it is present or absent as a whole.
+    // An oversized file gets its final name only when it is complete, so it is present or absent as
+    // a whole.
     let oversized: Vec<_> = after
         .iter()
         .filter(|(path, bytes)| {

@@ -140,7 +140,8 @@ fn purged_segments_are_reused() {
     assert_eq!(dir.contents(), before);
 }
 
-/// A steady workload reuses the segments that each purge frees. When it shrinks, the surplus is deleted.
+/// A steady workload reuses the segments that each purge frees. When it shrinks, the surplus is
+/// deleted.
 #[test]
 fn as_many_spares_are_kept_as_are_used_between_two_purges() {
     let dir = LogDir::new();

@@ -1,5 +1,5 @@
-//! Stress tests with repeated power failures, deleted files that reappear, changing segment sizes and concurrent
-//! readers.
+//! Stress tests with repeated power failures, deleted files that reappear, changing segment sizes
+//! and concurrent readers.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -10,7 +10,8 @@ use super::*;
 /// What a process does between two power failures.
 #[derive(Clone, Debug)]
 struct ProcessRun {
-    /// For each write, the size of its frame and the number of earlier frames that a purge in that write keeps.
+    /// For each write, the size of its frame and the number of earlier frames that a purge in that
+    /// write keeps.
     writes: Vec<(usize, u64)>,
     /// The byte that fills the vote, which is stored with the last write.
     vote: u8,
@@ -18,7 +19,8 @@ struct ProcessRun {
     sectors: usize,
     /// Which sectors of the last write are lost.
     lost: Vec<bool>,
-    /// Which deleted files reappear. That can happen because the log does not sync its directory after a deletion.
+    /// Which deleted files reappear. That can happen because the log does not sync its directory
+    /// after a deletion.
     reappearing: Vec<bool>,
 }
 
@@ -40,7 +42,8 @@ fn run_strategy() -> impl Strategy<Value = ProcessRun> {
         })
 }
 
-/// Adds the segments that are in `before` but not in `after` to `deleted`, with their last contents.
+/// Adds the segments that are in `before` but not in `after` to `deleted`, with their last
+/// contents.
 fn record_deleted_files(deleted: &mut DiskImage, before: &DiskImage, after: &DiskImage) {
     for (path, bytes) in before {
         let is_segment = path
@@ -55,8 +58,8 @@ fn record_deleted_files(deleted: &mut DiskImage, before: &DiskImage, after: &Dis
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
-    /// Fault 31, repeatedly. Each power failure may tear a write that the previous one tore too, and may restore
-    /// deleted files. The next run may use another segment size.
+    /// Fault 31, repeatedly. Each power failure may tear a write that the previous one tore too,
+    /// and may restore deleted files. The next run may use another segment size.
     #[test]
     fn the_log_survives_repeated_power_failures(runs in prop::collection::vec(run_strategy(), 1..14)) {
         let mut dir = LogDir::new().without_syncs();
@@ -106,7 +109,8 @@ proptest! {
                 let lost: Vec<_> = lost.filter(|(_, lost)| **lost).map(|(item, _)| item).collect();
                 image = revert_sectors(&before.0, &after, &lost);
                 if !lost.is_empty() {
-                    // A file is deleted only after the write that freed it is synced, so restore the deleted files.
+                    // A file is deleted only after the write that freed it is synced, so restore
+                    // the deleted files.
                     for (path, bytes) in &before.0 {
                         image.entry(path.clone()).or_insert_with(|| bytes.clone());
                     }
@@ -123,8 +127,8 @@ proptest! {
     }
 }
 
-/// While the log is purged, truncated and overwritten, a read returns either the requested frame or nothing, never
-/// another frame's bytes.
+/// While the log is purged, truncated and overwritten, a read returns either the requested frame or
+/// nothing, never another frame's bytes.
 #[test]
 fn concurrent_readers_get_correct_frames_while_segments_are_reused() {
     let dir = LogDir::new().without_syncs();
