@@ -120,9 +120,12 @@ pub fn run(args: &ApplyArgs) -> Result<(), Failure> {
     };
     let result = apply().map_err(|failure| {
         let done = queues.iter().chain(&schedules).filter(is_change).count();
-        failure.context(format!(
-            "stopped after {done} of {changes} changes (run again to continue)"
-        ))
+        let advice = if done < changes {
+            " (run again to continue)"
+        } else {
+            ""
+        };
+        failure.context(format!("stopped after {done} of {changes} changes{advice}"))
     });
     // The JSON report is printed even after a failure, because it has the only copy of new secrets.
     if args.common.json {

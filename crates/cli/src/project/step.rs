@@ -65,6 +65,7 @@ impl Step {
         self.secret
             .as_ref()
             .map_or(Ok(()), |_| check_secret_printed())
+            .map_err(|failure| failure.context(&self.name))
     }
 
     /// Compares the desired settings with `current`, which is null if the queue or schedule does

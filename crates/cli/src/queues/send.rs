@@ -188,10 +188,11 @@ impl<'a> Sender<'a> {
             sent += bodies.len();
             first += text.lines().count();
         }
+        let all = message_count(sent as u64);
         if !self.args.common.json {
-            print(&format!("sent: {}\n", message_count(sent as u64)));
+            print(&format!("sent: {all}\n"));
         }
-        Ok(())
+        check_printed().map_err(|failure| failure.context(format!("sent {all}, the whole input")))
     }
 
     /// Sends a block in batches. An error states which lines were sent, so that the user can send
