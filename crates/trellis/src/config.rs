@@ -42,7 +42,7 @@ pub(crate) struct Config {
     /// Listener for health checks, metrics and administration.
     pub admin_listen: String,
     /// Who needs a token to make changes through the admin port: `none`, `remote` (all clients
-    /// except those on this machine) or `all`.
+    /// except those that connect to a loopback address) or `all`.
     pub admin_auth: String,
     /// Token file written by `trellis token create`; reloaded on change. Empty: no token file.
     pub admin_access: PathBuf,
@@ -77,9 +77,9 @@ pub(crate) struct Config {
     /// Listener for the HTTP API and the dashboard, or `off`. If the default port is in use, the
     /// node starts without the API.
     pub api_listen: String,
-    /// Who needs a token for the HTTP API: `none`, `remote` (all clients except those on this
-    /// machine) or `all`. Empty means `none` and is valid only if `api_listen` is a loopback
-    /// address.
+    /// Who needs a token for the HTTP API: `none`, `remote` (all clients except those that connect
+    /// to a loopback address) or `all`. Empty means `none` and is valid only if `api_listen` is a
+    /// loopback address.
     pub api_auth: String,
     /// Host names that the HTTP API accepts without a token, in addition to IP addresses and
     /// `localhost`. Prevents DNS rebinding.
