@@ -5,7 +5,7 @@
 //!   can be detected before it votes (design 12.5).
 //! - Entries must be contiguous and must not contradict a committed entry ([`CommitGuard`]).
 //! - Entries are rejected while the node's disk quota is used up (ADR 0009).
-//! - Entries wait while `apply` is far behind ([`ApplyBacklog`]).
+//! - Entries wait while `apply` is far behind ([`ApplyBacklog`], ADR 0023).
 //! - A heartbeat is acknowledged without waiting for the disk (ADR 0003).
 //! - A node whose state has diverged refuses a leadership transfer (ADR 0005).
 //!
