@@ -3,6 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     future::Future,
+    pin::Pin,
     sync::Arc,
 };
 
@@ -119,20 +120,6 @@ impl LocalTransport {
         let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
     }
 
-    /// Returns the next request to `to`. Like a connection whose window is full, a cut link stops
-    /// polling `requests` at any point.
-    async fn next_request<A>(&self, to: NodeId, requests: &mut BoxStream<'static, A>) -> Option<A> {
-        let mut cuts = self.network.0.cuts.subscribe();
-        loop {
-            self.wait_for_link(self.from, to).await;
-            tokio::select! {
-                biased;
-                _ = cuts.wait_for(|cuts| cuts.contains(&(self.from, to))) => {}
-                request = requests.next() => return request,
-            }
-        }
-    }
-
     fn connect(&self, to: NodeId) -> TransportResult<RaftInbound> {
         if self.network.exit_count(self.from) != self.exit_count {
             return Err(TransportError::Unreachable("the process has exited".into()));
@@ -170,10 +157,14 @@ impl LocalTransport {
             returning.wait_for_link(from, to).await;
             let inbound = returning.connect(to)?;
             let peer = inbound.clone();
-            let requests = stream::unfold(requests, move |mut requests| {
+            let requests = stream::unfold(requests.peekable(), move |mut requests| {
                 let (outbound, peer) = (outbound.clone(), peer.clone());
                 async move {
-                    let request = outbound.next_request(to, &mut requests).await?;
+                    let request = requests.next().await?;
+                    // A connection whose window fills up may stop polling in the middle of the
+                    // next request.
+                    Pin::new(&mut requests).peek().now_or_never();
+                    outbound.wait_for_link(from, to).await;
                     let reset = |_| Status::unavailable("connection reset");
                     let checked = outbound.check_connection(to, &peer).map_err(reset);
                     Some((checked.map(|()| request), requests))

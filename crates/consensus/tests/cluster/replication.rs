@@ -350,12 +350,15 @@ async fn a_follower_that_freezes_during_a_log_read_blocks_no_purge() {
     let (frozen, new) = (old % 3 + 1, (old + 1) % 3 + 1);
     let node = cluster.node(old);
     node.log.delay_reads(read_time);
+    // The link stops with the first entry, while the second is being read.
     let freeze = async {
         tokio::time::sleep(read_time / 2).await;
         cluster.network.isolate(NodeId(frozen));
+        cluster.propose(put_batch(2, 1, b"")).await
     };
-    let (index, ()) = tokio::join!(cluster.propose(put_batch(1, 1, b"")), freeze);
+    let (_, index) = tokio::join!(cluster.propose(put_batch(1, 1, b"")), freeze);
 
+    let start = tokio::time::Instant::now();
     let transfer = node.consensus.transfer_leader(NodeId(new)).await;
     transfer.expect("the node is the leader");
     assert_eq!(cluster.leader_other_than(&[old]).await, new);
@@ -365,8 +368,9 @@ async fn a_follower_that_freezes_during_a_log_read_blocks_no_purge() {
     node.consensus.purge(index).await;
 
     // This needs the former leader's acknowledgement, which waits behind the purge.
-    cluster.propose(put_batch(2, 1, b"")).await;
+    cluster.propose(put_batch(3, 1, b"")).await;
     let (first, _) = node.log.index_range().expect("entries");
     assert_eq!(first, index + 1);
+    assert!(start.elapsed().as_secs() < 1, "{:?}", start.elapsed());
     cluster.shutdown().await;
 }
