@@ -244,6 +244,8 @@ fn reservations_move_with_their_deadlines_however_the_old_session_has_fared() {
                 .map(|worker| &*worker.address),
             Some("192.0.2.1")
         );
+        fixture.at(62).apply_leader_command(LeaderCommand::Tick);
+        assert_eq!(fixture.job(job).timeouts, 1, "it is no longer orphaned");
     }
 }
 

@@ -253,8 +253,12 @@ impl Job {
                 if may_have_expired || may_have_ended {
                     let mut job = self.clone();
                     job.phase = Phase::Ready;
+                    let may_be_moving =
+                        context
+                            .run
+                            .may_be_moving(holder, from, until.min(window.to));
                     job.timeouts.increment(
-                        !may_have_ended && context.exact,
+                        !may_have_ended && !may_be_moving && context.exact,
                         may_have_expired && context.exact,
                     );
                     candidate(
@@ -331,9 +335,15 @@ impl Job {
     /// Returns the job as it is after its delay or reservation has expired.
     pub(crate) fn after_expiry(&self, context: &ModelContext<'_>) -> Self {
         let mut job = self.clone();
-        if let Phase::Reserved { holder, until, .. } = self.phase {
+        if let Phase::Reserved {
+            holder,
+            from,
+            until,
+        } = self.phase
+        {
+            let may_be_moving = context.run.may_be_moving(holder, from, until);
             job.timeouts.increment(
-                until < context.earliest_end(holder) && context.exact,
+                until < context.earliest_end(holder) && !may_be_moving && context.exact,
                 context.exact,
             );
         }

@@ -122,6 +122,14 @@ impl Run {
         self.earliest_end(session, groups) <= to && !self.is_fault_free(from, to)
     }
 
+    /// Whether the proxy may have been moving this session to another node in this period. Its
+    /// reservations are orphaned meanwhile, so a TTR that expires is not counted as a timeout.
+    pub(crate) fn may_be_moving(&self, session: u64, from: Nanos, to: Nanos) -> bool {
+        let connection = self.connections.get(&session);
+        connection.is_some_and(|connection| connection.node == PROXY)
+            && !self.is_fault_free(from, to)
+    }
+
     /// Whether the session `taker` may take over a reservation of `holder` in this period
     /// (design 7.10).
     ///

@@ -267,6 +267,43 @@ fn a_stale_read_is_detected() {
 }
 
 #[test]
+fn only_a_fault_excuses_an_uncounted_timeout_behind_the_proxy() {
+    // The holder stays connected, and another client reserves the job at `taken_at`.
+    let counting = |timeouts: u32, holder: u64, fault_at: u64, taken_at: u64| {
+        let mut fixture = Fixture::new();
+        let mut counters = stats(1, JobState::Reserved, taken_at / 1_000, 9, 2);
+        counters.timeouts = timeouts;
+        fixture
+            .proxied(4)
+            .fault(fault_at, fault_at + 500)
+            .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
+            .op(holder, 100, 110, reserve(0), reserved(1, "a"))
+            .op(3, taken_at, taken_at + 10, reserve(0), reserved(1, "a"))
+            .op(
+                3,
+                taken_at + 20,
+                taken_at + 30,
+                stats_job(1),
+                Reply::JobStats(counters),
+            )
+            .op(holder, 12_000, 12_010, release(1, 1, 0), Reply::NotFound)
+            .op(holder, 12_100, 12_110, put("b", 1, 0, 10), inserted(2));
+        fixture
+    };
+    counting(1, 4, 9_800, 10_500).assert_passes();
+    counting(2, 4, 9_800, 10_500).assert_violates(I10);
+    let history = |holder, fault_at, taken_at| counting(0, holder, fault_at, taken_at);
+    history(4, 9_800, 10_500).assert_passes();
+    history(4, 9_800, 11_900).assert_passes();
+    // The fault is long before or after the TTR's end, or the holder does not use the proxy.
+    history(4, 200, 10_500).assert_violates(I10);
+    history(4, 11_000, 10_500).assert_violates(I10);
+    history(2, 9_800, 10_500).assert_violates(I10);
+    // The reservation must still last for its TTR.
+    history(4, 7_800, 8_500).assert_violates(I5);
+}
+
+#[test]
 fn a_wrong_job_counter_is_detected() {
     let counted = |reserves| {
         let mut fixture = Fixture::new();
