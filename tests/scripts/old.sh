@@ -44,6 +44,8 @@ if [ ! -x "$program" ]; then
     # With today's profiles, which end the manifest, the copied dependencies are up to date.
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
+    # Releases up to 0.3.0 have a prerelease of openraft, whose debug assertions fail during a purge.
+    printf '[profile.dev.package.openraft]\ndebug = 0\ndebug-assertions = false\n' >>"$source/Cargo.toml"
     # Releases up to 0.2.0 do not find the cached RocksDB by themselves.
     version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/.*+\(.*\)"$/\1/p;}' "$source/Cargo.lock")
     export ROCKSDB_COMPILE=1
