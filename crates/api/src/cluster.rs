@@ -66,6 +66,9 @@ pub struct Member {
     pub present: bool,
     /// Why it is unreachable.
     pub why_absent: Option<String>,
+    /// The evidence that it is slower than its peers, if it is.
+    #[serde(default)]
+    pub slow: Option<String>,
     /// Its version.
     pub version: Option<String>,
     /// The number of log entries that it is behind. Only the leader reports this.

@@ -32,6 +32,7 @@ use crate::{
     },
     lifecycle::{DrainProgress, Stage},
     observer::{AppliedInfo, EntryObserver},
+    slow::verdicts::Verdicts,
     startup::duplicate_tracker::DuplicateTracker,
     timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
     upgrade::tracker::UpgradeTracker,
@@ -75,6 +76,13 @@ pub struct ClusterContext {
     pub(crate) jobs_max: u64,
     /// See [`MemberSettings::default_messages_max`](crate::MemberSettings::default_messages_max).
     pub(crate) default_messages_max: u64,
+    /// See [`MemberSettings::slow_node_delay`](crate::MemberSettings::slow_node_delay).
+    pub(crate) slow_node_delay: Duration,
+    /// The verdicts that this node last reached or received.
+    pub(crate) verdicts: watch::Sender<Verdicts>,
+    pub(crate) verdicts_at: Mutex<Instant>,
+    /// How long the oldest uncommitted entry in this node's log has waited.
+    pub(crate) commit_wait: Mutex<Duration>,
     pub(crate) member_table: MemberTable,
     pub(crate) applied_info: Arc<AppliedInfo>,
     /// The number of digest mismatches between replicas. Each is counted once.
@@ -108,7 +116,7 @@ pub struct ClusterContext {
     pub(crate) draining: watch::Sender<bool>,
     /// The progress of a graceful drain.
     pub(crate) drain_progress: Mutex<DrainProgress>,
-    /// Whether this node's log or `apply` has pending work but makes no progress.
+    /// Whether this node's log or `apply` has recently had pending work without making progress.
     pub(crate) stalled: AtomicBool,
     /// The latest probe results for the members that are not live.
     pub(crate) member_probes: Mutex<BTreeMap<NodeId, MemberProbe>>,
@@ -139,7 +147,7 @@ pub struct ClusterContext {
     pub(crate) started_at: Instant,
     /// When a leader last responded to a report from this node.
     pub(crate) last_report_ack: Mutex<Option<Instant>>,
-    /// When the maintenance loop last ran. The liveness probe checks this.
+    /// When the check for stalls last ran. The liveness probe checks this.
     pub(crate) last_heartbeat: Mutex<Instant>,
 }
 
@@ -163,6 +171,12 @@ impl ClusterContext {
 
     pub(crate) fn name(&self) -> &str {
         &self.bootstrap.name
+    }
+
+    /// The name of the member `node`, or its ID if there is no such member.
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
+        let member = self.membership().members.remove(&node);
+        member.map_or_else(|| node.to_string(), |member| member.name)
     }
 
     pub(crate) fn local_member(&self) -> Member {
@@ -409,10 +423,44 @@ impl ClusterContext {
         self.update_client_block();
     }
 
-    /// Whether this node is fit to become the leader: it is not stalled, excluded or quarantined,
-    /// and is not draining unless the cluster still needs it.
+    /// Adopts `verdicts`, logs what has changed, and makes the clients leave if this node is slow.
+    pub(crate) fn set_verdicts(&self, verdicts: Verdicts) {
+        *self.verdicts_at.lock() = time::now();
+        let before = self.verdicts.send_replace(verdicts.clone());
+        for (node, evidence) in &verdicts.slow {
+            if !before.slow.contains_key(node) {
+                warn!(
+                    "{} is slow: {evidence}; its clients should use other nodes (docs/runbooks/TrellisSlowNode.md)",
+                    self.name_of(*node)
+                );
+            }
+        }
+        for node in before.slow.keys() {
+            if !verdicts.slow.contains_key(node) {
+                info!("{} no longer counts as slow", self.name_of(*node));
+            }
+        }
+        if let Some(data_plane) = self.data_plane.get() {
+            data_plane.set_slow(verdicts.slow.contains_key(&self.id()));
+        }
+    }
+
+    /// Returns the evidence that `node` is slow, or `None` if it is not.
+    pub(crate) fn slow_reason(&self, node: NodeId) -> Option<String> {
+        self.verdicts
+            .borrow()
+            .slow
+            .get(&node)
+            .map(ToString::to_string)
+    }
+
+    /// Whether this node is fit to become the leader: it is not stalled, slow, excluded or
+    /// quarantined, and is not draining unless the cluster still needs it.
     pub(crate) fn can_lead(&self) -> bool {
-        (!*self.draining.borrow() || self.drain_progress.lock().is_needed)
+        let minority = self.membership().minority();
+        let is_suspect = self.verdicts.borrow().suspects(self.id(), minority);
+        !is_suspect
+            && (!self.is_draining() || self.drain_progress.lock().is_needed)
             && !self.stalled.load(Ordering::Relaxed)
             && !self.excluded.load(Ordering::Relaxed)
             && self.quarantine_reason.get().is_none()

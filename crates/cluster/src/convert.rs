@@ -108,6 +108,8 @@ pub(crate) fn decode_member_report(message: pb::MemberReport) -> (NodeId, Member
         address: message.address,
         quarantined: message.quarantined,
         requested_level: 0,
+        is_serving: false,
+        cannot_lead: false,
         jobs_max: message.jobs_max,
         peer_tls: message.peer_tls,
         tls_error: message.tls_error,

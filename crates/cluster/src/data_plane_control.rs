@@ -19,6 +19,16 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// Always false unless this node is the leader.
     fn is_live(&self, node: NodeId) -> bool;
 
+    /// How long the replies of `node` to this leader's pings take. They queue behind its batches.
+    /// `None` unless this node leads and `node` has an open incarnation.
+    fn ping_delay(&self, node: NodeId) -> Option<Duration>;
+
+    /// Sets whether this leader's pings ask for large replies (design 18.3).
+    fn request_padding(&self, wanted: bool);
+
+    /// Sets whether this node is slow, so that its clients should move to other nodes.
+    fn set_slow(&self, is_slow: bool);
+
     /// Returns this node's estimate of cluster time, for a hello response.
     fn clock_report(&self) -> pb::Clock;
 

@@ -191,7 +191,9 @@ fn majority_at_risk(status: &Status) -> Option<String> {
         .filter(|member| member.node != own.node)
         .partition(|member| {
             let applied = member.applied.unwrap_or_default();
-            member.present && applied + CAUGHT_UP_ENTRIES_MAX >= status.committed
+            member.present
+                && member.slow.is_none()
+                && applied + CAUGHT_UP_ENTRIES_MAX >= status.committed
         });
     let others = caught_up.len() + behind.len();
     let majority = others.div_ceil(2) + 1;

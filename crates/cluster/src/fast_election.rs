@@ -1,10 +1,12 @@
-//! Replaces a crashed leader without waiting for its leader lease and an election timeout.
+//! Replaces a leader that has crashed or resigned, without waiting for its leader lease and an
+//! election timeout.
 //!
-//! Every follower keeps an idle `Lifeline` stream open to the leader. If the stream breaks and a
-//! new connection is refused, the leader's host is up but its process is gone. The follower then
-//! polls the other voters. If a majority agrees that the leader is gone, the fit voter among them
-//! with the longest log campaigns at once. Each follower runs this on its own, and campaigns only
-//! if it is that voter, at most once per term.
+//! Every follower keeps a `Lifeline` stream open to the leader. If the stream breaks and a new
+//! connection is refused, the leader's host is up but its process is gone. A [slow](crate::slow)
+//! leader resigns with a message on that stream. In either case, the follower polls the other
+//! voters. If a majority agrees that the leader is gone, the fit voter among them with the longest
+//! log campaigns at once. Each follower runs this on its own, and campaigns only if it is that
+//! voter, at most once per term.
 //!
 //! A false suspicion costs an election but is safe, because reads do not rely on the leader lease.
 //! If the leader's whole machine is unreachable, no connection is refused and the normal election
@@ -17,10 +19,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, Membership, Position, Role};
-use trellis_rpc::pb;
+use trellis_rpc::{ChannelKind, pb};
 use trellis_types::NodeId;
 
 use crate::{ClusterContext, peer_client};
@@ -90,8 +92,8 @@ pub(crate) fn choose_candidate(
     }
 }
 
-/// Keeps a lifeline open to the current leader. When it breaks and a new connection is refused,
-/// runs a fast election. Returns when consensus stops.
+/// Keeps a lifeline open to the current leader. When the leader resigns, or the lifeline breaks and
+/// a new connection is refused, runs a fast election. Returns when consensus stops.
 pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut role = consensus.role();
     let mut campaigned_term = 0;
@@ -104,8 +106,8 @@ pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consen
             && let Some(member) = context.membership().members.remove(&leader)
         {
             tokio::select! {
-                () = wait_for_disconnect(&context, &member) => {
-                    if context.peers.is_connection_refused(&member.address).await
+                _ = follow_lifeline(&context, &member, term) => {
+                    if has_left(&context, &member, term).await
                         && *role.borrow() == current
                         && campaigned_term < term
                         && run_fast_election(&context, &consensus, &member, term, &mut campaigned_term).await
@@ -122,18 +124,31 @@ pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consen
     }
 }
 
-/// Returns when the lifeline to `member` breaks or cannot be opened.
-async fn wait_for_disconnect(context: &ClusterContext, member: &Member) {
-    let call = peer_client::call(
-        &context.peers,
-        member.id,
-        &member.address,
-        LIFELINE_OPEN_TIMEOUT,
-        |mut peer| async move { peer.lifeline(pb::LifelineRequest {}).await },
-    );
-    if let Ok(mut stream) = call.await {
-        while let Ok(Some(_)) = stream.message().await {}
+/// Adopts the verdicts of `leader` until it resigns in `term`, or the lifeline breaks or cannot be
+/// opened.
+async fn follow_lifeline(context: &ClusterContext, leader: &Member, term: u64) -> Option<()> {
+    // Only this connection carries no large message, which a faulty link might never deliver.
+    let peer = context
+        .peers
+        .peer_client(leader.id, &leader.address, ChannelKind::Heartbeat);
+    let mut peer = peer.ok()?;
+    let call = timeout(LIFELINE_OPEN_TIMEOUT, peer.lifeline(pb::LifelineRequest {}));
+    let mut stream = call.await.ok()?.ok()?.into_inner();
+    loop {
+        context.set_verdicts(stream.message().await.ok()??.into());
+        if has_resigned(context, term) {
+            return Some(());
+        }
     }
+}
+
+fn has_resigned(context: &ClusterContext, term: u64) -> bool {
+    context.verdicts.borrow().resigning_term == Some(term)
+}
+
+/// Whether the leader of `term` has resigned, or its process has exited.
+async fn has_left(context: &ClusterContext, leader: &Member, term: u64) -> bool {
+    has_resigned(context, term) || context.peers.is_connection_refused(&leader.address).await
 }
 
 /// Polls the other voters up to [`POLL_ROUNDS_MAX`] times. Returns `true` if this node has
@@ -145,10 +160,12 @@ async fn run_fast_election(
     term: u64,
     campaigned_term: &mut u64,
 ) -> bool {
-    info!(
-        leader = leader.name,
-        term, "the leader's process has exited"
-    );
+    if !has_resigned(context, term) {
+        info!(
+            leader = leader.name,
+            term, "the leader's process has exited"
+        );
+    }
     for _ in 0..POLL_ROUNDS_MAX {
         if !matches!(*consensus.role().borrow(), Role::Follower { term: current_term, .. } if current_term == term)
         {
@@ -204,7 +221,7 @@ async fn run_fast_election(
 }
 
 /// Responds to a poll. This node agrees that `leader` is gone if it follows that leader in `term`,
-/// and the leader refuses a connection or has been silent.
+/// and the leader has resigned, refuses a connection or has been silent.
 pub(crate) async fn answer_poll(
     context: &ClusterContext,
     leader: NodeId,
@@ -221,10 +238,7 @@ pub(crate) async fn answer_poll(
     let leader_gone = own_term == term
         && follows
         && match consensus.membership().members.get(&leader) {
-            Some(member) => {
-                context.peers.is_connection_refused(&member.address).await
-                    || context.is_leader_silent()
-            }
+            Some(member) => has_left(context, member, term).await || context.is_leader_silent(),
             None => false,
         };
     pb::GoneReply {

@@ -56,6 +56,7 @@
 
 mod boot;
 mod bootstrap;
+mod campaign;
 mod context;
 mod convert;
 mod data_plane_control;
@@ -71,6 +72,7 @@ mod membership_service;
 mod observer;
 mod peer_client;
 mod settings;
+mod slow;
 mod startup;
 mod storage;
 #[cfg(any(test, feature = "testing"))]
@@ -94,6 +96,7 @@ pub use membership::admin::{change_reply, no_leader_reply, propose};
 pub use membership_service::MembershipService;
 pub use peer_client::{HOPS_MAX, forward_target};
 pub use settings::{MemberSettings, MemberSettingsError};
+pub use slow::judge::SLOW_NODE_DELAY_DEFAULT;
 pub use startup::{
     hello::HelloError,
     survey::{SurveyResponse, survey},

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures::{StreamExt, stream::BoxStream};
+use tokio_stream::wrappers::WatchStream;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
@@ -29,6 +31,13 @@ pub struct MembershipService {
 impl MembershipService {
     pub fn new(context: Arc<ClusterContext>) -> Self {
         Self { context }
+    }
+
+    /// Serves a lifeline: the current verdicts and every later version. The stream never ends, so
+    /// its caller can tell from a break that this process has (design 14.2).
+    pub fn lifeline(&self) -> BoxStream<'static, Result<pb::LifelineReply, Status>> {
+        let verdicts = WatchStream::new(self.context.verdicts.subscribe());
+        verdicts.map(|verdicts| Ok(verdicts.into())).boxed()
     }
 
     /// Identifies this node, and tells the caller whether it may participate. See design 12.5.

@@ -1,12 +1,18 @@
 //! Copies the parts of the applied state that membership needs, so that they can be read without
 //! locking the state machine.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use trellis_consensus::{ApplyObserver, Membership, Position};
-use trellis_queue::{Event, Key, Machine, Outcome, Row};
+use trellis_queue::{BatchStatus, Event, Key, Machine, Outcome, Row};
 use trellis_types::{NodeId, Timestamp};
 
 use crate::health::digests::RecentDigests;
@@ -15,6 +21,8 @@ use crate::health::digests::RecentDigests;
 #[derive(Debug, Default)]
 pub(crate) struct AppliedInfo {
     pub(crate) digests: RecentDigests,
+    /// The number of client commands that this process has applied.
+    pub(crate) commands: AtomicU64,
     /// The IDs of the nodes that have been permanently removed.
     retired: RwLock<BTreeSet<NodeId>>,
     /// The replicated feature level.
@@ -60,6 +68,15 @@ impl ApplyObserver for EntryObserver {
         for event in &outcome.events {
             if let Event::Retired(node) = event {
                 self.applied_info.retired.write().insert(*node);
+            } else if let Event::Batch {
+                status: BatchStatus::Applied(commands),
+                ..
+            } = event
+            {
+                let count = commands.len() as u64;
+                self.applied_info
+                    .commands
+                    .fetch_add(count, Ordering::Relaxed);
             }
         }
         self.inner.on_applied(position, at, outcome, machine);

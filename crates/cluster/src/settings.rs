@@ -1,6 +1,6 @@
 //! The settings of membership, and their validation.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use crate::{DiskThreshold, Seed};
 
@@ -27,6 +27,9 @@ pub struct MemberSettings {
     pub jobs_max: u64,
     /// The limit on the jobs of a tube that has none of its own, or 0. The leader's value applies.
     pub default_messages_max: u64,
+    /// The delay above which a follower is late (design 18.1), or zero if none ever is. The
+    /// leader's value applies.
+    pub slow_node_delay: Duration,
 }
 
 /// Why [`MemberSettings`] are invalid.
@@ -141,6 +144,7 @@ mod tests {
             disk_threshold: DiskThreshold::default(),
             jobs_max: limits::JOBS_MAX_DEFAULT,
             default_messages_max: 0,
+            slow_node_delay: Duration::ZERO,
         }
     }
 

@@ -12,14 +12,20 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use trellis_types::NodeId;
 
-/// For each member, the term and send time of the latest message that it has acknowledged.
+use crate::HeartbeatReply;
+
 #[derive(Default)]
-pub(crate) struct AckTracker(Mutex<BTreeMap<NodeId, (u64, Instant)>>);
+pub(crate) struct AckTracker {
+    /// For each member, the term and send time of the latest message that it has acknowledged.
+    latest: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
+    /// For each member, the latest reply to a heartbeat that reported its progress.
+    pub(crate) heartbeats: Mutex<BTreeMap<NodeId, HeartbeatReply>>,
+}
 
 impl AckTracker {
     /// Records that `member` acknowledged a message that was sent at `sent_at` in `term`.
     pub(crate) fn record(&self, member: NodeId, term: u64, sent_at: Instant) {
-        let mut acks = self.0.lock();
+        let mut acks = self.latest.lock();
         let latest = acks.entry(member).or_insert((term, sent_at));
         *latest = (*latest).max((term, sent_at));
     }
@@ -33,7 +39,7 @@ impl AckTracker {
         term: u64,
         since: Instant,
     ) -> bool {
-        let acks = self.0.lock();
+        let acks = self.latest.lock();
         let has_acked = |member: &NodeId| {
             *member == me
                 || acks

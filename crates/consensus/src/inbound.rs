@@ -41,6 +41,7 @@ use trellis_types::NodeId;
 
 use crate::{
     Position,
+    append_pipeline::pipeline,
     apply_backlog::ApplyBacklog,
     clocks::ElectionClocks,
     committed::CommitGuard,
@@ -220,11 +221,11 @@ impl RaftInbound {
                 })
             });
         let this = self.clone();
-        let replies = raft.stream_append(requests).filter_map(move |result| {
+        let replies = pipeline(raft.clone(), requests).filter_map(move |result| {
             let omit_reply = omit_flags.lock().pop_front() == Some(true);
             future::ready(match result {
                 Ok(Ok(_)) if omit_reply => None,
-                Ok(result) => Some(Ok(encode_append_reply(result, this.is_idle()))),
+                Ok(result) => Some(Ok(encode_append_reply(result, this.is_idle(), None))),
                 Err(fatal) => Some(Err(stopped_status(fatal))),
             })
         });
@@ -247,6 +248,13 @@ impl RaftInbound {
         let request = self.check_request(decode_append_request(request)?).await?;
         let (vote, previous) = (request.vote, request.prev_log_id);
         let is_empty = request.entries.is_empty();
+        let progress = || {
+            let last_log = raft.data_metrics().borrow_watched().last_log;
+            Some(pb::append_reply::Progress {
+                received: last_log.map_or(0, |id| id.index),
+                applied: *self.0.applied.published_index.borrow(),
+            })
+        };
         let append = raft.append_entries(request);
         let log_matches = raft.with_raft_state(move |state| {
             // openraft runs this after it has processed the heartbeat. If the vote or the log does
@@ -261,7 +269,7 @@ impl RaftInbound {
             biased;
             response = &mut append => Some(response),
             log_matches = log_matches, if is_empty => if log_matches.map_err(stopped_status)? {
-                return Ok(encode_append_reply(Ok(previous), false))
+                return Ok(encode_append_reply(Ok(previous), false, progress()))
             } else {
                 None
             },
@@ -272,7 +280,7 @@ impl RaftInbound {
         };
         let response = response
             .map_err(|error| Status::unavailable(format!("raft does not respond: {error}")))?;
-        Ok(encode_append_reply(response, false))
+        Ok(encode_append_reply(response, false, progress()))
     }
 
     /// Handles a candidate's request for this node's vote.
@@ -392,12 +400,17 @@ fn decode_append_request(
     })
 }
 
-fn encode_append_reply(result: AppendResult<TypeConfig>, is_idle: bool) -> pb::AppendReply {
+fn encode_append_reply(
+    result: AppendResult<TypeConfig>,
+    is_idle: bool,
+    progress: Option<pb::append_reply::Progress>,
+) -> pb::AppendReply {
     let reply = match result {
         Ok(matched) => Reply::Accepted(pb::append_reply::Accepted {
             matched: log_id_to_pb(matched),
             can_omit_replies: true,
             is_idle,
+            progress,
         }),
         Err(AppendError::Conflict { log_id, hint: _ }) => {
             Reply::Conflict(Position::from(log_id).into())

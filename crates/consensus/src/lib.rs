@@ -7,6 +7,7 @@
 //! bytes until they are applied. See design 3, 5, 8, 10, 12, 14, 15.
 
 mod acks;
+mod append_pipeline;
 mod apply_backlog;
 mod blocking;
 mod clocks;
@@ -47,13 +48,13 @@ pub use handle::Consensus;
 pub use history::HistorySource;
 pub use inbound::RaftInbound;
 pub use member::{Member, Membership, Position};
-pub use metrics::{PeerProgress, RaftMetrics};
+pub use metrics::{HeartbeatReply, PeerProgress, RaftMetrics};
 pub use observer::ApplyObserver;
 pub use payload::Payload;
 pub use proposal::Proposal;
 pub use role::Role;
 pub use service::RaftService;
-pub use settings::ConsensusSettings;
+pub use settings::{ConsensusSettings, ELECTION_BACKOFF_MAX};
 pub use storage::{
     BodySource, BodyStore, LoadedState, PinnedBody, Snapshot, SnapshotFile, SnapshotReceiver,
     StateStore,

@@ -60,6 +60,12 @@ impl Membership {
         self.voters.iter().flatten().copied().collect()
     }
 
+    /// Returns how many voters may fail while the others remain a majority.
+    pub fn minority(&self) -> usize {
+        let sizes = self.voters.iter().map(BTreeSet::len);
+        sizes.min().unwrap_or(0).saturating_sub(1) / 2
+    }
+
     /// Returns whether `nodes` contain a majority of every set of voters. An empty membership has
     /// no majority.
     pub fn is_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {

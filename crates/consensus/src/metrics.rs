@@ -1,6 +1,6 @@
 //! Raft's progress on this node, for status reports and health checks.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use trellis_types::NodeId;
 
@@ -34,4 +34,16 @@ pub struct PeerProgress {
     pub matched: Option<u64>,
     /// The time since the leader sent the latest message that the member has acknowledged.
     pub ack_age: Option<Duration>,
+}
+
+/// A member's latest reply to a heartbeat of this leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeartbeatReply {
+    /// When the heartbeat was sent.
+    pub sent_at: Instant,
+    pub round_trip: Duration,
+    /// The last index in the member's log, which may not be synced yet.
+    pub received: u64,
+    /// The member's last applied index.
+    pub applied: u64,
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
+use crate::append_pipeline::API_QUEUE_CAPACITY;
+
 /// Raft's timeouts and rates. The defaults suit a cluster within one site, and avoid spurious
 /// elections on a loaded machine with two cores (design 14).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,9 @@ const APPEND_ENTRIES_MAX: u64 = 4096;
 /// The batch size for openraft's automatic purges. It does not restrict `Consensus::purge`.
 const PURGE_BATCH: u64 = 1024;
 
+/// The largest factor by which the election timeout grows after failed elections (design 14.4).
+pub const ELECTION_BACKOFF_MAX: u32 = 16;
+
 impl ConsensusSettings {
     /// Returns the openraft configuration, or an error message if the timings contradict each
     /// other.
@@ -72,6 +77,7 @@ impl ConsensusSettings {
             replication_lag_threshold: u64::MAX,
             max_in_snapshot_log_to_keep: u64::MAX,
             purge_batch_size: PURGE_BATCH,
+            api_channel_size: Some(API_QUEUE_CAPACITY),
             // Followers sync an entry in parallel with the leader, instead of after it.
             broadcast_submitted_on_append: Some(true),
             enable_pre_vote: Some(true),

@@ -176,6 +176,7 @@
  * @property {boolean} voter
  * @property {boolean} present
  * @property {string | null} why_absent
+ * @property {string | null} [slow]
  * @property {string | null} version
  * @property {number | null} lag
  * @property {{free: number, total: number} | null} [disk]

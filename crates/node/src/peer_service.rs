@@ -95,9 +95,7 @@ impl Peer for PeerService {
         &self,
         _: Request<pb::LifelineRequest>,
     ) -> Result<Response<Self::LifelineStream>, Status> {
-        // The stream never yields. Its caller only waits for it to break, which shows that this
-        // process has ended (design 14.2).
-        Ok(Response::new(Box::pin(futures::stream::pending())))
+        Ok(Response::new(self.cluster.lifeline()))
     }
 
     type ForwardStream = BoxStream<'static, Result<pb::ForwardDownstream, Status>>;

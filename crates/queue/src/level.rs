@@ -132,6 +132,8 @@ features! {
 
     /// The incarnation that stands for the holder of orphaned reservations cannot be opened.
     ReservedIncarnation = 5,
+    /// The waiters of a node that applies entries late get only the jobs that nobody else takes.
+    LaggingNodes = 5,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -273,6 +273,8 @@ pub struct IncarnationRow {
     pub last_seq: u64,
     /// Whether it is suspended, so that its blocked reserves receive no jobs.
     pub suspended: bool,
+    /// Whether the node applies entries late. Always false below feature level 5.
+    pub lagging: bool,
 }
 
 /// The stored form of a blocked reserve or pull.

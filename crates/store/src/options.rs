@@ -104,7 +104,8 @@ pub struct LogOptions {
     /// whole.
     pub batch_bytes: usize,
     /// The size at which a read for replication stops. It returns at least one entry, however
-    /// large.
+    /// large. A follower applies nothing of a request until all of it has arrived, so a small size
+    /// keeps a node behind a narrow link live.
     pub read_bytes: usize,
     /// A write that has not completed after this time counts as failed and stops the store
     /// (design 10.7).
@@ -126,8 +127,8 @@ impl Default for LogOptions {
             tail_bytes: 32 * 1024 * 1024,
             queue_bytes: 256 * 1024 * 1024,
             batch_bytes: 16 * 1024 * 1024,
-            read_bytes: 4 * 1024 * 1024,
-            write_timeout: Duration::from_secs(10),
+            read_bytes: 128 * 1024,
+            write_timeout: Duration::from_secs(300),
             segment_bytes: 16 * 1024 * 1024,
             spare_bytes: 512 * 1024 * 1024,
             allow_any_first_index: false,

@@ -11,6 +11,7 @@ mod values;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT;
 use trellis_types::limits;
 
 pub(crate) use error::ConfigError;
@@ -147,6 +148,12 @@ pub(crate) struct Config {
     /// How long a command waits for a majority before it fails, in milliseconds: 100 ms to one
     /// hour.
     pub commit_timeout_ms: u64,
+    /// How late a follower may be before it counts as slow, in milliseconds: 50 to one minute, or 0
+    /// to never count a node as slow. Distance and load add to it. The leader's value applies.
+    pub slow_node_ms: u64,
+    /// How long a write to the log may take before the process exits, in milliseconds: 1,000 to one
+    /// day. A write that fails ends the process at once.
+    pub sync_timeout_ms: u64,
     /// Interval between the leader's heartbeats, in milliseconds: 10 to 10,000.
     pub heartbeat_ms: u64,
     /// Minimum election timeout in milliseconds: twice `heartbeat_ms` to one minute. Lower values
@@ -234,6 +241,8 @@ impl Default for Config {
             node_lease_ms: 10_000,
             keep_reservations: "lease".to_owned(),
             commit_timeout_ms: 5_000,
+            slow_node_ms: SLOW_NODE_DELAY_DEFAULT.as_millis() as u64,
+            sync_timeout_ms: 300_000,
             heartbeat_ms: 100,
             election_min_ms: 500,
             election_max_ms: 900,

@@ -247,6 +247,7 @@ impl Cluster {
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: limits::JOBS_MAX_DEFAULT,
                 default_messages_max: 0,
+                slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
             },
             version: "0.0.0-test".to_owned(),
         };

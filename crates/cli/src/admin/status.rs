@@ -49,6 +49,7 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
     &[
         "last_log",
         "committed",
+        "commit_wait_ms",
         "applied",
         "flushed",
         "snapshot",
@@ -79,7 +80,7 @@ pub fn format_status(status: &Value) -> String {
     };
     let mut text = format_readiness(status, "not_ready");
     text.push_str(&format_cluster_warnings(status));
-    text.push_str(&format_unreachable(status));
+    text.push_str(&format_member_problems(status));
     // The first lines and the member table show these fields.
     let mut printed = vec![
         "ready",
@@ -217,16 +218,17 @@ fn format_cluster_warnings(status: &Value) -> String {
     fork.into_iter().chain(groups).collect()
 }
 
-/// One line per unreachable member, with the reason.
-fn format_unreachable(report: &Value) -> String {
+/// One line per unreachable or slow member, with the reason.
+fn format_member_problems(report: &Value) -> String {
     let members = report.get("members").and_then(Value::as_array);
     let lines = members.into_iter().flatten().filter_map(|member| {
-        let reason = member.get("why_absent").and_then(Value::as_str)?;
+        let problem = |field, state| Some((state, member.get(field)?.as_str()?));
+        let (state, reason) = problem("slow", "slow").or(problem("why_absent", "unreachable"))?;
         let (name, address) = (
             format_scalar(&member["name"]),
             format_scalar(&member["address"]),
         );
-        Some(format!("{name} at {address} is unreachable: {reason}\n"))
+        Some(format!("{name} at {address} is {state}: {reason}\n"))
     });
     lines.collect()
 }

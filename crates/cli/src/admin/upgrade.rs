@@ -62,6 +62,7 @@ struct Member {
     voter: bool,
     present: bool,
     why_absent: Option<String>,
+    slow: Option<String>,
     quarantined: Option<bool>,
     applied: Option<u64>,
 }
@@ -241,6 +242,8 @@ impl Member {
         let lag = committed.saturating_sub(self.applied.unwrap_or_default());
         if self.quarantined == Some(true) {
             Some("is quarantined".to_owned())
+        } else if let Some(evidence) = &self.slow {
+            Some(format!("is slow ({evidence})"))
         } else if !self.present {
             let cause = self.why_absent.as_deref().unwrap_or("no recent contact");
             Some(format!("is absent ({cause})"))
@@ -292,6 +295,7 @@ mod tests {
             voter: true,
             present: true,
             why_absent: None,
+            slow: None,
             quarantined: Some(false),
             applied: Some(9_000),
         };

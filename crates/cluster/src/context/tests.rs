@@ -24,6 +24,7 @@ async fn new_context() -> Arc<ClusterContext> {
         disk_threshold: DiskThreshold::default(),
         jobs_max: 1,
         default_messages_max: 0,
+        slow_node_delay: Duration::ZERO,
     };
     let identity = Arc::new(MemoryIdentity::new(NodeId(1)));
     let disk = Arc::new(MemoryDisk::new(1 << 30));
@@ -57,6 +58,11 @@ impl DataPlaneControl for BlockRecorder {
     fn is_live(&self, _: NodeId) -> bool {
         false
     }
+    fn ping_delay(&self, _: NodeId) -> Option<Duration> {
+        None
+    }
+    fn request_padding(&self, _: bool) {}
+    fn set_slow(&self, _: bool) {}
     fn clock_report(&self) -> pb::Clock {
         pb::Clock::default()
     }

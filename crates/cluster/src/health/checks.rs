@@ -6,9 +6,10 @@ use serde::Serialize;
 use trellis_consensus::{Consensus, time};
 use trellis_queue::ServerView;
 
+use super::stall::STALL_TIMEOUT;
 use crate::{ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits};
 
-/// The process is not live if its maintenance loop has not run for this long.
+/// The process is not live if its check for stalls has not run for this long.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// A node is not ready if its applied index trails the leader's by more entries than this. That is
@@ -16,7 +17,7 @@ const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
 const READY_LAG_MAX: u64 = 5_000;
 
 /// The names of all checks, in the order in which they are reported.
-pub const CHECKS: [&str; 11] = [
+pub const CHECKS: [&str; 13] = [
     "runtime",
     "cluster",
     "member",
@@ -28,6 +29,8 @@ pub const CHECKS: [&str; 11] = [
     "drain",
     "disk",
     "puts",
+    "speed",
+    "commits",
 ];
 
 /// The results of a node's health checks. See design 9.
@@ -60,6 +63,13 @@ pub struct Check {
 }
 
 impl Health {
+    /// Whether the node is unready only because it is behind. It still serves the clients that it
+    /// has.
+    pub fn is_only_slow(&self) -> bool {
+        let is_tolerable = |check: &Check| check.ok || ["lag", "speed"].contains(&check.name);
+        !self.ready && self.checks.iter().all(is_tolerable)
+    }
+
     /// Returns the descriptions of the checks that failed.
     pub fn reasons(&self) -> impl Iterator<Item = &str> {
         self.checks
@@ -157,6 +167,8 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
     });
     checks.push(disk_check(context));
     checks.push(puts_check(context));
+    checks.push(speed_check(context));
+    checks.push(commits_check(context));
     Health {
         live,
         ready: checks.iter().all(|check| check.ok),
@@ -211,6 +223,37 @@ fn puts_check(context: &ClusterContext) -> Check {
         found: match refused {
             Some(reason) => format!("refused: {reason}"),
             None => "accepted".to_owned(),
+        },
+    }
+}
+
+/// Fails if the leader has found this node slower than its peers (design 18.2).
+fn speed_check(context: &ClusterContext) -> Check {
+    let reason = context.slow_reason(context.id());
+    Check {
+        name: "speed",
+        ok: reason.is_none(),
+        found: match reason {
+            Some(reason) => format!("{} is slow: {reason}", context.name()),
+            None => "not slower than its peers".to_owned(),
+        },
+    }
+}
+
+/// Reports whether entries commit. This check always passes, because no other node would serve
+/// clients any better.
+fn commits_check(context: &ClusterContext) -> Check {
+    let wait = *context.commit_wait.lock();
+    Check {
+        name: "commits",
+        ok: true,
+        found: if wait > STALL_TIMEOUT {
+            format!(
+                "stalled: entries have waited {} s for a majority to sync them",
+                wait.as_secs()
+            )
+        } else {
+            "not stalled".to_owned()
         },
     }
 }

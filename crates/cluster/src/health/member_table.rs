@@ -32,6 +32,10 @@ pub(crate) struct MemberReport {
     /// The feature level that a caller on the member is waiting for, or 0. The leader does not
     /// distribute this field.
     pub requested_level: u32,
+    /// Whether the member accepts clients. The leader distributes neither this field nor the next.
+    pub is_serving: bool,
+    /// Whether the member is unfit to lead.
+    pub cannot_lead: bool,
     /// The number of jobs that fit in the member's memory, or 0 if it has not reported that.
     pub jobs_max: u64,
     /// The member's TLS mode for peer connections: `off`, `both` or `required`. Empty if it has not

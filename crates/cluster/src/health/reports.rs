@@ -98,6 +98,11 @@ fn build_report(
         digests: samples.into_iter().map(convert::encode_sample).collect(),
         quarantined: context.quarantine_reason.get().is_some(),
         requested_level: context.upgrade.requested_level(),
+        is_serving: context
+            .data_plane
+            .get()
+            .is_some_and(|data_plane| data_plane.incarnation().is_some()),
+        cannot_lead: !context.can_lead(),
         jobs_max: context.jobs_max,
         peer_tls: context.peers.tls_status().mode.as_str().to_owned(),
         tls_error: tls::tls_error(context).unwrap_or_default(),
@@ -123,6 +128,8 @@ fn to_row(report: &pb::NodeReport) -> (NodeId, MemberReport, Duration) {
         address: report.address.clone(),
         quarantined: report.quarantined,
         requested_level: report.requested_level,
+        is_serving: report.is_serving,
+        cannot_lead: report.cannot_lead,
         jobs_max: report.jobs_max,
         peer_tls: report.peer_tls.clone(),
         tls_error: report.tls_error.clone(),
@@ -210,20 +217,16 @@ async fn check_own_consistency(context: &Arc<ClusterContext>) {
 /// Acts on the conclusion about this node's state: clears or records an unresolved divergence, or
 /// quarantines the node.
 async fn apply_consistency(context: &Arc<ClusterContext>, consistency: Consistency) {
-    let name = |node: NodeId| match context.membership().members.remove(&node) {
-        Some(member) => member.name,
-        None => node.to_string(),
-    };
     match consistency {
         Consistency::Consistent => context.set_unresolved_divergence(None),
         Consistency::Undecided { index, from } => context.set_unresolved_divergence(Some(format!(
             "the state differs from that of {} at index {index}, and no majority can decide which is correct",
-            name(from)
+            context.name_of(from)
         ))),
         Consistency::Diverged { index, from } => {
             let reason = format!(
                 "the state at index {index} differs from that of {}, which a majority confirms",
-                name(from)
+                context.name_of(from)
             );
             context.quarantine(reason).await;
         }

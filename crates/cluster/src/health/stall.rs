@@ -1,18 +1,14 @@
 //! Detects a log writer or `apply` that has pending work but makes no progress.
 //!
 //! Heartbeats do not wait for the disk, so a leader with a hung disk would keep its leadership.
-//! After [`STALL_TIMEOUT`] it therefore transfers leadership, and a log write that takes
-//! [`FATAL_WRITE_TIMEOUT`] counts as failed. Time during which the whole process was paused does
-//! not count. See design 10.7.
+//! After [`STALL_TIMEOUT`] it therefore transfers leadership. Time during which the whole process
+//! was paused does not count. See design 10.7.
 
 use std::time::Duration;
 
 /// How long the log writer or `apply` may make no progress on pending work before the node counts
 /// as stalled.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long one log write may be pending before it counts as failed.
-pub(crate) const FATAL_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A gap this long between two checks means that the process or its machine was paused. The missing
 /// progress then says nothing about the disk or `apply`.
@@ -33,18 +29,6 @@ pub(crate) struct ProgressSample {
     pub oldest_write_age: Option<Duration>,
 }
 
-/// The result of a stall check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StallStatus {
-    /// The log writer and `apply` are advancing or idle.
-    Progressing,
-    /// The named activity has stalled. The node must transfer leadership, and must not campaign
-    /// until it advances again.
-    Stalled(&'static str),
-    /// A log write has timed out, and the process must stop.
-    Fatal,
-}
-
 /// Remembers when the log writer and `apply` last advanced. Times are durations since the node's
 /// start.
 #[derive(Debug, Default)]
@@ -58,9 +42,14 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Checks the progress measured at `now`. Call it at least every half second, because progress
-    /// is noticed only here. After a gap of [`PAUSE_THRESHOLD`], all timeouts start again.
-    pub(crate) fn check(&mut self, now: Duration, mut progress: ProgressSample) -> StallStatus {
+    /// Checks the progress measured at `now`, and returns the activity that has stalled, if any.
+    /// Call it at least every half second, because progress is noticed only here. After a gap of
+    /// [`PAUSE_THRESHOLD`], all timeouts start again.
+    pub(crate) fn check(
+        &mut self,
+        now: Duration,
+        mut progress: ProgressSample,
+    ) -> Option<&'static str> {
         if now.saturating_sub(self.last_check) >= PAUSE_THRESHOLD {
             (
                 self.running_since,
@@ -71,12 +60,6 @@ impl StallDetector {
         self.last_check = now;
         let running_for = now.saturating_sub(self.running_since);
         progress.oldest_write_age = progress.oldest_write_age.map(|age| age.min(running_for));
-        if progress
-            .oldest_write_age
-            .is_some_and(|age| age >= FATAL_WRITE_TIMEOUT)
-        {
-            return StallStatus::Fatal;
-        }
         if progress.written != self.previous.written || progress.submitted <= progress.written {
             self.log_progress_at = now;
         }
@@ -88,11 +71,11 @@ impl StallDetector {
             .oldest_write_age
             .is_some_and(|age| age >= STALL_TIMEOUT);
         if write_is_late || now.saturating_sub(self.log_progress_at) >= STALL_TIMEOUT {
-            StallStatus::Stalled("writing the log")
+            Some("writing the log")
         } else if now.saturating_sub(self.apply_progress_at) >= STALL_TIMEOUT {
-            StallStatus::Stalled("applying entries")
+            Some("applying entries")
         } else {
-            StallStatus::Progressing
+            None
         }
     }
 }
@@ -116,22 +99,16 @@ mod tests {
             oldest_write_age: None,
         };
         for second in 0..100 {
-            assert_eq!(
-                detector.check(secs(f64::from(second)), idle),
-                StallStatus::Progressing
-            );
+            assert_eq!(detector.check(secs(f64::from(second)), idle), None);
         }
         // The idle time before new work does not count toward a stall.
         let work = ProgressSample {
             submitted: 10,
             ..idle
         };
-        assert_eq!(detector.check(secs(100.0), work), StallStatus::Progressing);
-        assert_eq!(detector.check(secs(100.9), work), StallStatus::Progressing);
-        assert_eq!(
-            detector.check(secs(101.0), work),
-            StallStatus::Stalled("writing the log")
-        );
+        assert_eq!(detector.check(secs(100.0), work), None);
+        assert_eq!(detector.check(secs(100.9), work), None);
+        assert_eq!(detector.check(secs(101.0), work), Some("writing the log"));
     }
 
     #[test]
@@ -144,19 +121,16 @@ mod tests {
             applied: 5,
             oldest_write_age: None,
         };
-        assert_eq!(detector.check(secs(0.0), hung), StallStatus::Progressing);
-        assert_eq!(detector.check(secs(1.0), hung), StallStatus::Progressing);
-        assert_eq!(detector.check(secs(1.9), hung), StallStatus::Progressing);
-        assert_eq!(
-            detector.check(secs(2.0), hung),
-            StallStatus::Stalled("applying entries")
-        );
+        assert_eq!(detector.check(secs(0.0), hung), None);
+        assert_eq!(detector.check(secs(1.0), hung), None);
+        assert_eq!(detector.check(secs(1.9), hung), None);
+        assert_eq!(detector.check(secs(2.0), hung), Some("applying entries"));
         let moved = ProgressSample { applied: 6, ..hung };
-        assert_eq!(detector.check(secs(2.5), moved), StallStatus::Progressing);
+        assert_eq!(detector.check(secs(2.5), moved), None);
     }
 
     #[test]
-    fn a_write_that_hangs_for_ten_seconds_has_failed() {
+    fn a_write_that_takes_two_seconds_is_a_stall() {
         let mut detector = StallDetector::default();
         let late = |age| ProgressSample {
             oldest_write_age: Some(secs(age)),
@@ -167,14 +141,13 @@ mod tests {
             detector.check(secs(1.0 + age), late(age))
         });
         let statuses: Vec<_> = statuses.collect();
-        let stalled = StallStatus::Stalled("writing the log");
-        assert_eq!(statuses[..4], [StallStatus::Progressing; 4]);
-        assert_eq!(statuses[4..20], [stalled; 16]);
-        assert_eq!(statuses[20], StallStatus::Fatal);
+        let stalled = Some("writing the log");
+        assert_eq!(statuses[..4], [None; 4]);
+        assert_eq!(statuses[4..], [stalled; 17]);
     }
 
     /// A write that is in flight when the process is frozen looks very old at the first check
-    /// afterward. The node must not treat it as failed.
+    /// afterward. The node must not treat that as a stall.
     #[test]
     fn a_process_pause_is_not_a_stall() {
         let mut detector = StallDetector::default();
@@ -185,25 +158,15 @@ mod tests {
             applied: 7,
             oldest_write_age: Some(secs(age)),
         };
-        assert_eq!(
-            detector.check(secs(1.0), busy(0.1)),
-            StallStatus::Progressing
-        );
+        assert_eq!(detector.check(secs(1.0), busy(0.1)), None);
         // The process was paused for 13 s.
-        assert_eq!(
-            detector.check(secs(14.0), busy(13.1)),
-            StallStatus::Progressing
-        );
-        assert_eq!(
-            detector.check(secs(15.0), busy(14.1)),
-            StallStatus::Progressing
-        );
+        assert_eq!(detector.check(secs(14.0), busy(13.1)), None);
+        assert_eq!(detector.check(secs(15.0), busy(14.1)), None);
         // A stall that continues after the pause is still detected.
-        let stalled = StallStatus::Stalled("writing the log");
+        let stalled = Some("writing the log");
         for second in 16..24 {
             let now = f64::from(second);
             assert_eq!(detector.check(secs(now), busy(now - 0.9)), stalled);
         }
-        assert_eq!(detector.check(secs(24.0), busy(23.1)), StallStatus::Fatal);
     }
 }

@@ -48,6 +48,8 @@ pub struct Status {
     pub last_log: u64,
     /// The last index that this node knows to be committed.
     pub committed: u64,
+    /// How long the oldest uncommitted entry in the log has waited, in milliseconds.
+    pub commit_wait_ms: u64,
     /// The last applied index.
     pub applied: u64,
     /// The last index that is synced to this node's disk.
@@ -149,6 +151,8 @@ pub struct MemberStatus {
     /// Why the member is not live, according to this node's probe. `None` if it is live or has not
     /// been probed yet.
     pub why_absent: Option<String>,
+    /// The evidence that the member is slower than its peers, or `None` if it is not.
+    pub slow: Option<String>,
     /// The age of the member's latest report in milliseconds, or `None` if there is none.
     pub report_age_ms: Option<u64>,
     /// The number of entries by which the member trails the leader's log. Only the leader fills
@@ -237,6 +241,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
                 .get(&member.id)
                 .filter(|_| !live)
                 .map(|probe| probe.reason.clone()),
+            slow: context.slow_reason(member.id),
             report_age_ms,
             lag: matched
                 .filter(|_| leads)
@@ -286,6 +291,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
         term: metrics.as_ref().map_or(0, |metrics| metrics.term),
         last_log,
         committed: consensus.map_or(0, |consensus| consensus.committed()),
+        commit_wait_ms: time::millis(*context.commit_wait.lock()),
         applied,
         flushed: consensus
             .and_then(|consensus| consensus.flushed())

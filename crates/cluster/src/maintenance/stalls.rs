@@ -8,14 +8,18 @@ use futures::{
     future::{Fuse, FusedFuture},
 };
 use tracing::{error, warn};
-use trellis_consensus::{Consensus, fail_stop, time};
+use trellis_consensus::{Consensus, time};
 
 use crate::{
     ClusterContext,
-    health::stall::{ProgressSample, StallDetector, StallStatus},
+    health::stall::{ProgressSample, STALL_TIMEOUT, StallDetector},
     lifecycle::Stage,
     membership::{admin, view::cluster_view},
 };
+
+/// A node counts as stalled for this long afterward, because a disk that takes seconds for every
+/// sync makes progress now and then.
+const STALL_MEMORY: Duration = Duration::from_secs(5);
 
 pub(super) async fn watch_stalls(
     context: &ClusterContext,
@@ -23,6 +27,7 @@ pub(super) async fn watch_stalls(
     check_interval: Duration,
 ) {
     let mut detector = StallDetector::default();
+    let mut last_stall = None;
     let mut ticks = time::ticker(check_interval);
     // A failing transfer takes seconds. The checks continue meanwhile, because a late one would
     // look like a pause of the process.
@@ -33,10 +38,17 @@ pub(super) async fn watch_stalls(
             () = &mut transfer => continue,
             _ = ticks.tick() => {}
         }
+        *context.last_heartbeat.lock() = time::now();
         if *context.stage.borrow() != Stage::Running {
             continue;
         }
-        if let Some(activity) = check_stall(&mut detector, context, consensus)
+        let activity = check_stall(&mut detector, context, consensus);
+        last_stall = activity.map(|_| time::now()).or(last_stall);
+        let is_stalled = last_stall.is_some_and(|at| time::since(at) <= STALL_MEMORY);
+        context.stalled.store(is_stalled, Ordering::Relaxed);
+        // If nothing commits either, the other disks are no better, and an election would need them.
+        if let Some(activity) = activity
+            && *context.commit_wait.lock() < STALL_TIMEOUT / 2
             && transfer.is_terminated()
         {
             transfer.set(step_down_after_stall(activity, context, consensus).fuse());
@@ -44,8 +56,7 @@ pub(super) async fn watch_stalls(
     }
 }
 
-/// Runs one stall check, and updates whether this node may campaign. Returns the name of the
-/// stalled activity, if any. A timed-out log write stops the process.
+/// Runs one stall check, and returns the name of the stalled activity, if any.
 fn check_stall(
     detector: &mut StallDetector,
     context: &ClusterContext,
@@ -61,17 +72,7 @@ fn check_stall(
         applied: metrics.applied.unwrap_or_default(),
         oldest_write_age: context.disk.oldest_write_age(),
     };
-    let activity = match detector.check(time::since(context.started_at), progress) {
-        StallStatus::Fatal => {
-            fail_stop("a log write has not completed within 10 s and is treated as failed");
-            return None;
-        }
-        StallStatus::Stalled(activity) => Some(activity),
-        StallStatus::Progressing => None,
-    };
-    context.stalled.store(activity.is_some(), Ordering::Relaxed);
-    consensus.allow_campaign(activity.is_none() && context.can_lead());
-    activity
+    detector.check(time::since(context.started_at), progress)
 }
 
 /// Transfers leadership, if this node is the leader and another voter can take over.
@@ -84,7 +85,7 @@ async fn step_down_after_stall(
         return;
     }
     let cluster_view = cluster_view(context, consensus);
-    match cluster_view.transferee(None) {
+    match cluster_view.fit_transferee() {
         Some(to) => {
             error!(what = activity, %to, "the leader has stalled; transferring leadership");
             if let Err(error) = admin::transfer_to(context, consensus, to).await {
@@ -93,7 +94,7 @@ async fn step_down_after_stall(
         }
         None => warn!(
             what = activity,
-            "the leader has stalled, and no other voter is reachable"
+            "the leader has stalled, and no other voter can take over"
         ),
     }
 }

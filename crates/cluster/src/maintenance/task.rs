@@ -75,7 +75,6 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
     let mut ticks = time::ticker(CHECK_INTERVAL);
     loop {
         ticks.tick().await;
-        *maintenance.context.last_heartbeat.lock() = time::now();
         if *maintenance.context.stage.borrow() != Stage::Running {
             continue;
         }
@@ -371,6 +370,9 @@ impl Maintenance {
             info!(upto, "purging log entries covered by the snapshot");
             self.consensus.purge(upto).await;
         }
+        // A follower that is merely slow must not make this node keep more than the retained log.
+        let floor = view.retention_index.unwrap_or(0).min(view.snapshot_index);
+        self.consensus.stop_streams_below(floor);
     }
 
     fn storage_view(&self) -> StorageView {

@@ -241,10 +241,7 @@ pub(crate) async fn transfer_to(
     consensus: &Consensus,
     to: NodeId,
 ) -> AdminResult {
-    let name = match context.membership().members.remove(&to) {
-        Some(member) => member.name,
-        None => to.to_string(),
-    };
+    let name = context.name_of(to);
     let mut role = consensus.role();
     let term = role.borrow().leader_term();
     let transfer = async {

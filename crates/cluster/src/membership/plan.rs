@@ -47,6 +47,8 @@ pub(crate) struct MemberView {
     pub address: Option<String>,
     /// Whether the member is quarantined. It must then not become the leader or be promoted.
     pub quarantined: bool,
+    /// Whether the member is slow, or has reported that it should not lead.
+    pub unfit: bool,
 }
 
 /// The inputs of the leader's membership decisions. It is a plain value, so that tests can
@@ -302,7 +304,8 @@ impl ClusterView {
     }
 
     /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if
-    /// given. The target must acknowledge Raft messages and must not be quarantined.
+    /// given. The target must acknowledge Raft messages and must not be quarantined. An unfit voter
+    /// is the last choice.
     pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
         let voters = self.membership.voters.last()?;
         voters
@@ -310,8 +313,17 @@ impl ClusterView {
             .filter(|id| **id != self.leader && self.member_view(**id).acknowledges)
             .filter(|id| !self.member_view(**id).quarantined)
             .filter(|id| requested.is_none_or(|requested| requested == **id))
-            .min_by_key(|id| self.member_view(**id).lag.unwrap_or(u64::MAX))
+            .min_by_key(|id| {
+                let member = self.member_view(**id);
+                (member.unfit, member.lag.unwrap_or(u64::MAX))
+            })
             .copied()
+    }
+
+    /// Like [`Self::transferee`], for a transfer that is pointless unless the target is fit.
+    pub(crate) fn fit_transferee(&self) -> Option<NodeId> {
+        self.transferee(None)
+            .filter(|id| !self.member_view(*id).unfit)
     }
 
     fn member_view(&self, id: NodeId) -> MemberView {

@@ -52,6 +52,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
                 level: Some(FEATURE_LEVEL),
                 address: Some(context.address.clone()),
                 quarantined: context.quarantine_reason.get().is_some(),
+                unfit: false,
             };
         }
         let row = context.member_table.get(id);
@@ -69,6 +70,8 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
                 .is_some_and(|age| age <= QUORUM_ACK_AGE_MAX),
             has_open_incarnation: open.contains(&id),
             quarantined: row.as_ref().is_some_and(|(report, _)| report.quarantined),
+            unfit: context.slow_reason(id).is_some()
+                || row.as_ref().is_some_and(|(report, _)| report.cannot_lead),
             lag: matched.map(|index| last_index.saturating_sub(index)),
             level: row
                 .as_ref()

@@ -13,7 +13,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -30,9 +30,9 @@ use trellis_rpc::pb::raft_server::RaftServer;
 use trellis_types::NodeId;
 
 use crate::{
-    ClockSource, ConsensusSettings, Elapsed, Membership, Payload, PeerProgress, Position, Proposal,
-    ProposeError, RaftInbound, RaftMetrics, RaftService, ReadError, Role, StateStore,
-    UnsupportedLevelError, VoterClock,
+    ClockSource, ConsensusSettings, Elapsed, HeartbeatReply, Membership, Payload, PeerProgress,
+    Position, Proposal, ProposeError, RaftInbound, RaftMetrics, RaftService, ReadError, Role,
+    StateStore, UnsupportedLevelError, VoterClock,
     acks::AckTracker,
     clocks::ElectionClocks,
     feature_level,
@@ -64,6 +64,8 @@ struct Inner {
     started: AtomicBool,
     /// See [`Consensus::mark_state_diverged`].
     state_diverged: Arc<AtomicBool>,
+    /// See [`Consensus::stop_streams_below`].
+    stream_floor: Arc<AtomicU64>,
 }
 
 /// The Raft state that was read from disk at startup, before the log was replayed.
@@ -92,6 +94,10 @@ impl Consensus {
     /// Returns this node's ID.
     pub fn me(&self) -> NodeId {
         self.0.me
+    }
+
+    pub fn settings(&self) -> &ConsensusSettings {
+        &self.0.settings
     }
 
     /// Returns `None` before [`Self::run`]. A call to openraft would not be answered at that time.
@@ -171,6 +177,12 @@ impl Consensus {
             return Some(Duration::ZERO);
         }
         leader.last_quorum_acked().map(|sent| sent.elapsed())
+    }
+
+    /// Returns the latest heartbeat reply of `member`, which may be from an earlier term. Releases
+    /// before 0.4.0 report no progress, so they have none.
+    pub fn last_heartbeat(&self, member: NodeId) -> Option<HeartbeatReply> {
+        self.0.acks.heartbeats.lock().get(&member).copied()
     }
 
     /// Appends one entry if this node is the leader of `term` and a majority has acknowledged it
@@ -320,8 +332,15 @@ impl Consensus {
         let _ = self.0.raft.trigger().purge_log(up_to).await;
     }
 
-    /// Allows or forbids this node to campaign, for example while its log writes are stalled
-    /// (design 10.7). A node whose state has diverged stays forbidden.
+    /// Ends the replication to each follower that lacks the entry at `index`, because openraft
+    /// postpones a purge for as long as it streams such entries. The follower then gets a snapshot.
+    /// The caller must have requested a purge up to at least `index`.
+    pub fn stop_streams_below(&self, index: u64) {
+        self.0.stream_floor.store(index, Ordering::Relaxed);
+    }
+
+    /// Allows or forbids this node to campaign when its election timeout expires (design 14.4). A
+    /// node whose state has diverged stays forbidden.
     pub fn allow_campaign(&self, allowed: bool) {
         let allowed = allowed && !self.0.state_diverged.load(Ordering::Relaxed);
         let config = self.0.raft.runtime_config();

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use openraft::{
@@ -62,6 +62,7 @@ impl Consensus {
             addresses.set_membership(&membership);
         }
         let state_diverged = Arc::new(AtomicBool::new(false));
+        let stream_floor = Arc::new(AtomicU64::new(0));
         let network = NetworkFactory {
             me,
             settings,
@@ -71,6 +72,7 @@ impl Consensus {
             addresses: addresses.clone(),
             state_diverged: state_diverged.clone(),
             needed_commits: applied.needed_commits.clone(),
+            stream_floor: stream_floor.clone(),
             committed_at_start: committed,
         };
         // The replay blocks forever at an entry that raises the feature level beyond this binary's,
@@ -108,6 +110,7 @@ impl Consensus {
             recovered,
             started: AtomicBool::new(false),
             state_diverged,
+            stream_floor,
         })))
     }
 

@@ -173,6 +173,7 @@ mod tests {
                 matched: None,
                 can_omit_replies: true,
                 is_idle,
+                progress: None,
             };
             for _ in 0..times {
                 self.follower.send_if_modified(|hints| hints.update(&reply));

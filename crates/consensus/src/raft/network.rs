@@ -47,7 +47,8 @@ use super::{
     convert, log_id_to_pb, vote_to_pb,
 };
 use crate::{
-    ConsensusSettings, Member, Transport, TransportError, TransportResult,
+    ConsensusSettings, ELECTION_BACKOFF_MAX, HeartbeatReply, Member, Transport, TransportError,
+    TransportResult,
     acks::AckTracker,
     clocks::ElectionClocks,
     snapshot::{handle::RaftSnapshot, send::read_parts},
@@ -66,6 +67,8 @@ pub(crate) struct NetworkFactory {
     /// Set if this node's state has diverged. It must then not send snapshots.
     pub(crate) state_diverged: Arc<AtomicBool>,
     pub(crate) needed_commits: Arc<NeededCommits>,
+    /// See [`Consensus::stop_streams_below`](crate::Consensus::stop_streams_below).
+    pub(crate) stream_floor: Arc<AtomicU64>,
     /// The last committed entry according to this node's disk at startup.
     pub(crate) committed_at_start: Option<LogId>,
 }
@@ -89,6 +92,7 @@ impl NetworkFactory {
             acks: self.acks.clone(),
             state_diverged: self.state_diverged.clone(),
             needed_commits: self.needed_commits.clone(),
+            stream_floor: self.stream_floor.clone(),
             committed_at_start: self.committed_at_start,
         }
     }
@@ -127,6 +131,7 @@ pub(crate) struct PeerConnection {
     acks: Arc<AckTracker>,
     state_diverged: Arc<AtomicBool>,
     needed_commits: Arc<NeededCommits>,
+    stream_floor: Arc<AtomicU64>,
     committed_at_start: Option<LogId>,
 }
 
@@ -176,9 +181,10 @@ impl PeerConnection {
     async fn request_vote(
         &self,
         request: VoteRequest<TypeConfig>,
-        limit: Duration,
         is_pre_vote: bool,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        // A voter replies after a sync, and its vote counts for as long as the election lasts.
+        let limit = self.settings.election_max * ELECTION_BACKOFF_MAX;
         let term = request.vote.leader_id.term;
         let request = pb::VoteRequest {
             vote: Some(vote_to_pb(request.vote)),
@@ -208,13 +214,13 @@ impl PeerConnection {
         ))
     }
 
-    /// Sends one heartbeat. It times out after the heartbeat interval at the latest, when the next
-    /// one is due.
+    /// Sends one heartbeat. A reply is useful for as long as the leader lease, which may be many
+    /// heartbeat intervals.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-        limit: Duration,
     ) -> RpcResult<AppendResult<TypeConfig>> {
+        let limit = self.settings.election_max;
         let request = encode_append_request(request);
         let sent = SentRequest::now(&request);
         let target = self.member();
@@ -240,6 +246,15 @@ impl PeerConnection {
                 // Record this before openraft counts the reply, so that `Consensus::read_index`
                 // finds it when openraft responds.
                 self.acks.record(self.target, sent.term, sent.sent_at);
+                if let Some(progress) = accepted.progress {
+                    let reply = HeartbeatReply {
+                        sent_at: sent.sent_at.into_std(),
+                        round_trip: sent.sent_at.elapsed(),
+                        received: progress.received,
+                        applied: progress.applied,
+                    };
+                    self.acks.heartbeats.lock().insert(self.target, reply);
+                }
                 Ok(Ok(convert::log_id_from_pb(accepted.matched)))
             }
             Reply::Conflict(conflict) => Ok(Err(AppendError::Conflict {
@@ -300,6 +315,11 @@ impl PeerConnection {
             match reader.next(limit).await? {
                 Ok((reply, sent)) => {
                     let result = self.append_result(reply, sent);
+                    let floor = self.stream_floor.load(Ordering::Relaxed);
+                    if matches!(result, Ok(Ok(Some(matched))) if matched.index < floor) {
+                        let reason = "the follower is behind the retained log";
+                        return Some((Err(Unreachable::from_string(reason).into()), None));
+                    }
                     let continues = matches!(result, Ok(Ok(_)));
                     Some((result, continues.then_some(reader)))
                 }
@@ -348,15 +368,15 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<AppendResult<TypeConfig>> {
-        self.heartbeat(request, option.soft_ttl()).await
+        self.heartbeat(request).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -366,10 +386,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             if !this.is_heartbeat_client {
                 return this.pipeline(input).await;
             }
-            let limit = option.hard_ttl();
             let results: BoxStream<'s, _> = match input.next().await {
                 Some(request) => {
-                    let result = this.heartbeat(request, limit).await;
+                    let result = this.heartbeat(request).await;
                     Box::pin(stream::iter([result]))
                 }
                 None => Box::pin(stream::empty()),
@@ -381,17 +400,17 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(request, option.soft_ttl(), false).await
+        self.request_vote(request, false).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.request_vote(request, option.soft_ttl(), true).await
+        self.request_vote(request, true).await
     }
 
     async fn full_snapshot(

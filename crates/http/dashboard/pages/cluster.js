@@ -66,13 +66,14 @@ function Nodes({ members, cluster }) {
 function Row({ member, cluster, href }) {
   const { name, disk } = member;
   const role = member.leader ? 'leader' : member.voter ? 'follower' : 'learner (non-voting)';
+  const problem = (/** @type {string} */ state, /** @type {string | null} */ reason) => html`<span class="tag warn">${state}</span> ${reason}`;
   const free = disk && disk.total > 0 ? `${bytes(disk.free)} of ${bytes(disk.total)}` : DASH;
   return html`<tr>
     <th scope="row">
       ${href ? html`<a href=${href} title="Open this page on that node">${name}</a>` : name}
       ${name === cluster.node && html` <span class="tag">this node</span>`}
     </th>
-    <td>${member.present ? role : html`<span class="tag warn">unreachable</span> ${member.why_absent}`}</td>
+    <td>${member.slow ? problem('slow', member.slow) : member.present ? role : problem('unreachable', member.why_absent)}</td>
     <td class="number" data-label="entries behind" title=${member.lag === null ? 'Available only on the leader' : undefined}>${count(member.lag)}</td>
     <td class="number" data-label="free disk">${free}</td>
     <td data-label="version">${member.version ?? DASH}</td>

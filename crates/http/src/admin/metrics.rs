@@ -69,6 +69,8 @@ pub struct PeerMetrics {
     pub lag: Option<u64>,
     /// Whether the member has responded recently.
     pub reachable: bool,
+    /// Whether the leader has found the member slower than its peers.
+    pub slow: bool,
 }
 
 /// Jobs of one tube by state.
@@ -185,6 +187,15 @@ impl Metrics {
         )?;
         encode_peer_gauges(&mut present, &self.peers, |peer| {
             Some((&peer.name, peer.reachable.into()))
+        })?;
+        let mut slow = encoder.encode_descriptor(
+            "peer_slow",
+            "Whether the leader has found a member slower than its peers",
+            None,
+            MetricType::Gauge,
+        )?;
+        encode_peer_gauges(&mut slow, &self.peers, |peer| {
+            Some((&peer.name, peer.slow.into()))
         })
     }
 
@@ -435,6 +446,7 @@ mod tests {
                     name: "trellis-1".into(),
                     lag: Some(6),
                     reachable: true,
+                    slow: true,
                 },
                 PeerMetrics {
                     name: "trellis-2".into(),
@@ -477,6 +489,7 @@ mod tests {
             "trellis_raft_replication_lag_entries{peer=\"trellis-1\"} 6",
             "trellis_peer_present{peer=\"trellis-1\"} 1",
             "trellis_peer_present{peer=\"trellis-2\"} 0",
+            "trellis_peer_slow{peer=\"trellis-1\"} 1",
             "trellis_tube_jobs{tube=\"mail\",state=\"buried\"} 4",
             "trellis_tube_waiting{tube=\"mail\"} 7",
             "trellis_tube_paused{tube=\"mail\"} 1",

@@ -14,7 +14,7 @@ mod read_queue;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32},
+        atomic::{AtomicBool, AtomicU32, AtomicU64},
     },
     time::{Duration, Instant},
 };
@@ -78,6 +78,8 @@ pub(crate) struct NodeContext {
     pub(crate) is_listening: AtomicBool,
     /// When the latest ping from a leader with a quorum arrived.
     pub(crate) last_leader_contact: Mutex<Option<Instant>>,
+    /// The commit index in the latest ping.
+    pub(crate) leader_commit: AtomicU64,
     /// Set once the node drains. The drain waits for the receivers to be dropped; see `DrainGuard`.
     pub(crate) drain: watch::Sender<Option<ClientDrain>>,
     /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain
@@ -134,6 +136,7 @@ impl NodeContext {
             serving_state: watch::Sender::new(ServingState::Closed { reason: "starting" }),
             is_listening: AtomicBool::new(true),
             last_leader_contact: Mutex::new(None),
+            leader_commit: AtomicU64::new(0),
             drain: watch::Sender::new(None),
             last_arrival: Mutex::new(None),
             totals: Mutex::default(),

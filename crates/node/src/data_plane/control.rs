@@ -26,6 +26,19 @@ impl DataPlaneControl for DataPlane {
         self.is_live(node)
     }
 
+    fn ping_delay(&self, node: NodeId) -> Option<Duration> {
+        let leader = self.0.leader.lock().clone()?;
+        leader.state.delays.lock().get(&node).copied()
+    }
+
+    fn request_padding(&self, wanted: bool) {
+        if let Some(leader) = &*self.0.leader.lock() {
+            leader.state.wants_padding.store(wanted, Ordering::Relaxed);
+        }
+    }
+
+    fn set_slow(&self, _is_slow: bool) {}
+
     fn clock_report(&self) -> pb::Clock {
         self.clock_report()
     }

@@ -1,13 +1,17 @@
 //! The interface through which forward streams and other tasks reach the leader task.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::forward_downstream::FromLeader;
-use trellis_types::{IncarnationId, Timestamp};
+use trellis_types::{IncarnationId, NodeId, Timestamp};
 
 use crate::{
     clock::LeaderClock,
@@ -35,6 +39,10 @@ pub(crate) struct LeaderState {
     pub(crate) quorum_lost: Mutex<bool>,
     /// The incarnations that were live at the latest check.
     pub(crate) live: Mutex<Vec<IncarnationId>>,
+    /// How long each node's replies to pings took at the latest check.
+    pub(crate) delays: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Whether pings ask for a large reply (design 18.3).
+    pub(crate) wants_padding: AtomicBool,
 }
 
 pub(crate) enum LeaderEvent {

@@ -16,7 +16,7 @@ use std::{
 
 use trellis_cluster::timeouts::LIVE_AGE_MAX;
 use trellis_queue::{IncarnationView, LeaderCommand};
-use trellis_types::IncarnationId;
+use trellis_types::{IncarnationId, NodeId};
 
 /// A check that runs this much later than scheduled means that the leader itself was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
@@ -37,6 +37,8 @@ struct Liveness {
     /// Whether the node has replied since the last reset. A low age alone does not prove that it is
     /// live.
     answered: bool,
+    /// How long the latest valid reply took.
+    round_trip: Duration,
     applied: u64,
     last_proposal: Option<Instant>,
 }
@@ -66,6 +68,7 @@ impl LivenessTracker {
         sent: Instant,
         committed: u64,
         applied: u64,
+        now: Instant,
     ) -> bool {
         // An incarnation is tracked only once the state machine has opened it.
         let Some(liveness) = self.incarnations.get_mut(&incarnation) else {
@@ -75,6 +78,7 @@ impl LivenessTracker {
         if is_valid {
             liveness.since = liveness.since.max(sent);
             liveness.answered = true;
+            liveness.round_trip = now.saturating_duration_since(sent);
         }
         liveness.applied = liveness.applied.max(applied);
         is_valid
@@ -92,6 +96,16 @@ impl LivenessTracker {
     pub(crate) fn age(&self, incarnation: IncarnationId, now: Instant) -> Option<Duration> {
         let liveness = self.incarnations.get(&incarnation)?;
         Some(now.saturating_duration_since(liveness.since))
+    }
+
+    /// Returns how long each node's replies take: the round trip of the latest, or the wait for the
+    /// next if that is longer. Pings are sent every `interval`.
+    pub(crate) fn delays(&self, now: Instant, interval: Duration) -> BTreeMap<NodeId, Duration> {
+        let delays = self.incarnations.iter().map(|(incarnation, liveness)| {
+            let waited = now.saturating_duration_since(liveness.since + interval);
+            (incarnation.node, waited.max(liveness.round_trip))
+        });
+        delays.collect()
     }
 
     pub(crate) fn live_incarnations(&self, now: Instant) -> Vec<IncarnationId> {
@@ -133,6 +147,7 @@ impl LivenessTracker {
             let liveness = self.incarnations.entry(incarnation).or_insert(Liveness {
                 since: now,
                 answered: false,
+                round_trip: Duration::ZERO,
                 applied: 0,
                 last_proposal: None,
             });
@@ -160,7 +175,7 @@ impl LivenessTracker {
 
 #[cfg(test)]
 mod tests {
-    use trellis_types::{Epoch, NodeId};
+    use trellis_types::Epoch;
 
     use super::*;
 
@@ -222,7 +237,7 @@ mod tests {
         fn pong(&mut self, sent_ms: u64, committed: u64, applied: u64) {
             let sent = self.start + Duration::from_millis(sent_ms);
             self.liveness
-                .on_pong(incarnation(), sent, committed, applied);
+                .on_pong(incarnation(), sent, committed, applied, self.now);
         }
     }
 
@@ -262,6 +277,9 @@ mod tests {
             fixture.liveness.age(incarnation(), fixture.now),
             Some(Duration::from_millis(900))
         );
+        let delay = |now| fixture.liveness.delays(now, STEP * 2)[&NodeId(7)];
+        assert_eq!(delay(fixture.now), STEP * 9);
+        assert_eq!(delay(fixture.now + STEP * 5), STEP * 12);
         assert_eq!(
             fixture.advance_to(1_700),
             [LeaderCommand::SuspendIncarnation(incarnation())]

@@ -24,7 +24,7 @@
 //! This module does no I/O. The streams, proposals, ticks and pings are in
 //! [`tasks::leader`](crate::tasks::leader).
 //!
-//! The leader task owns the state. The two mutexes of [`handle::LeaderState`], which it shares with
+//! The leader task owns the state. The mutexes of [`handle::LeaderState`], which it shares with
 //! other tasks, are never held while another lock is taken. See design 4 to 7.
 
 mod batcher;

@@ -6,11 +6,11 @@ use trellis_consensus::BodyStore;
 use trellis_queue::{
     BatchStatus, CommandReply, CommandStatus, Event, Feature, Machine, managed::ManagedReply,
 };
-use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, TubeName};
+use trellis_types::{ConnectionId, IncarnationId, JobId, SessionId, Timestamp, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{
-    Phase, SessionTable,
+    DeliveryLease, Phase, SessionTable,
     batches::PendingItem,
     pipeline::{RequestState, RevokeOutcome},
 };
@@ -203,13 +203,8 @@ impl SessionTable {
                     session.mark_worker(&mut self.counters);
                 }
                 session.complete(index, reply);
-                if delivers_jobs(command_reply)
-                    && self.outbound.has(Feature::DeliveryLeases)
-                    && let Some(lease) = self.delivery.missing_lease()
-                {
-                    session.withhold(index, lease);
-                    self.delivery.withholding_sessions.push(id);
-                }
+                self.withhold_if_needed(id, index, command_reply, entry.machine);
+                return self.mark_dirty(id);
             }
             CommandStatus::Blocked => session.on_blocked(index),
             CommandStatus::Skipped => session.on_skipped(index, &mut self.outbound),
@@ -242,18 +237,47 @@ impl SessionTable {
                 session.on_job_after_hang_up(index, job);
             } else {
                 session.complete(index, to_session_reply(command_reply, entry));
-                if delivers_jobs(command_reply)
-                    && self.outbound.has(Feature::DeliveryLeases)
-                    && let Some(lease) = self.delivery.missing_lease()
-                {
-                    session.withhold(index, lease);
-                    self.delivery.withholding_sessions.push(id);
-                }
+                self.withhold_if_needed(id, index, command_reply, entry.machine);
             }
             self.mark_dirty(id);
         } else {
             self.undelivered_message_queues
                 .extend(leased_queue(command_reply, entry.machine));
+        }
+    }
+
+    /// Records that the next entry is applied late. See `DeliveryState::behind_at`.
+    pub(crate) fn on_behind(&mut self, now: Instant, cluster_time: Timestamp) {
+        self.delivery.behind_at = Some((now, cluster_time));
+    }
+
+    /// Withholds the reply at `index` if it delivers jobs that the delivery lease does not cover.
+    /// If their reservation has already ended on the nodes that are up to date, another worker may
+    /// be running them, so this closes the session instead (design 6.5).
+    fn withhold_if_needed(
+        &mut self,
+        id: ConnectionId,
+        index: usize,
+        reply: &CommandReply,
+        machine: &Machine,
+    ) {
+        let Some(job) = first_delivered_job(reply) else {
+            return;
+        };
+        let times = self.delivery.behind_at.zip(machine.deadline(job));
+        let is_overdue = times.is_some_and(|((_, now), deadline)| deadline < now);
+        let lease = is_overdue.then_some(DeliveryLease::NEVER);
+        if self.outbound.has(Feature::DeliveryLeases)
+            && let Some(lease) = lease.or_else(|| self.delivery.missing_lease())
+            && let Some(session) = self.sessions.get_mut(&id)
+        {
+            session.withhold(index, lease);
+            if is_overdue {
+                session.collect_replies();
+                self.close(id, Some(CloseReason::Fenced));
+            } else {
+                self.delivery.withholding_sessions.push(id);
+            }
         }
     }
 
@@ -277,17 +301,20 @@ impl SessionTable {
     }
 }
 
-/// Returns whether a reply gives the client a job or message, and is therefore subject to the
-/// delivery lease.
+/// Returns the first job or message that a reply gives to the client. Such a reply is subject to
+/// the delivery lease.
 #[deny(
     clippy::wildcard_enum_match_arm,
     clippy::match_wildcard_for_single_variants
 )]
-fn delivers_jobs(command_reply: &CommandReply) -> bool {
+fn first_delivered_job(command_reply: &CommandReply) -> Option<JobId> {
     match command_reply {
-        CommandReply::Reserved { .. } => true,
+        CommandReply::Reserved { job, .. } => Some(*job),
         CommandReply::Managed(managed) => {
-            matches!(&**managed, ManagedReply::Pulled(pulled) if !pulled.is_empty())
+            let ManagedReply::Pulled(pulled) = &**managed else {
+                return None;
+            };
+            pulled.first().map(|message| message.job)
         }
         CommandReply::Inserted(_)
         | CommandReply::DeadlineSoon
@@ -308,7 +335,7 @@ fn delivers_jobs(command_reply: &CommandReply) -> bool {
         | CommandReply::Resumed(_)
         | CommandReply::NotResumed(_)
         | CommandReply::Fenced
-        | CommandReply::Undecodable => false,
+        | CommandReply::Undecodable => None,
     }
 }
 

@@ -8,6 +8,8 @@
 //!
 //! The leader's side is in `leader/leases.rs`. See design 7.9 and ADR 0008.
 
+use std::time::Instant;
+
 use trellis_queue::Machine;
 use trellis_types::{ConnectionId, Timestamp};
 
@@ -21,6 +23,14 @@ pub(crate) struct DeliveryLease {
     pub(crate) expiry: Timestamp,
 }
 
+impl DeliveryLease {
+    /// No lease covers a reply that requires this one.
+    pub(super) const NEVER: Self = Self {
+        term: u64::MAX,
+        expiry: Timestamp(u64::MAX),
+    };
+}
+
 /// An incarnation's delivery lease, and the sessions that are waiting for it to be extended.
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct DeliveryState {
@@ -31,6 +41,9 @@ pub(crate) struct DeliveryState {
     next_sequence: u64,
     /// The sessions that may have a withheld reply.
     pub(super) withholding_sessions: Vec<ConnectionId>,
+    /// When this node last applied an entry after it had learned of later commits, and its estimate
+    /// of cluster time at that moment.
+    pub(super) behind_at: Option<(Instant, Timestamp)>,
 }
 
 impl DeliveryState {

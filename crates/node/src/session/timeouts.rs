@@ -6,12 +6,15 @@
 //!   The batch is still resent.
 //! - A read fails, and the session stays open.
 //! - A blocked reserve, or a reply that is waiting for the delivery lease, is not affected.
+//! - On a node that is behind but applies entries, a session that has a job keeps waiting. Its
+//!   commands take effect in time, and closing it would end its reservations (design 18.5).
 //!
 //! A resumable session is closed instead of getting an error, so that its proxy tries another node
 //! (ADR 0022).
 
 use std::time::Instant;
 
+use trellis_cluster::timeouts::LIVE_AGE_MAX;
 use trellis_types::ConnectionId;
 
 use super::{
@@ -57,6 +60,8 @@ impl SessionTable {
         ids.sort_unstable();
         ids.dedup();
 
+        let behind_at = self.delivery.behind_at;
+        let is_behind = behind_at.is_some_and(|(at, _)| now <= at + LIVE_AGE_MAX);
         let mut needs_rebuild = false;
         let mut to_drive = Vec::new();
         for id in ids {
@@ -72,6 +77,7 @@ impl SessionTable {
                     to_drive.push(id);
                 }
                 _ if session.is_resumable => self.close(id, Some(CloseReason::OutcomeUnknown)),
+                TimedOutRequest::Sent(_) if is_behind && !session.reserved_jobs.is_empty() => {}
                 TimedOutRequest::Sent(index) => {
                     // An API session gets only the close reason, because its frontend takes
                     // `InternalError` to mean that the command had no effect.

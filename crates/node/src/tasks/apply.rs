@@ -1,6 +1,6 @@
 //! Passes the outcome of each applied entry to this node's sessions and metrics.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use trellis_consensus::{ApplyObserver, Membership, Position, time};
 use trellis_queue::{Machine, Outcome, managed::Totals};
@@ -97,7 +97,12 @@ impl ApplyObserver for DataPlaneObserver {
             return;
         }
         let now = time::now();
+        let is_behind = position.index < self.context.leader_commit.load(Ordering::Relaxed);
+        let cluster_time = is_behind.then(|| self.context.clock.estimate_at(now));
         let mut sessions = self.context.sessions.lock();
+        if let Some(Some(cluster_time)) = cluster_time {
+            sessions.on_behind(now, cluster_time);
+        }
         sessions.metrics.observe_entry(&outcome.events);
         for tube in &outcome.paused {
             sessions.on_tube_paused(tube);

@@ -5,8 +5,12 @@
 //! has not applied, and there is no other retransmission. The task also answers the leader's pings,
 //! which carry the cluster time and the delivery lease. See design 5.6.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use bytes::Bytes;
 use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
@@ -34,6 +38,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A ping proves that the leader is valid only if a majority acknowledged that leader within this
 /// time (design 7.5).
 const QUORUM_AGE_MAX_MS: u64 = 1_000;
+/// The padding of a pong, if the leader asks for it. It fills several jumbo frames, and takes
+/// noticeable time on a link of a few Mbit/s.
+const PADDING_BYTES: usize = 64 * 1024;
 
 /// Keeps a stream open to the leader while this node has an incarnation. Returns when consensus
 /// stops.
@@ -206,7 +213,9 @@ impl ForwardStream<'_> {
                     pending_lease = Some((ping.lease_min_applied_index, DeliveryLease { term, expiry }));
                     let applied = *applied.borrow();
                     let IncidentReport { total: incidents, queues: queue_incidents } = self.context.incidents();
-                    if !upstream.send(ToLeader::Pong(pb::Pong { number, applied, incidents, queue_incidents })).await {
+                    let padding = Bytes::from(vec![0; if ping.wants_padding { PADDING_BYTES } else { 0 }]);
+                    let pong = pb::Pong { number, applied, incidents, queue_incidents, padding };
+                    if !upstream.send(ToLeader::Pong(pong)).await {
                         return true;
                     }
                 }
@@ -263,6 +272,9 @@ impl ForwardStream<'_> {
     }
 
     fn on_ping(&self, ping: &pb::Ping) {
+        self.context
+            .leader_commit
+            .store(ping.commit_index, Ordering::Relaxed);
         if ping.quorum_age_ms <= QUORUM_AGE_MAX_MS {
             self.context.on_valid_ping(Timestamp(ping.cluster_time_ms));
         }

@@ -107,7 +107,7 @@ impl Machine {
     }
 
     /// Checks two conditions that hold between entries: every tube is in use, and only sessions of
-    /// suspended nodes are blocked on a tube that has a deliverable job.
+    /// suspended or lagging nodes are blocked on a tube that has a deliverable job.
     pub(super) fn check_quiescent(&self) -> Result<(), LoadError> {
         for tube in self.tubes.values() {
             ensure(tube.is_in_use(), || {
@@ -119,7 +119,7 @@ impl Machine {
                 let deliverable = self
                     .tube_by_name(name)
                     .and_then(|tube| self.next_to_deliver(tube));
-                ensure(state.suspended || deliverable.is_none(), || {
+                ensure(state.is_skipped() || deliverable.is_none(), || {
                     format!("a session of {incarnation} waits for {name} although a job is ready")
                 })?;
             }

@@ -96,6 +96,7 @@ impl Machine {
             open: state.is_some(),
             last_seq: state.map_or(0, |state| state.last_seq),
             suspended: state.is_some_and(|state| state.suspended),
+            lagging: state.is_some_and(|state| state.lagging),
         })
     }
 

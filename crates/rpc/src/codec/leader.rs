@@ -57,6 +57,13 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
                 until: until.0,
             })
         }
+        LeaderCommand::SetLag {
+            incarnation,
+            lag_ms,
+        } => Command::SetLag(pb::SetLag {
+            incarnation: Some((*incarnation).into()),
+            lag_ms: *lag_ms,
+        }),
         LeaderCommand::JoinGroups(group) => Command::JoinGroups(group.0.into()),
         LeaderCommand::SetRouting(table) => Command::SetRouting((&**table).into()),
     };
@@ -115,6 +122,10 @@ pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
             incarnation: orphan.incarnation.ok_or_else(unknown)?.into(),
             until: Timestamp(orphan.until),
         },
+        Command::SetLag(lag) => LeaderCommand::SetLag {
+            incarnation: lag.incarnation.ok_or_else(unknown)?.into(),
+            lag_ms: lag.lag_ms,
+        },
         Command::JoinGroups(group) => {
             LeaderCommand::JoinGroups(GroupId(u16::try_from(group).map_err(|_| unknown())?))
         }
@@ -157,6 +168,10 @@ mod tests {
             LeaderCommand::OpenIncarnation(incarnation),
             LeaderCommand::SuspendIncarnation(incarnation),
             LeaderCommand::ResumeIncarnation(incarnation),
+            LeaderCommand::SetLag {
+                incarnation,
+                lag_ms: 1_200,
+            },
             LeaderCommand::ExpireIncarnation(incarnation),
             LeaderCommand::Tick,
             LeaderCommand::Set(Setting::PutsRefused(false)),

@@ -37,6 +37,7 @@ fn to_proto(row: &Row) -> pb::Row {
             open: row.open,
             last_seq: row.last_seq,
             suspended: row.suspended,
+            lagging: row.lagging,
         }),
         Row::BlockedReserve(row) => Proto::BlockedReserve(pb::BlockedReserveRow {
             session: Some(row.session.into()),
@@ -116,6 +117,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             open: row.open,
             last_seq: row.last_seq,
             suspended: row.suspended,
+            lagging: row.lagging,
         }),
         Proto::BlockedReserve(row) => Row::BlockedReserve(BlockedReserveRow {
             session: decode_session(row.session)?,
@@ -434,6 +436,7 @@ mod tests {
                 open: true,
                 last_seq: 3,
                 suspended: true,
+                lagging: true,
             }),
             Row::BlockedReserve(BlockedReserveRow {
                 session: sample_session(),

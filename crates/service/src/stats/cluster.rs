@@ -27,6 +27,7 @@ pub(crate) async fn show(
         voter: member.voter,
         present: member.present,
         why_absent: member.why_absent,
+        slow: member.slow,
         version: member.version,
         lag: member.lag,
         disk: member.disk.map(|disk| Disk {

@@ -27,6 +27,9 @@ use crate::metrics::LogMetrics;
 use crate::options::LogOptions;
 use crate::watermarks::Watermarks;
 
+/// The watchdog also reports failed background work, which must not wait for a long timeout.
+const WATCHDOG_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
 /// This node's Raft log. Clones share the same log.
 ///
 /// Appends, votes, truncations and purges pass through one queue to one writer thread, and complete
@@ -90,7 +93,8 @@ impl LogStore {
             .name("log-watchdog".into())
             .spawn(move || {
                 // With this interval, the watchdog notices a timeout at most 10% late.
-                let interval = watchdog_context.options.write_timeout / 10;
+                let interval =
+                    WATCHDOG_INTERVAL_MAX.min(watchdog_context.options.write_timeout / 10);
                 let mut pause_detector = PauseDetector::new(interval, Instant::now());
                 while stop_receiver.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                     check_for_stall(&watchdog_context, &mut pause_detector);
@@ -107,8 +111,8 @@ impl LogStore {
     }
 
     /// Returns how long the current write has been running or waiting to start, or `None` if the
-    /// writer is idle. A leader transfers leadership after 2 s, and the store stops after 10 s
-    /// (design 10.7).
+    /// writer is idle. A leader transfers leadership after 2 s, and the store stops after
+    /// [`LogOptions::write_timeout`] (design 10.7).
     pub fn stalled_for(&self) -> Option<Duration> {
         self.context.stalled_for()
     }

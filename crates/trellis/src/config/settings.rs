@@ -71,6 +71,10 @@ pub(crate) struct Settings {
     pub keep_reservations: KeepReservations,
     /// How long a command waits for a majority before it fails.
     pub commit_timeout: Duration,
+    /// The delay above which a follower is late, or zero if none ever is.
+    pub slow_node_delay: Duration,
+    /// How long a write to the log may take before it counts as failed.
+    pub sync_timeout: Duration,
     /// The interval between Raft heartbeats.
     pub heartbeat: Duration,
     /// The minimum and maximum election timeout.
@@ -337,6 +341,17 @@ impl Settings {
                 config.commit_timeout_ms,
                 100,
                 3_600_000,
+            )?),
+            slow_node_delay: Duration::from_millis(match config.slow_node_ms {
+                0 => 0,
+                ms => in_range("slow_node_ms", ms, 50, 60_000)
+                    .map_err(|error| error.with_reason("or 0"))?,
+            }),
+            sync_timeout: Duration::from_millis(in_range(
+                "sync_timeout_ms",
+                config.sync_timeout_ms,
+                1_000,
+                86_400_000,
             )?),
             heartbeat: Duration::from_millis(heartbeat),
             election: (

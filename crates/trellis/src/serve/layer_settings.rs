@@ -87,5 +87,6 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
         disk_threshold: DiskThreshold { bytes, percent },
         jobs_max: memory::jobs_max(settings.memory_bytes_max),
         default_messages_max: settings.default_max_messages,
+        slow_node_delay: settings.slow_node_delay,
     }
 }

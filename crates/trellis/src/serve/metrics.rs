@@ -336,6 +336,7 @@ fn peer_metrics(status: &Status) -> Vec<PeerMetrics> {
             name: member.name.clone(),
             lag: member.lag,
             reachable: member.present,
+            slow: member.slow.is_some(),
         })
         .collect()
 }
@@ -391,6 +392,18 @@ fn status_gauges(
             "raft_learners",
             "Members that are not voters yet",
             to_gauge(learners),
+        ),
+        (
+            "raft_commit_wait_seconds",
+            "How long the oldest uncommitted entry in this node's log has waited",
+            to_gauge(status.commit_wait_ms / 1_000),
+        ),
+        (
+            "slow",
+            "Whether the leader has found this node slower than its peers",
+            (status.members.iter())
+                .any(|member| member.node == status.node && member.slow.is_some())
+                .into(),
         ),
         ready_gauge(status.ready),
         draining_gauge(status.draining),

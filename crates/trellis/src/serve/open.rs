@@ -49,11 +49,12 @@ pub(super) async fn open_store(
     loop {
         let opening = tokio::task::spawn_blocking({
             let dir = settings.data_dir.clone();
-            let options = StoreOptions {
+            let mut options = StoreOptions {
                 on_damage: Arc::new(shutdown::on_damage),
                 ..StoreOptions::default()
             }
             .scaled_to_memory(settings.memory_bytes_max);
+            options.log.write_timeout = settings.sync_timeout;
             move || Store::open(&dir, options)
         });
         // Reading a log of many GiB takes a while, and stopping during that time loses nothing.

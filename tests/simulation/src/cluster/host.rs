@@ -215,6 +215,7 @@ impl Host {
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: self.jobs_max,
                 default_messages_max: 0,
+                slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
             },
             version: "0.0.0-sim".to_owned(),
         }

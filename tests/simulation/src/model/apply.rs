@@ -108,6 +108,7 @@ impl Applier {
             open: true,
             last_seq,
             suspended,
+            lagging: false,
         })
     }
 
@@ -295,6 +296,7 @@ impl Applier {
                         open: true,
                         last_seq: view.last_seq,
                         suspended: false,
+                        lagging: false,
                     })?;
                 }
                 return Ok(());
@@ -327,6 +329,7 @@ impl Applier {
                     open: false,
                     last_seq: 0,
                     suspended: false,
+                    lagging: false,
                 })?;
             }
         }

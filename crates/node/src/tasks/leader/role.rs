@@ -94,6 +94,8 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
         clock,
         quorum_lost: Mutex::new(false),
         live: Mutex::default(),
+        delays: Mutex::default(),
+        wants_padding: false.into(),
     });
     *context.leader.lock() = Some(LeaderHandle {
         term,

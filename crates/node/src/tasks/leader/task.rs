@@ -36,7 +36,7 @@ use crate::{
 
 /// How often the leader checks its quorum, the liveness of nodes and faults.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-const CHECKS_PER_PING: u64 = 2;
+const CHECKS_PER_PING: u32 = 2;
 /// If consensus does not accept a proposal within this time, its outcome is treated as unknown.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a failed tick is proposed again. Without a quorum openraft refuses proposals at
@@ -396,6 +396,7 @@ impl LeaderTask {
                 );
             }
             self.close_all_streams(Reason::NotLeader);
+            self.state.delays.lock().clear();
             return;
         }
         if std::mem::replace(&mut *self.state.quorum_lost.lock(), false) {
@@ -430,6 +431,7 @@ impl LeaderTask {
         let node_lease = self.context.settings.node_lease;
         let commands = self.liveness.check(now, CHECK_INTERVAL, node_lease, views);
         *self.state.live.lock() = self.liveness.live_incarnations(now);
+        *self.state.delays.lock() = self.liveness.delays(now, CHECK_INTERVAL * CHECKS_PER_PING);
         if !commands.is_empty() {
             log_liveness_changes(&commands, &self.consensus.membership());
             self.propose_incarnation_changes(commands).await;
@@ -439,7 +441,7 @@ impl LeaderTask {
         for incarnation in connected {
             self.open_incarnation(incarnation).await;
         }
-        if self.checks.is_multiple_of(CHECKS_PER_PING) {
+        if self.checks.is_multiple_of(CHECKS_PER_PING.into()) {
             let streams: Vec<u64> = self.streams.keys().copied().collect();
             for stream in streams {
                 self.send_ping(stream);

@@ -21,6 +21,10 @@ impl Machine {
             LeaderCommand::RevokeReservations { incarnation, after } => {
                 self.revoke_reservations(*incarnation, *after, out)
             }
+            LeaderCommand::SetLag {
+                incarnation,
+                lag_ms,
+            } => self.set_lag(*incarnation, *lag_ms, out),
             LeaderCommand::RetireNode(node) => self.retire_node(*node, out),
             LeaderCommand::Set(setting) => self.apply_setting(*setting),
             LeaderCommand::JoinGroups(group) => self.join_groups(*group),

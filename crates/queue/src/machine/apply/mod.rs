@@ -8,6 +8,7 @@
 mod batch;
 mod incarnation;
 mod kick;
+mod lagging;
 mod leader;
 mod managed;
 mod orphans;

@@ -26,17 +26,17 @@ impl Machine {
             return CommandStatus::Reply(CommandReply::OutOfMemory);
         }
         let is_poll = timeout == Some(Seconds(0));
-        let suspended = self
+        let is_skipped = self
             .incarnations
             .get(&session.incarnation)
-            .is_none_or(|state| state.suspended);
-        if (is_poll || !suspended)
+            .is_none_or(|state| state.is_skipped());
+        if (is_poll || !is_skipped)
             && let Some(job) = self.best_job(tubes)
             && let Some(reply) = self.start_reservation(job, session)
         {
             return CommandStatus::Reply(reply);
         }
-        // This also applies to a suspended node for which a job is ready. If its reserve blocked,
+        // This also applies to a skipped node for which a job is ready. If its reserve blocked,
         // the next entry would give the same reply.
         if self.is_deadline_soon(session) {
             return CommandStatus::Reply(CommandReply::DeadlineSoon);

@@ -6,11 +6,12 @@
 //! session, and emits a deferred reply. A waiter can also end with a timeout or `DEADLINE_SOON`.
 //!
 //! Waiters of a suspended node are skipped, because their clients may be unreachable. They keep
-//! their position, and are served when the node is resumed.
+//! their position, and are served when the node is resumed. So are those of a
+//! [lagging](super::lagging) node.
 //!
 //! Invariants:
 //! - A session has at most one waiter.
-//! - Between entries, only waiters of suspended nodes watch a tube that has a deliverable job.
+//! - Between entries, only skipped waiters watch a tube that has a deliverable job.
 //! - A waiter does not time out while it is skipped and a job is ready for it (ADR 0004).
 
 use std::collections::{BTreeSet, btree_map::Entry};
@@ -121,9 +122,9 @@ impl Machine {
 
     /// Handles the timeout of a blocked reserve.
     ///
-    /// If the waiter was skipped because its node is suspended, and a job is ready for it,
-    /// `TIMED_OUT` would be false. The timeout is then postponed repeatedly, until the node is
-    /// resumed, its incarnation ends, or no job is ready.
+    /// If the waiter was skipped and a job is ready for it, `TIMED_OUT` would be false. The timeout
+    /// is then postponed repeatedly, until the waiter is served, its incarnation ends, or no job is
+    /// ready.
     pub(super) fn on_reserve_timeout(&mut self, session: SessionId, out: &mut Outcome) {
         if !self.is_skipped_waiter(session) {
             self.finish_blocked_reserve(session, CommandReply::TimedOut, out);
@@ -144,16 +145,16 @@ impl Machine {
     }
 
     /// Returns whether a job is ready for the waiter but is withheld, because its node is
-    /// suspended.
+    /// suspended or lagging.
     fn is_skipped_waiter(&self, session: SessionId) -> bool {
-        let suspended = self
+        let is_skipped = self
             .incarnations
             .get(&session.incarnation)
-            .is_some_and(|state| state.suspended);
+            .is_some_and(|state| state.is_skipped());
         let blocked = self
             .session(session)
             .and_then(|session| session.blocked_reserve.as_ref());
-        suspended && blocked.is_some_and(|blocked| self.best_job(&blocked.tubes).is_some())
+        is_skipped && blocked.is_some_and(|blocked| self.best_job(&blocked.tubes).is_some())
     }
 
     /// Updates the `DEADLINE_SOON` timer of a blocked reserve. It is due one second before the
@@ -241,12 +242,12 @@ impl Machine {
         Some((self.next_to_deliver(tube)?, self.first_waiter(&tube.name)?))
     }
 
-    /// Returns the session that has waited longest for the tube. Waiters of suspended nodes are
-    /// skipped, because jobs assigned to a dead node would be stuck there (design 6).
+    /// Returns the session that has waited longest for the tube. Waiters of suspended and lagging
+    /// nodes are skipped, because jobs assigned to them would be stuck there (design 6).
     fn first_waiter(&self, name: &TubeName) -> Option<SessionId> {
         self.incarnations
             .iter()
-            .filter(|(_, state)| !state.suspended)
+            .filter(|(_, state)| !state.is_skipped())
             .filter_map(|(incarnation, state)| {
                 let (sequence, connection) = state.wait_queues.get(name)?.first_key_value()?;
                 Some((
@@ -261,7 +262,7 @@ impl Machine {
             .map(|(_, session)| session)
     }
 
-    fn assign_to_waiter(
+    pub(super) fn assign_to_waiter(
         &mut self,
         tube: TubeId,
         job: JobId,

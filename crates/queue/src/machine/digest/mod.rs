@@ -136,6 +136,7 @@ fn fingerprint(row: &Row) -> u64 {
             hash.write_u64(u64::from(row.open));
             hash.write_u64(row.last_seq);
             hash.write_u64(u64::from(row.suspended));
+            hash.write_tagged(1, row.lagging.into());
             hash.finish()
         }
         Row::BlockedReserve(row) => {

@@ -141,11 +141,12 @@ impl Loader {
             let state = IncarnationState {
                 last_seq: row.last_seq,
                 suspended: row.suspended,
+                lagging: row.lagging,
                 ..IncarnationState::default()
             };
             self.machine.incarnations.insert(incarnation, state);
         } else {
-            ensure(row.last_seq == 0 && !row.suspended, || {
+            ensure(row.last_seq == 0 && !row.suspended && !row.lagging, || {
                 format!("incarnation {incarnation} has expired but still has active state")
             })?;
         }

@@ -25,6 +25,11 @@ impl Machine {
         self.meta.now
     }
 
+    /// Returns when the reservation of the job ends, or `None` if it is not reserved.
+    pub fn deadline(&self, id: JobId) -> Option<Timestamp> {
+        Some(self.reservations.get(&id)?.deadline)
+    }
+
     /// Returns the data of `stats-job`, or `None` if the job does not exist.
     pub fn job(&self, id: JobId, now: Timestamp) -> Option<JobView> {
         let job = self.jobs.get(id)?;

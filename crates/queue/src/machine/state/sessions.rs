@@ -18,12 +18,21 @@ pub(crate) struct IncarnationState {
     pub(crate) last_seq: u64,
     /// While this is set, its blocked reserves receive no jobs.
     pub(crate) suspended: bool,
+    /// While this is set, its blocked reserves receive only the jobs that the leader offers.
+    pub(crate) lagging: bool,
     pub(crate) sessions: BTreeMap<ConnectionId, Session>,
     /// The blocked sessions, by watched tube. Each incarnation has its own queues, so that skipping
     /// a suspended one is free, and the waiters of a resumed one are found without a search.
     pub(crate) wait_queues: NameMap<WaitQueue>,
     /// The tubes that its sessions use or watch.
     pub(crate) references: BTreeSet<TubeId>,
+}
+
+impl IncarnationState {
+    /// Whether a job that becomes ready passes over its blocked reserves.
+    pub(crate) fn is_skipped(&self) -> bool {
+        self.suspended || self.lagging
+    }
 }
 
 /// The blocked sessions of one tube and incarnation, by sequence number. The numbers come from one

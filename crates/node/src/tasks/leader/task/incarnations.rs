@@ -43,6 +43,7 @@ impl LeaderTask {
                 }
                 LeaderCommand::OrphanReservations { .. }
                 | LeaderCommand::RevokeReservations { .. }
+                | LeaderCommand::SetLag { .. }
                 | LeaderCommand::Tick
                 | LeaderCommand::Set(_)
                 | LeaderCommand::RetireNode(_)

@@ -1,6 +1,6 @@
 //! Handles the events of the forward streams, and sends pings on them.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::atomic::Ordering};
 
 use tokio::sync::mpsc;
 use tracing::debug;
@@ -84,6 +84,7 @@ impl LeaderTask {
                                 sent.sent_at,
                                 sent.committed,
                                 applied,
+                                time::now(),
                             )
                         {
                             self.leases.renew(stream.incarnation, sent.timestamp);
@@ -125,6 +126,9 @@ impl LeaderTask {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
+        // A stream that is already late needs no test, and must not be delayed further.
+        let wants_padding =
+            stream.unanswered.is_empty() && self.state.wants_padding.load(Ordering::Relaxed);
         stream.last_ping_number += 1;
         stream.unanswered.push_back(SentPing {
             number: stream.last_ping_number,
@@ -144,6 +148,7 @@ impl LeaderTask {
             incarnation_ended,
             lease_expiry_ms: lease_expiry.0,
             lease_min_applied_index: min_applied_index,
+            wants_padding,
         };
         if stream.downstream.try_send(FromLeader::Ping(ping)).is_err() {
             // The node has disconnected or is not reading.

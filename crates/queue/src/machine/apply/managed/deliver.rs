@@ -87,11 +87,11 @@ impl Machine {
             },
         };
         let is_poll = pull.wait == Some(Seconds(0));
-        let suspended = self
+        let is_skipped = self
             .incarnations
             .get(&session.incarnation)
-            .is_none_or(|state| state.suspended);
-        if is_poll || !suspended {
+            .is_none_or(|state| state.is_skipped());
+        if is_poll || !is_skipped {
             let pulled = self.deliver(tube, session, &options);
             if is_poll || !pulled.is_empty() {
                 return reply(ManagedReply::Pulled(pulled));
