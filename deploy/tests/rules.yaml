@@ -67,6 +67,26 @@ tests:
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 20m, exp_samples: [{labels: '{alertname="TrellisMemberAway"}', value: 1}]}
 
+  - name: one node is slow, and later nothing commits
+    interval: 15s
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x480}
+      - {series: 'trellis_raft_is_leader{job="q", instance="a"}', values: 1x480}
+      - {series: 'trellis_raft_is_leader{job="q", instance="c"}', values: 0x480}
+      - {series: 'trellis_peer_slow{job="q", instance="a", peer="b"}', values: 0x480}
+      - {series: 'trellis_peer_slow{job="q", instance="a", peer="c"}', values: 1x20 0x460}
+      - {series: 'trellis_peer_slow{job="q", instance="b", peer="c"}', values: 1x20 0x460}
+      - {series: 'trellis_raft_commit_wait_seconds{job="q", instance="a"}', values: 0x20 15+15x460}
+      # A follower that is cut off cannot tell whether its entries are committed.
+      - {series: 'trellis_raft_commit_wait_seconds{job="q", instance="c"}', values: 60x480}
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="TrellisSlowNode", peer="c"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="TrellisCommitsStalled"}', value: 1}]
+
   - name: the majority is gone
     interval: 15s
     input_series:

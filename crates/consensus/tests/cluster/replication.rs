@@ -374,3 +374,52 @@ async fn a_follower_that_freezes_during_a_log_read_blocks_no_purge() {
     assert!(start.elapsed().as_secs() < 1, "{:?}", start.elapsed());
     cluster.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_with_a_slow_disk_applies_entries_as_soon_as_the_others() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let slow = cluster.leader().await % 3 + 1;
+    cluster.node(slow).log.delay_syncs(Duration::from_secs(1));
+    let index = cluster.put(500).await;
+    let consensus = &cluster.node(slow).consensus;
+    let applied = consensus
+        .wait_applied(index, Duration::from_millis(50))
+        .await;
+    assert!(applied.is_ok(), "{:?}", consensus.metrics());
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_follower_gets_a_snapshot_instead_of_blocking_a_purge() {
+    let mut cluster = Cluster::with_nodes(3).await;
+    cluster.open_incarnation().await;
+    let leader = cluster.leader().await;
+    let slow = leader % 3 + 1;
+    // Each sync ends before the stream times out, and leaves the follower behind the snapshot.
+    cluster.node(slow).log.delay_syncs(Duration::from_secs(1));
+    cluster.put(1).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let index = cluster.put(5).await;
+    let consensus = &cluster.node(leader).consensus;
+    consensus.trigger_snapshot().await;
+    eventually("snapshot", || {
+        consensus.metrics().snapshot.ok_or("none".into())
+    })
+    .await;
+    consensus.purge(index).await;
+    consensus.stop_streams_below(index);
+
+    let matched = eventually("the purge", || {
+        let metrics = consensus.metrics();
+        let peer = metrics.peers.iter().find(|peer| peer.node == NodeId(slow));
+        let matched = peer
+            .filter(|_| metrics.purged == Some(index))
+            .map(|peer| peer.matched);
+        matched.ok_or_else(|| format!("{metrics:?}"))
+    });
+    assert!(matched.await < Some(index));
+    let index = cluster.put(1).await;
+    cluster.wait_for_agreement(index).await;
+    cluster.shutdown().await;
+}

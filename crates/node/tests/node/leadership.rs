@@ -1,7 +1,12 @@
 //! Tests of leadership transfers, fast elections and forward streams.
 
+use std::time::Duration;
+
 use tokio_stream::StreamExt as _;
-use trellis_harness::nodes::Cluster;
+use trellis_harness::{
+    client::{Client, put},
+    nodes::Cluster,
+};
 use trellis_rpc::{
     ChannelKind, ClusterId, Identity, Peers, SharedIdentity,
     pb::{self, forward_downstream::FromLeader, forward_end::Reason, forward_upstream::ToLeader},
@@ -83,6 +88,100 @@ fn a_leader_with_a_stalled_log_transfers_leadership() {
     cluster.dir(&slow).log.hold_syncs(false);
     cluster.put(&next, "letter");
     cluster.wait_equal(&all);
+}
+
+#[test]
+fn a_stall_of_all_disks_is_reported_and_changes_nothing() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let before = cluster.status(&leader);
+    all.iter()
+        .for_each(|name| cluster.dir(name).log.hold_syncs(true));
+    let data_plane = cluster.node(&leader).data_plane().clone();
+    let client = Client::connect(&data_plane);
+    client.send([put("letter")]);
+    // This exceeds the time after which a stalled leader transfers leadership or resigns.
+    cluster.wait("a long stall", |cluster| {
+        (cluster.status(&leader).commit_wait_ms > 4_000).then_some(())
+    });
+    for name in all {
+        let status = cluster.status(name);
+        assert!(status.ready && status.term == before.term, "{status:?}");
+        cluster.dir(name).log.hold_syncs(false);
+    }
+    cluster.put(&leader, "another");
+}
+
+/// An election takes three syncs in sequence, which is longer than any election timeout.
+#[test]
+fn slow_disks_elect_a_leader() {
+    let all = ["n1", "n2", "n3", "n4", "n5"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    for name in &others {
+        cluster
+            .dir(name)
+            .log
+            .delay_syncs(Duration::from_millis(600));
+    }
+    cluster.kill(&leader);
+    let next = cluster.wait_leader(&others);
+    cluster.put(&next, "letter");
+}
+
+#[test]
+fn a_drained_node_with_the_longest_log_is_elected_and_then_transfers_leadership() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let (drained, behind) = (others[0], others[1]);
+    let members = cluster.node(drained).cluster().clone();
+    cluster.block_on(drained, members.drain());
+    cluster.kill(behind);
+    cluster.put(&leader, "only the leader and the drained node have this");
+    cluster.kill(&leader);
+    cluster.start(behind);
+    cluster.wait("the transfer", |cluster| {
+        cluster.status(behind).leads.then_some(())
+    });
+    cluster.put(behind, "letter");
+}
+
+#[test]
+fn a_follower_whose_disk_hangs_is_slow_for_everyone() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let slow = all.into_iter().find(|name| *name != leader).unwrap_or("n1");
+    cluster.dir(slow).log.hold_syncs(true);
+    cluster.put(&leader, "letter");
+    for name in all {
+        let (member, evidence) = cluster.wait("a slow member", |cluster| {
+            let mut members = cluster.status(name).members.into_iter();
+            members.find_map(|member| Some((member.name, member.slow?)))
+        });
+        assert!(
+            member == slow && evidence.starts_with("it syncs"),
+            "{member}: {evidence}"
+        );
+        let health = cluster.node(name).cluster().health();
+        assert_eq!(
+            (health.ready, health.is_only_slow()),
+            (name != slow, name == slow)
+        );
+    }
+    cluster.dir(slow).log.hold_syncs(false);
 }
 
 /// Batches that one node sent for another's incarnation could create or fill a gap in its batch

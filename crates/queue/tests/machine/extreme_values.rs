@@ -112,6 +112,7 @@ fn content() -> impl Strategy<Value = EntryContent> {
         3 => incarnation().prop_map(LeaderCommand::OpenIncarnation),
         1 => incarnation().prop_map(LeaderCommand::SuspendIncarnation),
         1 => incarnation().prop_map(LeaderCommand::ResumeIncarnation),
+        1 => (incarnation(), extreme_u64()).prop_map(|(incarnation, lag_ms)| LeaderCommand::SetLag { incarnation, lag_ms }),
         1 => incarnation().prop_map(LeaderCommand::ExpireIncarnation),
         1 => (incarnation(), extreme_u64()).prop_map(|(incarnation, until)| LeaderCommand::OrphanReservations { incarnation, until: Timestamp(until) }),
         1 => Just(LeaderCommand::Set(trellis_queue::Setting::FeatureLevel(trellis_queue::FEATURE_LEVEL))),

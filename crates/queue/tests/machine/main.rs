@@ -10,6 +10,7 @@ mod fixture;
 mod groups;
 mod incarnations;
 mod job_lifecycle;
+mod lagging;
 mod limits;
 mod load;
 mod orphans;

@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: Cluster {{ $labels.job }} has no leader; client requests are failing
           runbook_url: docs/runbooks/TrellisNoLeader.md
+      - alert: TrellisCommitsStalled
+        expr: max by (namespace, job) (trellis_raft_commit_wait_seconds and trellis_raft_is_leader == 1) >= 2
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Entries in {{ $labels.job }} have waited {{ $value }} s for a majority to sync them
+          runbook_url: docs/runbooks/TrellisCommitsStalled.md
       - alert: TrellisShardUnreachable
         expr: max by (namespace, job) (trellis_unreachable_groups) > 0
         for: 2m
@@ -48,6 +55,14 @@ groups:
         annotations:
           summary: 'Member {{ $labels.peer }} of {{ $labels.job }} is unreachable'
           runbook_url: docs/runbooks/TrellisMemberAway.md
+      - alert: TrellisSlowNode
+        # Uses the other nodes' view, because a slow node may fail its scrapes.
+        expr: max by (namespace, job, peer) (trellis_peer_slow) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Member {{ $labels.peer }} of {{ $labels.job }} is slow; `trellis status` shows the evidence'
+          runbook_url: docs/runbooks/TrellisSlowNode.md
       - alert: TrellisNodeNotReady
         expr: trellis_ready == 0
         for: 10m

@@ -90,6 +90,46 @@ fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
     );
 }
 
+#[test]
+fn a_reservation_that_has_ended_on_the_way_is_not_reported() {
+    for (late_ms, replies, reserves) in [(59_000, vec!["reserved 1"], 1), (61_000, vec![], 0)] {
+        let mut fixture = SessionFixture::new();
+        let (ann, bob) = (fixture.connect(), fixture.connect());
+        fixture.send(&ann, [RESERVE]);
+        fixture.commit_all();
+        let leader_time = Timestamp(fixture.cluster_time_ms + late_ms);
+        fixture.table.on_behind(fixture.now, leader_time);
+        fixture.send(&bob, [put("x")]);
+        fixture.commit_all();
+        assert_eq!(ann.take_replies(), replies);
+        assert_eq!(fixture.reserve_count(1), reserves);
+    }
+}
+
+#[test]
+fn a_worker_with_a_job_waits_for_a_node_that_is_behind() {
+    let mut fixture = SessionFixture::new();
+    let (worker, producer) = (fixture.connect(), fixture.connect());
+    fixture.send(&worker, [put("x"), RESERVE]);
+    fixture.commit_all();
+    worker.take_replies();
+    fixture.send(&worker, [Request::Touch(JobId(1))]);
+    fixture.send(&producer, [put("y")]);
+    fixture.send_batches();
+    for _ in 0..10 {
+        fixture.table.on_behind(fixture.now, Timestamp(0));
+        fixture.advance(1_000);
+    }
+    assert_eq!(worker.take_replies(), [""; 0]);
+    assert_eq!(producer.take_replies(), ["InternalError"]);
+    fixture.advance(1_000);
+    assert_eq!(
+        worker.take_replies(),
+        ["InternalError"],
+        "the node has stopped applying entries"
+    );
+}
+
 /// The commands after the reserve may have run, so the reserve cannot be repeated in order.
 #[test]
 fn revoking_a_pipelined_reserve_closes_the_session() {

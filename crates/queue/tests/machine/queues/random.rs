@@ -412,7 +412,8 @@ proptest! {
                     fixture.apply(EntryContent::Leader(vec![revoke]));
                 }
                 4 => fixture.apply_leader_command(LeaderCommand::RecordFault),
-                5..9 => fixture.apply_leader_command(LeaderCommand::ConfirmHealth(Timestamp(now))),
+                5 => fixture.apply_leader_command(LeaderCommand::SetLag { incarnation: remote, lag_ms: now % 3 * 400 }),
+                6..9 => fixture.apply_leader_command(LeaderCommand::ConfirmHealth(Timestamp(now))),
                 9 => fixture.set(Setting::JobsMax(10 + ms / 10)),
                 10 => fixture.set(Setting::HistoryBytesMax(ms.saturating_sub(200))),
                 11 => fixture.apply_leader_command(LeaderCommand::RecordQueueFault(name("a"))),

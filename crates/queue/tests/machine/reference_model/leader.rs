@@ -66,9 +66,10 @@ impl ReferenceModel {
                     self.dispatch();
                 }
             }
-            // A tick needs no action, and the model does not support sharding, managed queues or
-            // skipped IDs.
+            // A tick needs no action, and the model does not support sharding, managed queues, lags
+            // or skipped IDs.
             LeaderCommand::Tick
+            | LeaderCommand::SetLag { .. }
             | LeaderCommand::RecordFault
             | LeaderCommand::RecordQueueFault(_)
             | LeaderCommand::SkipIds(_)
