@@ -153,12 +153,12 @@ impl ClusterHandle {
         let members = membership.members.into_values();
         let voters: Vec<Member> = members.filter(|voter| voters.contains(&voter.id)).collect();
         let probes = voters.into_iter().map(async |member| {
-            let call = peer_client::call(
+            let call = peer_client::hello(
                 &context.peers,
                 member.id,
                 &member.address,
                 PROBE_TIMEOUT,
-                |mut peer| async move { peer.hello(pb::HelloRequest::default()).await },
+                pb::HelloRequest::default(),
             );
             // A node that has lost its data responds at the same address with a new ID, and does
             // not count.

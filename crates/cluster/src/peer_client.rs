@@ -6,7 +6,8 @@ use std::{error::Error, io, time::Duration};
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 use trellis_rpc::{
-    ChannelKind, ClusterId, PeerChannel, Peers, is_sender_removed, pb::peer_client::PeerClient,
+    ChannelKind, ClusterId, PeerChannel, Peers, is_sender_removed,
+    pb::{self, peer_client::PeerClient},
     responder_cluster,
 };
 use trellis_types::NodeId;
@@ -59,6 +60,23 @@ where
             .map_err(CallError::Failed),
         Err(_) => Err(CallError::TimedOut),
     }
+}
+
+/// Like [`call`], for `Hello`. Any node replies to it, so the reply must show whether the channel
+/// has reached `node`.
+pub(crate) async fn hello(
+    peers: &Peers,
+    node: NodeId,
+    address: &str,
+    limit: Duration,
+    request: pb::HelloRequest,
+) -> Result<pb::HelloReply, CallError> {
+    let send = |mut peer: PeerClient<_>| async move { peer.hello(request).await };
+    let reply = call(peers, node, address, limit, send).await?;
+    if let Ok(channel) = peers.channel(node, address, ChannelKind::Control) {
+        channel.check_responder(NodeId(reply.from));
+    }
+    Ok(reply)
 }
 
 /// Forwards a request that has `hops_left` to the leader. `send` receives the hops that remain

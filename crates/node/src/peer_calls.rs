@@ -12,7 +12,7 @@ use trellis_rpc::{
     ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, Peers, StreamedCalls,
     pb::{self, link_client::LinkClient, peer_client::PeerClient},
 };
-use trellis_types::{NodeId, SessionId};
+use trellis_types::{GroupId, NodeId, SessionId};
 
 /// The data plane's RPCs to other nodes. A cluster uses gRPC; tests can call other nodes
 /// in-process.
@@ -28,16 +28,17 @@ pub trait PeerCalls: Send + Sync + 'static {
     /// Requests a read index from `leader`.
     fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>>;
 
-    /// Opens a link to the node of another group at `address`. The sessions of this node's clients
-    /// share that stream.
+    /// Opens a link to the node of `group` at `address`. The sessions of this node's clients share
+    /// that stream.
     #[allow(clippy::type_complexity)]
     fn open_link(
         &self,
+        group: GroupId,
         address: String,
         upstream: mpsc::UnboundedReceiver<pb::LinkRequestBatch>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status>>
     {
-        let _ = upstream;
+        let _ = (group, upstream);
         Box::pin(async move {
             Err(Status::unimplemented(format!(
                 "cannot connect to {address}"
@@ -133,13 +134,14 @@ impl PeerCalls for GrpcPeers {
 
     fn open_link(
         &self,
+        group: GroupId,
         address: String,
         upstream: mpsc::UnboundedReceiver<pb::LinkRequestBatch>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status>>
     {
         let channel = self.link_channel(&address);
         Box::pin(async move {
-            let mut client = LinkClient::new(channel?)
+            let mut client = LinkClient::new(channel?.for_group(group))
                 .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
             let downstream = client

@@ -5,18 +5,17 @@
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tonic::{
-    Request, Status,
-    service::{Interceptor, interceptor::InterceptedService},
-    transport::{Channel, Endpoint, Server, Uri},
+    Status,
+    transport::{Endpoint, Server},
 };
 use trellis_types::{NodeId, limits::API_CONNECTIONS_MAX};
 
 use crate::{
     BootId, GRPC_MESSAGE_BYTES_MAX, Network, SharedIdentity, TcpNetwork, TlsStatus,
     pb::{peer_client::PeerClient, raft_client::RaftClient},
+    peer_channel::{ChannelContext, PeerChannel},
 };
 
 /// Both the HTTP/2 keepalive interval and the time allowed for its acknowledgement.
@@ -66,22 +65,15 @@ pub enum Reachability {
     Unreachable,
 }
 
-/// A gRPC channel that adds the IDs of sender and receiver to every request.
-pub type PeerChannel = InterceptedService<Channel, IdentityInterceptor>;
-
 /// This node's connections to other nodes, one per node and [`ChannelKind`].
 ///
-/// A connection is opened on first use. After it breaks, the next request resolves the name again
-/// and reconnects.
+/// A connection is opened on first use. After it breaks or reaches the wrong node, the next
+/// request resolves the name again and reconnects.
 #[derive(Clone)]
 pub struct Peers {
-    identity: SharedIdentity,
-    network: Arc<dyn Network>,
-    channels: Arc<Mutex<HashMap<(NodeId, ChannelKind), CachedChannel>>>,
+    context: Arc<ChannelContext>,
+    channels: Arc<Mutex<HashMap<(NodeId, ChannelKind), PeerChannel>>>,
 }
-
-/// The address (host:port) for which a channel was created, and the channel.
-type CachedChannel = (String, Channel);
 
 impl Peers {
     /// Creates an empty pool that connects over plain TCP.
@@ -92,19 +84,22 @@ impl Peers {
     /// Creates an empty pool that connects over `network`.
     pub fn with_network(identity: SharedIdentity, network: Arc<dyn Network>) -> Self {
         Self {
-            identity,
-            network,
+            context: Arc::new(ChannelContext {
+                identity,
+                network,
+                misdirected_at: Mutex::default(),
+            }),
             channels: Arc::default(),
         }
     }
 
     pub fn tls_status(&self) -> TlsStatus {
-        self.network.tls_status()
+        self.context.network.tls_status()
     }
 
     /// The identity that this node sends with its requests.
     pub fn identity(&self) -> &SharedIdentity {
-        &self.identity
+        &self.context.identity
     }
 
     /// Returns the channel of this kind to `node` at `address` (host:port). A cached channel to
@@ -122,24 +117,18 @@ impl Peers {
         address: &str,
         kind: ChannelKind,
     ) -> Result<PeerChannel, Status> {
-        let channel = if node == NodeId::default() {
-            self.new_channel(address, kind)?
-        } else {
-            let mut channels = self.channels.lock();
-            match channels.get(&(node, kind)) {
-                Some((cached_address, channel)) if cached_address == address => channel.clone(),
-                _ => {
-                    let channel = self.new_channel(address, kind)?;
-                    channels.insert((node, kind), (address.to_owned(), channel.clone()));
-                    channel
-                }
+        if node == NodeId::default() {
+            return self.new_channel(node, address, kind);
+        }
+        let mut channels = self.channels.lock();
+        match channels.get(&(node, kind)) {
+            Some(channel) if channel.address() == address => Ok(channel.clone()),
+            _ => {
+                let channel = self.new_channel(node, address, kind)?;
+                channels.insert((node, kind), channel.clone());
+                Ok(channel)
             }
-        };
-        let interceptor = IdentityInterceptor {
-            identity: self.identity.clone(),
-            to: node,
-        };
-        Ok(InterceptedService::new(channel, interceptor))
+        }
     }
 
     /// Returns a client for the node's `Raft` service. The arguments and errors are those of
@@ -168,7 +157,12 @@ impl Peers {
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    fn new_channel(&self, address: &str, kind: ChannelKind) -> Result<Channel, Status> {
+    fn new_channel(
+        &self,
+        node: NodeId,
+        address: &str,
+        kind: ChannelKind,
+    ) -> Result<PeerChannel, Status> {
         let (stream_window, connection_window) = match kind {
             ChannelKind::Clients => (CLIENT_STREAM_WINDOW_BYTES, CLIENT_CONNECTION_WINDOW_BYTES),
             _ => (STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES),
@@ -180,20 +174,18 @@ impl Peers {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(stream_window)
             .initial_connection_window_size(connection_window);
-        let network = self.network.clone();
-        Ok(
-            endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
-                let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-                let connecting = network.connect(&address);
-                async move { connecting.await.map(TokioIo::new) }
-            })),
-        )
+        Ok(PeerChannel::new(
+            self.context.clone(),
+            node,
+            address,
+            endpoint,
+        ))
     }
 
     /// Drops the cached channels to `node`, which close once they are unused. Also forgets its boot
     /// ID, so that the next process with its node ID is accepted.
     pub fn forget(&self, node: NodeId) {
-        self.identity.boot_ids().accept(node, BootId::UNKNOWN);
+        self.identity().boot_ids().accept(node, BootId::UNKNOWN);
         self.channels.lock().retain(|(id, _), _| *id != node);
     }
 
@@ -206,26 +198,11 @@ impl Peers {
     /// Tests whether `address` accepts a new connection. Over TCP this takes at most one second
     /// after name resolution.
     pub async fn probe(&self, address: &str) -> Reachability {
-        match self.network.probe(address).await {
+        match self.context.network.probe(address).await {
             Ok(_) => Reachability::Connected,
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Reachability::Refused,
             Err(_) => Reachability::Unreachable,
         }
-    }
-}
-
-/// Adds the IDs of sender and receiver to the metadata of every request.
-#[derive(Clone)]
-pub struct IdentityInterceptor {
-    identity: SharedIdentity,
-    to: NodeId,
-}
-
-impl Interceptor for IdentityInterceptor {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        self.identity
-            .write_metadata(request.metadata_mut(), self.to)?;
-        Ok(request)
     }
 }
 

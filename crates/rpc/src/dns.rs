@@ -99,6 +99,13 @@ impl DnsCache {
         Ok(cached)
     }
 
+    /// Drops the cached addresses of `address`, so that a failed lookup does not fall back to them.
+    pub(crate) fn forget(&self, address: &str) {
+        if let Some(entry) = self.entries.lock().get_mut(address) {
+            entry.cached.clear();
+        }
+    }
+
     /// Starts a lookup unless one is in progress. Returns the cached addresses and a receiver for
     /// the lookup's result.
     fn start_lookup(
@@ -204,6 +211,19 @@ mod tests {
             (found, start.elapsed().as_secs()),
             (addresses_with_port(1), 5)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_forgotten_address_is_no_fallback() {
+        let lookups = AtomicUsize::new(0);
+        let cache =
+            DnsCache::with_resolver(move |_| match lookups.fetch_add(1, Ordering::Relaxed) {
+                0 => async { Ok(addresses_with_port(1)) }.boxed(),
+                _ => pending().boxed(),
+            });
+        assert!(cache.resolve("b:1").await.is_ok());
+        cache.forget("b:1");
+        assert!(cache.resolve("b:1").await.is_err());
     }
 
     #[tokio::test(start_paused = true)]

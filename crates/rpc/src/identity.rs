@@ -18,11 +18,11 @@ use std::{
 use futures::future::{Either, Ready, ready};
 use parking_lot::RwLock;
 use tonic::{
-    Status,
+    Code, Status,
     metadata::{MetadataMap, MetadataValue},
 };
 use tower::{Layer, Service};
-use trellis_types::NodeId;
+use trellis_types::{GroupId, NodeId};
 
 use crate::{BootId, PeerBootIds, boot_id::BootIdError};
 
@@ -33,6 +33,12 @@ const TO_KEY: &str = "trellis-to";
 const FROM_BOOT_ID_KEY: &str = "trellis-from-start";
 const TO_BOOT_ID_KEY: &str = "trellis-to-start";
 const REMOVED_KEY: &str = "trellis-removed";
+pub(crate) const TO_GROUP_KEY: &str = "trellis-to-group";
+
+// Only their messages identify these rejections, so the messages are part of the wire format too.
+const WRONG_RECEIVER: &str = "the request is for";
+/// The message with which a node rejects a call from a cluster that is not one of its groups.
+pub const NOT_SHARDED: &str = "this node is not sharded with the calling cluster";
 
 /// A random ID that is generated when a cluster is bootstrapped.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -182,6 +188,24 @@ pub fn is_sender_removed(status: &Status) -> bool {
     status.metadata().contains_key(REMOVED_KEY)
 }
 
+/// Whether a request was rejected because it reached another node, group or cluster than intended.
+pub(crate) fn is_misdirected(status: &Status) -> bool {
+    responder_cluster(status).is_some()
+        || status.message() == NOT_SHARDED
+        || (status.code() == Code::NotFound && status.message().starts_with(WRONG_RECEIVER))
+}
+
+/// Rejects a request that is addressed to another group than `own`. Older releases name no group.
+pub fn check_receiver_group(metadata: &MetadataMap, own: GroupId) -> Result<(), Status> {
+    let group = metadata.get(TO_GROUP_KEY);
+    match group.and_then(|group| group.to_str().ok()?.parse().ok().map(GroupId)) {
+        Some(group) if group != own => Err(Status::not_found(format!(
+            "{WRONG_RECEIVER} shard {group}, but this node belongs to shard {own}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn parse_node_id(text: &str) -> Option<NodeId> {
     (text.len() == 16)
         .then(|| u64::from_str_radix(text, 16).ok().map(NodeId))
@@ -271,7 +295,7 @@ impl IdentityGuard {
         if !is_cluster_exempt && !self.any_target_paths.contains(&path) && to != Some(node) {
             let target = to.unwrap_or_default();
             return Err(Status::not_found(format!(
-                "the request is for node {target}, but this is node {node}"
+                "{WRONG_RECEIVER} node {target}, but this is node {node}"
             )));
         }
 
@@ -340,8 +364,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use tonic::Code;
-
     use super::*;
 
     const LOCAL: Identity = Identity {

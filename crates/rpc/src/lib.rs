@@ -13,16 +13,18 @@ pub mod codec;
 mod dns;
 mod identity;
 mod network;
+mod peer_channel;
 mod streamed_calls;
 mod tls;
 
 pub use boot_id::{BootId, PeerBootIds};
-pub use channels::{ChannelKind, PeerChannel, Peers, Reachability, server_builder};
+pub use channels::{ChannelKind, Peers, Reachability, server_builder};
 pub use identity::{
-    ClusterId, Identity, IdentityGuard, SharedIdentity, is_sender_removed, responder_cluster,
-    sender_cluster, sender_node,
+    ClusterId, Identity, IdentityGuard, NOT_SHARDED, SharedIdentity, check_receiver_group,
+    is_sender_removed, responder_cluster, sender_cluster, sender_node,
 };
 pub use network::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
+pub use peer_channel::PeerChannel;
 pub use streamed_calls::StreamedCalls;
 pub use tls::TlsNetwork;
 

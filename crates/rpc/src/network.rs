@@ -47,6 +47,9 @@ pub trait Network: Send + Sync + 'static {
         self.connect(address).map_ok(drop).boxed()
     }
 
+    /// Forgets what `address` last resolved to, because another node responds there.
+    fn forget_address(&self, _address: &str) {}
+
     /// Listens on `address`. Fails if the port cannot be bound.
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>>;
 
@@ -115,6 +118,10 @@ impl Network for TcpNetwork {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<PeerStream>> {
         let (this, address) = (self.clone(), address.to_owned());
         async move { this.connect_tcp(&address).await.map(PeerStream::new) }.boxed()
+    }
+
+    fn forget_address(&self, address: &str) {
+        self.dns.forget(address);
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {

@@ -106,6 +106,10 @@ impl Network for TlsNetwork {
         self.0.tcp.probe(address)
     }
 
+    fn forget_address(&self, address: &str) {
+        self.0.tcp.forget_address(address);
+    }
+
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Incoming>> {
         let this = self.clone();
         async move {

@@ -135,12 +135,12 @@ pub(crate) async fn probe_address(
     } else {
         node
     };
-    let call = peer_client::call(
+    let call = peer_client::hello(
         &context.peers,
         channel_key,
         address,
         PROBE_TIMEOUT,
-        |mut peer| async move { peer.hello(context.hello_request(node)).await },
+        context.hello_request(node),
     );
     if let Ok(reply) = call.await {
         replacement::on_hello_reply(context, &reply, address);

@@ -50,13 +50,7 @@ pub(crate) async fn send_hello(
 ) -> Result<HelloResponse, String> {
     let cluster = context.cluster();
     let request = context.hello_request(id);
-    let call = peer_client::call(
-        &context.peers,
-        id,
-        address,
-        REQUEST_TIMEOUT,
-        |mut peer| async move { peer.hello(request).await },
-    );
+    let call = peer_client::hello(&context.peers, id, address, REQUEST_TIMEOUT, request);
     match call.await {
         Ok(reply) => {
             if let (Some(clock), Some(data_plane)) = (reply.clock, context.data_plane.get()) {

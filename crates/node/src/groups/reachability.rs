@@ -48,7 +48,7 @@ async fn check_group(
     let mut reason = None;
     for address in rotated_addresses(groups.context.id(), group, 0) {
         let probe = async {
-            let mut client = forwarding_client(groups, table, address)?;
+            let mut client = forwarding_client(groups, table, number, address)?;
             client.probe(pb::ProbeRequest {}).await
         };
         match timeout(CHECK_TIMEOUT, probe).await {

@@ -78,7 +78,10 @@ impl Groups {
             // A separate connection keeps the backup from delaying forwarded requests.
             let peers = &self.context.peers;
             let result = match peers.channel(NodeId::default(), address, ChannelKind::Clients) {
-                Ok(channel) => timeout(START_TIMEOUT, call(LinkClient::new(channel))).await,
+                Ok(channel) => {
+                    let client = LinkClient::new(channel.for_group(number));
+                    timeout(START_TIMEOUT, call(client)).await
+                }
                 Err(status) => Ok(Err(status)),
             };
             let cause = match result {

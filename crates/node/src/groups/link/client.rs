@@ -158,7 +158,11 @@ impl LinkTask {
         queued: mpsc::UnboundedReceiver<pb::LinkRequest>,
     ) {
         let (sender, request) = mpsc::unbounded_channel();
-        let opened = timeout(OPEN_TIMEOUT, peers.open_link(self.address.clone(), request)).await;
+        let opened = timeout(
+            OPEN_TIMEOUT,
+            peers.open_link(self.group, self.address.clone(), request),
+        )
+        .await;
         let end = match opened {
             Ok(Ok(downstream)) => {
                 self.relay(downstream, queued, sender).await;

@@ -106,7 +106,7 @@ impl Groups {
         let mut last_error = ForwardError::Unreachable;
         for address in rotated_addresses(self.context.id(), group, rotation.load(Ordering::Relaxed))
         {
-            match send_request(self, &routing.1, address, request.clone()).await {
+            match send_request(self, &routing.1, to, address, request.clone()).await {
                 Ok(response) if !response.head.not_serving => return Ok(response),
                 Ok(_) => {}
                 Err(status) if is_unsupported(&status) => last_error = ForwardError::Unsupported,
@@ -141,7 +141,7 @@ impl Groups {
             };
             let frames = stream::iter([first]).chain(ReceiverStream::new(frames));
             let opened = async {
-                let mut client = forwarding_client(self, &routing.1, address)?;
+                let mut client = forwarding_client(self, &routing.1, group.number, address)?;
                 client.work(frames).await
             };
             match timeout(WORKER_OPEN_TIMEOUT, opened).await {
@@ -182,10 +182,11 @@ pub(crate) fn rotated_addresses(
 async fn send_request(
     groups: &Groups,
     table: &RoutingTable,
+    group: GroupId,
     address: &str,
     request: ForwardedRequest,
 ) -> Result<ForwardedResponse, Status> {
-    let mut client = forwarding_client(groups, table, address)?;
+    let mut client = forwarding_client(groups, table, group, address)?;
     let response = async {
         let mut rest = client.pass(request).await?.into_inner();
         let head = rest.message().await?;
@@ -199,9 +200,10 @@ async fn send_request(
 pub(crate) fn forwarding_client(
     groups: &Groups,
     table: &RoutingTable,
+    group: GroupId,
     address: &str,
 ) -> Result<LinkClient<PeerChannel>, Status> {
-    let client = LinkClient::new(peer_channel(groups, table, address)?);
+    let client = LinkClient::new(peer_channel(groups, table, address)?.for_group(group));
     Ok(client
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))

@@ -4,6 +4,7 @@
 use futures::stream::BoxStream;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 use trellis_rpc::{
+    NOT_SHARDED, check_receiver_group,
     pb::{self, link_server::Link},
     sender_cluster,
 };
@@ -15,11 +16,13 @@ pub(crate) struct LinkService(pub(crate) Groups);
 
 impl LinkService {
     /// Accepts callers from this cluster, and from the groups in the routing table unless this
-    /// cluster was replaced.
+    /// cluster was replaced. The request must not be meant for another group.
     fn check_caller(&self, metadata: &MetadataMap) -> Result<(), Status> {
         self.check(metadata, |lineage, theirs| {
             lineage.trusts(theirs) && !lineage.is_superseded()
-        })
+        })?;
+        let group = with_machine(&self.0.context, |machine| machine.group());
+        group.map_or(Ok(()), |group| check_receiver_group(metadata, group))
     }
 
     /// Accepts callers from this cluster, and those whose cluster ID `accepts` accepts.
@@ -38,9 +41,7 @@ impl LinkService {
         if is_accepted {
             Ok(())
         } else {
-            Err(Status::failed_precondition(
-                "this node is not sharded with the calling cluster",
-            ))
+            Err(Status::failed_precondition(NOT_SHARDED))
         }
     }
 }
