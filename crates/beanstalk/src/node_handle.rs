@@ -2,7 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use trellis_node::{
     Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session, SessionRequest,
 };
@@ -30,8 +30,8 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
     /// Returns a heartbeat for proxies if the node can execute commands.
     fn heartbeat(&self) -> Option<Heartbeat>;
 
-    /// Resolves when proxies should move their sessions to another node.
-    fn wait_until_proxies_must_leave(&self) -> impl Future<Output = ()> + Send;
+    /// Resolves when a proxy that connected at `opened_at` should move its session to another node.
+    fn wait_until_proxy_must_leave(&self, opened_at: Instant) -> impl Future<Output = ()> + Send;
 }
 
 /// The operations that the frontend needs from a [`Session`]. Dropping the handle ends the session.
@@ -88,8 +88,10 @@ impl NodeHandle for Node {
         self.data_plane().heartbeat()
     }
 
-    async fn wait_until_proxies_must_leave(&self) {
-        self.data_plane().wait_until_proxies_must_leave().await;
+    async fn wait_until_proxy_must_leave(&self, opened_at: Instant) {
+        self.data_plane()
+            .wait_until_proxy_must_leave(opened_at)
+            .await;
     }
 }
 

@@ -199,6 +199,22 @@ impl Socket {
         self.has_events(PollFlags::ERR | PollFlags::HUP | PollFlags::RDHUP)
     }
 
+    /// Asks the kernel whether there is unread input. This is always false for a simulated socket.
+    pub(crate) fn has_input(&self) -> bool {
+        self.has_events(PollFlags::IN)
+    }
+
+    /// Discards input until the client closes the connection.
+    pub(crate) async fn discard_input(&self) {
+        while self.readable().await.is_ok() {
+            match self.try_read_buf(&mut BytesMut::with_capacity(DISCARD_BYTES_PER_READ)) {
+                Ok(1..) => tokio::task::yield_now().await,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                _ => return,
+            }
+        }
+    }
+
     /// Polls the socket for any of `events`, without waiting.
     fn has_events(&self, events: PollFlags) -> bool {
         let mut fds = match self {

@@ -31,7 +31,7 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
-    time::sleep,
+    time::{Instant, sleep},
 };
 use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
@@ -70,6 +70,7 @@ pub(crate) struct Connection {
     /// this is set.
     is_upgrading: Arc<AtomicBool>,
     is_tls: Arc<AtomicBool>,
+    pub(crate) opened_at: Instant,
 }
 
 impl Connection {
@@ -79,6 +80,7 @@ impl Connection {
             endpoints: Endpoints::LOOPBACK,
             is_overflow: false,
             is_tls: Arc::default(),
+            opened_at: Instant::now(),
             is_upgrading: Arc::default(),
         }
     }
@@ -145,6 +147,7 @@ pub(crate) async fn serve(
             endpoints: Endpoints::new(address.ip(), server.ip()),
             is_overflow,
             is_tls: socket.tls_flag(),
+            opened_at: Instant::now(),
             is_upgrading: Arc::default(),
         };
         let stream = HttpStream::new(socket, Arc::clone(&connection.is_upgrading), slot);

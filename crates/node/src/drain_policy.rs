@@ -75,6 +75,11 @@ impl ClientDrain {
         now < (self.started_at + PAUSE_WAIT_MAX).max(last_job_at + QUIET_PERIOD)
     }
 
+    /// Returns a connection's fixed position within the spread, from the low byte of its ID.
+    pub(crate) fn turn_of(&self, id: ConnectionId) -> Instant {
+        self.started_at + self.spread * u32::from(id.0 as u8) / u32::from(u8::MAX)
+    }
+
     pub(crate) fn next_action(
         &self,
         activity: &ConnectionActivity<'_>,
@@ -83,9 +88,7 @@ impl ClientDrain {
         let quiet_for = now.saturating_duration_since(activity.quiet_since);
         let refused = activity.refused_reserve;
         if !activity.has_jobs && activity.unanswered == usize::from(refused.is_some()) {
-            // The low byte of the ID gives each connection a fixed position within the spread.
-            let offset = self.spread * u32::from(activity.id.0 as u8) / u32::from(u8::MAX);
-            return if quiet_for >= QUIET_PERIOD && now >= self.started_at + QUIET_PERIOD + offset {
+            return if quiet_for >= QUIET_PERIOD && now >= self.turn_of(activity.id) + QUIET_PERIOD {
                 DrainAction::Close
             } else {
                 DrainAction::Wait

@@ -44,6 +44,12 @@ pub trait ReplySink: Send + Sync {
         false
     }
 
+    /// Returns whether the client has sent a command, or a part of one, that is not submitted yet.
+    /// The session table is locked, so this must not block.
+    fn has_unsubmitted_input(&self) -> bool {
+        false
+    }
+
     /// The client's IP address, if it has one.
     fn address(&self) -> Option<IpAddr> {
         None
@@ -62,7 +68,7 @@ pub enum CloseReason {
     /// The node fenced itself (design 7.6), or the session cannot continue because a reservation
     /// was revoked or a proxy has left it.
     Fenced,
-    /// The node closed the session gracefully, for example because it is draining.
+    /// The node closed the session gracefully, for example because it is draining or slow.
     Drained,
 }
 
@@ -143,6 +149,10 @@ impl ReplyQueue {
     /// See [`ReplySink::has_hung_up`].
     pub(crate) fn has_hung_up(&self) -> bool {
         self.sink.has_hung_up()
+    }
+
+    pub(crate) fn has_unsubmitted_input(&self) -> bool {
+        self.sink.has_unsubmitted_input()
     }
 
     pub(crate) fn address(&self) -> Option<IpAddr> {

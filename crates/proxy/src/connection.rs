@@ -31,7 +31,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Serves a client until its session ends.
 pub(crate) async fn serve(context: &ProxyContext, client: Socket, hello: ProxyMessage) {
     let dialer = Dialer::new(context, hello);
-    let dialing = timeout(context.settings.resume_timeout, Box::pin(dialer.dial(None)));
+    let dialing = timeout(
+        context.settings.resume_timeout,
+        Box::pin(dialer.dial(None, true)),
+    );
     let Ok(mut dialed) = dialing.await else {
         return report(context, &Failure::NoNode, &dialer);
     };
@@ -96,7 +99,10 @@ struct Link {
 /// The search for another node.
 enum Search<'a> {
     None,
-    Dialing(BoxFuture<'a, Dialed>),
+    Dialing {
+        dialing: BoxFuture<'a, Dialed>,
+        is_urgent: bool,
+    },
     Found(Box<Dialed>),
 }
 
@@ -206,10 +212,20 @@ impl<'a> Connection<'a> {
     }
 
     fn start_search(&mut self, now: Instant) {
-        if matches!(self.search, Search::None) {
+        let is_urgent = self.session.has_failed(now);
+        let must_start = match self.search {
+            Search::None => true,
+            Search::Dialing {
+                is_urgent: was_urgent,
+                ..
+            } => was_urgent != is_urgent,
+            Search::Found(_) => false,
+        };
+        if must_start {
             self.context.nodes.avoid(self.link.node.node(), now);
             let cluster = self.session.cluster().to_owned();
-            self.search = Search::Dialing(Box::pin(self.dialer.dial(Some(cluster))));
+            let dialing = Box::pin(self.dialer.dial(Some(cluster), is_urgent));
+            self.search = Search::Dialing { dialing, is_urgent };
         }
     }
 
@@ -235,7 +251,7 @@ impl<'a> Connection<'a> {
             let reason = match reason {
                 MoveReason::Lost => "closed the connection",
                 MoveReason::Silent => "is silent or has lost its leader",
-                MoveReason::Draining => "is draining",
+                MoveReason::Draining => "is draining or slow",
             };
             let milliseconds = pause.as_millis();
             let reason = format_args!("{from} {reason}; resumed on {to} after {milliseconds} ms");
@@ -291,7 +307,7 @@ impl Link {
 impl Search<'_> {
     async fn wait(&mut self) -> Dialed {
         match self {
-            Self::Dialing(dialing) => dialing.await,
+            Self::Dialing { dialing, .. } => dialing.await,
             Self::None | Self::Found(_) => std::future::pending().await,
         }
     }

@@ -2,6 +2,9 @@
 //!
 //! The nodes are tried in order. If one has not responded after [`NEXT_ATTEMPT_DELAY`], the next is
 //! tried as well, so that a frozen node or an unreachable machine costs little time.
+//!
+//! A node that reports that it is slow, or whose address has passed to an unknown cluster, is a
+//! *last resort*. It is used only by a client that has no working node and has tried all others.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -34,6 +37,10 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after all nodes have been tried doubles from the first of these values to the second.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
 
+/// Replaces the longest pause for a client that still has a working node and has found only slow
+/// ones, because that can last for hours.
+const SLOW_BACKOFF_MAX: Duration = Duration::from_secs(5);
+
 /// A connection to a node that has replied to the hello.
 pub(crate) struct Dialed {
     pub(crate) stream: Box<dyn NodeStream>,
@@ -42,6 +49,12 @@ pub(crate) struct Dialed {
     pub(crate) welcome: Option<Welcome>,
     /// What the node has sent after its reply.
     pub(crate) unread: BytesMut,
+}
+
+impl Dialed {
+    fn is_slow(&self) -> bool {
+        self.welcome.as_ref().is_some_and(|welcome| welcome.is_slow)
+    }
 }
 
 /// The search of one client for a node.
@@ -62,14 +75,23 @@ impl<'a> Dialer<'a> {
     }
 
     /// Tries the nodes until one accepts. With `cluster`, it accepts only a node that can resume a
-    /// session of that cluster.
-    pub(crate) async fn dial(&self, cluster: Option<String>) -> Dialed {
+    /// session of that cluster. `is_urgent` means that the client has no working node.
+    pub(crate) async fn dial(&self, cluster: Option<String>, is_urgent: bool) -> Dialed {
+        let dialed = self.search(cluster, is_urgent).await;
+        if let Some(welcome) = &dialed.welcome {
+            *dialed.node.node().cluster.lock() = Some(welcome.cluster.clone());
+        }
+        dialed
+    }
+
+    async fn search(&self, cluster: Option<String>, is_urgent: bool) -> Dialed {
         self.errors.lock().clear();
         let nodes = &self.context.nodes;
         let mut attempts = FuturesUnordered::new();
         // The node of each attempt in progress.
         let mut pending: Vec<Arc<Node>> = Vec::new();
-        let mut backoff = BACKOFF.0;
+        let (mut backoff, mut backoff_max) = BACKOFF;
+        let mut last_resort = None;
         loop {
             let candidates = nodes.candidates(Instant::now());
             // A single address may be a load balancer, through which another attempt reaches
@@ -95,22 +117,38 @@ impl<'a> Dialer<'a> {
                         attempts.push(self.attempt(NodeUse::new(node), cluster.as_deref()));
                         NEXT_ATTEMPT_DELAY
                     }
+                    None if let Some(dialed) = last_resort.take() => return dialed,
                     // The random part keeps the clients of a failed node from retrying all at once.
                     None => backoff.mul_f32(0.5 + rand::random::<f32>()),
                 };
                 tokio::select! {
                     biased;
-                    Some(result) = attempts.next() => match result {
-                        Ok(dialed) => return dialed,
-                        Err(failed) => if let Some(index) = pending.iter().position(|other| Arc::ptr_eq(other, &failed)) {
+                    Some((node, dialed)) = attempts.next() => {
+                        if let Some(index) = pending.iter().position(|other| Arc::ptr_eq(other, &node)) {
                             pending.swap_remove(index);
-                        },
-                    },
+                        }
+                        match dialed {
+                            Some(dialed) if !self.is_last_resort(&dialed) => return dialed,
+                            Some(_) if !is_urgent => backoff_max = SLOW_BACKOFF_MAX,
+                            // A slow node of the known cluster is better than a foreign one.
+                            Some(dialed) if last_resort.is_none() || dialed.is_slow() => {
+                                last_resort = Some(dialed);
+                            }
+                            _ => {}
+                        }
+                        nodes.avoid(&node, Instant::now());
+                    }
                     () = sleep(delay) => if let Some(node) = node { nodes.avoid(&node, Instant::now()) },
                 }
             }
-            backoff = BACKOFF.1.min(backoff * 2);
+            backoff = backoff_max.min(backoff * 2);
         }
+    }
+
+    fn is_last_resort(&self, dialed: &Dialed) -> bool {
+        let (nodes, node) = (&self.context.nodes, dialed.node.node());
+        let is_foreign = |welcome: &Welcome| nodes.is_foreign(node, &welcome.cluster);
+        dialed.is_slow() || dialed.welcome.as_ref().is_some_and(is_foreign)
     }
 
     /// Describes why the latest search has found no node.
@@ -125,8 +163,8 @@ impl<'a> Dialer<'a> {
         }
     }
 
-    /// Returns the node as the error if it does not accept the session.
-    async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> Result<Dialed, Arc<Node>> {
+    /// Returns the node, and the connection if it accepts the session.
+    async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> (Arc<Node>, Option<Dialed>) {
         let node = Arc::clone(used.node());
         let silence = || match node.address.tls_name {
             Some(_) => io::Error::other("it does not respond, or this port does not use TLS"),
@@ -148,17 +186,14 @@ impl<'a> Dialer<'a> {
                 (Some(cluster), Some(welcome)) if welcome.cluster != cluster => {
                     io::Error::other("it belongs to another shard or cluster")
                 }
-                _ => return Ok(dialed),
+                _ => return (node, Some(dialed)),
             },
-            Err(error) => {
-                self.context.nodes.avoid(&node, Instant::now());
-                error
-            }
+            Err(error) => error,
         };
         let mut errors = self.errors.lock();
         errors.retain(|(other, _)| other.address != node.address);
         errors.push((Arc::clone(&node), error));
-        Err(node)
+        (node, None)
     }
 
     async fn greet(&self, node: NodeUse) -> io::Result<Dialed> {

@@ -37,6 +37,8 @@ pub(crate) struct Node {
     pub(crate) address: NodeAddress,
     connections: AtomicUsize,
     avoid_until: Mutex<Option<Instant>>,
+    /// The cluster of the latest session that this address has accepted.
+    pub(crate) cluster: Mutex<Option<String>>,
 }
 
 /// Counts as one connection to a node until it is dropped.
@@ -57,6 +59,7 @@ impl Nodes {
                         address,
                         connections: AtomicUsize::new(0),
                         avoid_until: Mutex::new(None),
+                        cluster: Mutex::new(None),
                     })
                 }));
             }
@@ -75,6 +78,14 @@ impl Nodes {
             (is_avoided, node.connections.load(Ordering::Relaxed))
         });
         nodes
+    }
+
+    /// Returns whether the address of `node` has passed to a cluster that the proxy has not used.
+    /// Either DNS is out of date, or the cluster has been restored.
+    pub(crate) fn is_foreign(&self, node: &Node, cluster: &str) -> bool {
+        let is_known = |other: &Arc<Node>| other.cluster.lock().as_deref() == Some(cluster);
+        let was_used = node.cluster.lock().is_some();
+        was_used && !self.nodes.lock().iter().any(is_known)
     }
 
     /// Records that a node has failed, is slow or is draining.

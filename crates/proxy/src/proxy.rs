@@ -101,7 +101,7 @@ impl Proxy {
     /// Checks that a node accepts clients. Returns a description of that node, or of the errors.
     pub async fn check(&self) -> Result<String, String> {
         let dialer = Dialer::new(&self.context, hello(None));
-        let dialed = timeout(CHECK_TIMEOUT, dialer.dial(None)).await;
+        let dialed = timeout(CHECK_TIMEOUT, dialer.dial(None, true)).await;
         let dialed = dialed.map_err(|_| dialer.describe_errors())?;
         let limitation = match dialed.welcome {
             Some(_) => "",

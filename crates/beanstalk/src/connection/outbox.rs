@@ -57,6 +57,8 @@ pub(crate) struct Outbox {
     /// Wakes the reader when it may submit requests again.
     reader_wakeup: Notify,
     evicted: AtomicBool,
+    /// The reader has input that it has not submitted.
+    has_buffered_input: AtomicBool,
     /// Limits the number of connections that read bodies from disk at the same time.
     fetch_permits: Arc<Semaphore>,
     errors: Arc<ErrorReplies>,
@@ -141,6 +143,7 @@ impl Outbox {
             writer_wakeup: Notify::new(),
             reader_wakeup: Notify::new(),
             evicted: AtomicBool::new(false),
+            has_buffered_input: AtomicBool::new(false),
             fetch_permits,
             errors,
         })
@@ -191,6 +194,15 @@ impl Outbox {
         state.unanswered += count;
         state.has_unbounded_reply |= has_unbounded_reply;
         state.update_pipeline();
+    }
+
+    pub(crate) fn set_buffered_input(&self, has_input: bool) {
+        self.has_buffered_input.store(has_input, Ordering::Relaxed);
+    }
+
+    /// Returns whether the node has ended the session although the client is still using it.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.state.lock().close_reason == Some(CloseReason::Drained)
     }
 
     /// Records that the client has sent its last request. The connection closes once all replies
@@ -428,6 +440,11 @@ impl ReplySink for Outbox {
     fn has_hung_up(&self) -> bool {
         let socket = self.socket.upgrade();
         socket.is_none_or(|socket| socket.has_hung_up())
+    }
+
+    fn has_unsubmitted_input(&self) -> bool {
+        self.has_buffered_input.load(Ordering::Relaxed)
+            || (self.socket.upgrade()).is_some_and(|socket| socket.has_input())
     }
 }
 

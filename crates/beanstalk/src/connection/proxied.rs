@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use trellis_node::{ProxyStatus, SessionRequest, WriteTag};
 use trellis_types::SessionKey;
@@ -42,6 +42,7 @@ impl Proxied {
     ) -> ProxyAction {
         match (message, proxied.as_deref_mut()) {
             (ProxyMessage::Hello { secret, address }, _) => {
+                let opened_at = Instant::now();
                 let Some(notice) = greeting(node, body_bytes_max) else {
                     return unknown_command();
                 };
@@ -51,7 +52,8 @@ impl Proxied {
                     if let Some(address) = address {
                         outbox.set_proxied_address(address);
                     }
-                    let notices = tokio::spawn(send_notices(node.clone(), Arc::clone(outbox)));
+                    let notices =
+                        tokio::spawn(send_notices(node.clone(), Arc::clone(outbox), opened_at));
                     *proxied = Some(Box::new(Self {
                         key: session_key(secret),
                         next_tag: None,
@@ -108,14 +110,20 @@ fn unknown_command() -> ProxyAction {
 fn greeting(node: &impl NodeHandle, body_bytes_max: u32) -> Option<Notice> {
     match node.proxy_status() {
         (ProxyStatus::Unsupported, _) => None,
-        (ProxyStatus::Available(group, heartbeat), Some(cluster)) => {
-            Some(Notice::Welcome(Welcome {
-                cluster,
+        (
+            ProxyStatus::Available {
                 group,
-                body_bytes_max,
                 heartbeat,
-            }))
-        }
+                is_slow,
+            },
+            Some(cluster),
+        ) => Some(Notice::Welcome(Welcome {
+            cluster,
+            group,
+            body_bytes_max,
+            heartbeat,
+            is_slow,
+        })),
         _ => Some(Notice::Unavailable),
     }
 }
@@ -127,10 +135,11 @@ fn session_key(secret: Secret) -> SessionKey {
     SessionKey([words[0], words[1]].map(u64::from_be_bytes))
 }
 
-/// Sends heartbeats, and asks the proxy to leave when the node drains. Never returns.
-async fn send_notices(node: impl NodeHandle, outbox: Arc<Outbox>) {
+/// Sends heartbeats, and asks the proxy to leave when the node drains or becomes slow. Never
+/// returns.
+async fn send_notices(node: impl NodeHandle, outbox: Arc<Outbox>, opened_at: Instant) {
     let leave = async {
-        node.wait_until_proxies_must_leave().await;
+        node.wait_until_proxy_must_leave(opened_at).await;
         outbox.send_notice(&Notice::Leave);
     };
     let heartbeats = async {

@@ -39,6 +39,9 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// How often a connection that is waiting for a large body checks whether that body is overdue.
 const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long input is discarded after the node has closed a connection on its own initiative.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Buffered input up to this size is not charged to the input budget.
 const UNCOUNTED_INPUT_BYTES: usize = 4 * 1024;
 
@@ -155,6 +158,13 @@ pub(crate) async fn serve<B: NodeHandle>(
         socket.close_gracefully();
     }
     outbox.disconnect();
+    drop(session);
+    // The client may be sending its next command. A closed socket would respond with a reset, which
+    // can destroy the last reply.
+    if write_end == WriteEnd::Graceful && outbox.is_drained() {
+        let lingering = timeout(LINGER_TIMEOUT, socket.discard_input());
+        closed.run_until_cancelled(lingering).await;
+    }
 }
 
 /// The log message for a client that speaks another protocol.
@@ -277,6 +287,7 @@ impl<B: NodeHandle> Reader<'_, B> {
         loop {
             let available = self.outbox.submit_capacity();
             if available == 0 || !self.session.may_read() {
+                self.report_buffered_input();
                 return DecodeOutcome::Full;
             }
             let mut outcome = None;
@@ -320,6 +331,7 @@ impl<B: NodeHandle> Reader<'_, B> {
                     None => request,
                 });
             }
+            self.report_buffered_input();
             if !self.requests.is_empty() {
                 // `quit` has no reply.
                 let has_quit = matches!(outcome, Some(DecodeOutcome::Quit));
@@ -335,6 +347,11 @@ impl<B: NodeHandle> Reader<'_, B> {
                 return outcome;
             }
         }
+    }
+
+    fn report_buffered_input(&self) {
+        let has_input = !self.decoder.is_between_commands();
+        self.outbox.set_buffered_input(has_input);
     }
 
     fn on_proxy_message(&mut self, message: ProxyMessage) -> ProxyAction {

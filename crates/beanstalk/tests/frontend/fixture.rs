@@ -302,7 +302,7 @@ impl NodeHandle for Fixture {
         None
     }
 
-    async fn wait_until_proxies_must_leave(&self) {
+    async fn wait_until_proxy_must_leave(&self, _: tokio::time::Instant) {
         std::future::pending().await
     }
 

@@ -29,6 +29,7 @@ use trellis_wire::adf::Encoding;
 use crate::api::{
     admission::{Admission, admit},
     port::ApiPort,
+    router::close_dismissed,
     settings::ApiSettings,
 };
 pub use state::AdfSettings;
@@ -42,6 +43,8 @@ impl ApiPort {
         settings: ApiSettings,
         adf: AdfSettings,
     ) -> io::Result<()> {
+        let close_dismissed =
+            middleware::map_response_with_state(Arc::clone(&node), close_dismissed);
         let local = QueueService::new(node, Arc::clone(&settings.push), None, settings.capacity)
             .local()
             .clone();
@@ -53,7 +56,8 @@ impl ApiPort {
             waiting_ids: Arc::default(),
             last_sweep: Arc::default(),
         };
-        self.serve(routes(adf), settings.capacity.connections, settings.access)
+        let routes = routes(adf).layer(close_dismissed);
+        self.serve(routes, settings.capacity.connections, settings.access)
             .await
     }
 }

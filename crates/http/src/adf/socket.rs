@@ -142,13 +142,21 @@ impl AdfConnection {
         let local = self.adf.local.clone();
         let mut closed = std::pin::pin!(local.closed());
         let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        let mut dismissed = std::pin::pin!(async {
+            match local.node() {
+                Ok(node) => node.data_plane().wait_until_dismissed(Instant::now()).await,
+                Err(_) => future::pending().await,
+            }
+        });
+        let mut is_dismissed = false;
         loop {
             let is_waiting = |pull: &PendingPull| matches!(pull.state, PullState::Waiting);
-            if self.is_closing && self.pulls.values().all(is_waiting) {
+            if (self.is_closing || is_dismissed) && self.pulls.values().all(is_waiting) {
                 return Some(going_away());
             }
             tokio::select! {
                 () = &mut closed => return Some(going_away()),
+                () = &mut dismissed, if !is_dismissed => is_dismissed = true,
                 _ = ping.tick() => {
                     if !socket.send(Message::Ping(Bytes::new())).await {
                         return None;

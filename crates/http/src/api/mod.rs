@@ -3,7 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod port;
 mod read_budget;
-mod router;
+pub(crate) mod router;
 pub(crate) mod settings;
 mod sqs;
 pub(crate) mod streams;

@@ -6,7 +6,7 @@ use axum::{
     Extension, Router,
     body::Body,
     extract::{ConnectInfo, Request, State},
-    http::{HeaderMap, Uri, header},
+    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
     middleware::{self, Next},
     response::Response,
     routing::{MethodFilter, get, on, post},
@@ -33,6 +33,7 @@ const ERRORS_PAGE: &str = include_str!("../../../../docs/errors/api.md");
 type ApiState = State<(QueueService, Admission)>;
 
 pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router {
+    let close_dismissed = middleware::map_response_with_state(Arc::clone(&node), close_dismissed);
     let push = Arc::clone(&settings.push);
     let service = QueueService::new(node, push, settings.price_per_million, settings.capacity);
     let authenticator = Authenticator::new(service.local().clone(), settings.access.clone());
@@ -79,6 +80,23 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
             (admission, frontend),
             serve_sqs_first,
         )))
+        .layer(close_dismissed)
+}
+
+/// Middleware that ends a connection after this response if the node has become slow since the
+/// connection was opened.
+pub(crate) async fn close_dismissed(
+    State(node): State<Arc<OnceLock<Node>>>,
+    ConnectInfo(client): ConnectInfo<Connection>,
+    mut response: Response,
+) -> Response {
+    let is_dismissed = |node: &Node| node.data_plane().is_dismissed(client.opened_at);
+    if node.get().is_some_and(is_dismissed) && response.status() != StatusCode::SWITCHING_PROTOCOLS
+    {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    response
 }
 
 type SqsState = State<(Admission, Arc<Frontend>)>;

@@ -80,6 +80,9 @@ pub(crate) struct NodeContext {
     pub(crate) last_leader_contact: Mutex<Option<Instant>>,
     /// Set once the node drains. The drain waits for the receivers to be dropped; see `DrainGuard`.
     pub(crate) drain: watch::Sender<Option<ClientDrain>>,
+    /// Set while the node is slow; see `DataPlane::set_slow`. The session table may be locked while
+    /// this is borrowed, but not the reverse.
+    pub(crate) slow_since: watch::Sender<Option<Instant>>,
     /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain
     /// uses this to see whether load balancers still send clients.
     pub(crate) last_arrival: Mutex<Option<Instant>>,
@@ -135,6 +138,7 @@ impl NodeContext {
             is_listening: AtomicBool::new(true),
             last_leader_contact: Mutex::new(None),
             drain: watch::Sender::new(None),
+            slow_since: watch::Sender::new(None),
             last_arrival: Mutex::new(None),
             totals: Mutex::default(),
             stopping: Mutex::new(false),

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use trellis_consensus::time;
 use trellis_queue::Feature;
 use trellis_types::GroupId;
@@ -22,7 +23,12 @@ pub enum ProxyStatus {
     Unsupported,
     /// The node cannot execute commands now, or is draining and has peers.
     Unavailable,
-    Available(GroupId, Heartbeat),
+    Available {
+        group: GroupId,
+        heartbeat: Heartbeat,
+        /// A proxy should prefer another node.
+        is_slow: bool,
+    },
 }
 
 impl DataPlane {
@@ -33,7 +39,11 @@ impl DataPlane {
         match (state, self.heartbeat()) {
             _ if must_leave => ProxyStatus::Unavailable,
             (Some((false, _)), _) => ProxyStatus::Unsupported,
-            (Some((_, group)), Some(heartbeat)) => ProxyStatus::Available(group, heartbeat),
+            (Some((_, group)), Some(heartbeat)) => ProxyStatus::Available {
+                group,
+                heartbeat,
+                is_slow: self.is_slow(),
+            },
             _ => ProxyStatus::Unavailable,
         }
     }
@@ -51,12 +61,19 @@ impl DataPlane {
         })
     }
 
-    /// Resolves when proxies should move their sessions to another node, because this one has begun
-    /// to drain.
-    pub async fn wait_until_proxies_must_leave(&self) {
-        self.drain_guard().draining().await;
-        if self.0.is_single_node() {
-            std::future::pending::<()>().await;
+    /// Resolves when a proxy that connected at `opened_at` should move its session to another node,
+    /// because this one has begun to drain or has become slow.
+    pub async fn wait_until_proxy_must_leave(&self, opened_at: Instant) {
+        let draining = async {
+            self.drain_guard().draining().await;
+            if self.0.is_single_node() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = draining => {}
+            () = self.wait_until_dismissed(opened_at) => {}
         }
     }
 

@@ -9,6 +9,7 @@ mod connect;
 mod control;
 mod drain;
 mod incidents;
+mod slow;
 pub(crate) mod submit;
 
 use std::{
@@ -122,6 +123,7 @@ impl DataPlane {
         tasks.spawn(run_notifier(self.0.clone(), running.clone()));
         tasks.spawn(open_incarnations(self.0.clone(), next_epoch));
         tasks.spawn(run_forwarder(self.0.clone(), consensus.clone(), peers));
+        tasks.spawn(slow::close_dismissed(self.0.clone(), consensus.clone()));
         tasks.spawn(watch_role(self.0.clone(), consensus));
         tasks.spawn(stats::restore_totals(self.0.clone(), running.clone()));
         tasks.spawn(serve_reads(self.0.clone(), running));

@@ -108,6 +108,7 @@ impl RouterTask {
     async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<RouterInput>) {
         let mut table = self.data_plane.0.sharding.subscribe();
         let mut drain_state = self.data_plane.0.drain.subscribe();
+        let mut slow_since = self.data_plane.0.slow_since.subscribe();
         let mut exit_at: Option<Instant> = None;
         loop {
             // A proxy may already know of a new table, so no request that has arrived may be routed
@@ -120,10 +121,15 @@ impl RouterTask {
             }
             let drain = *drain_state.borrow_and_update();
             let next_check = drain.map(|drain| self.advance_drain(drain));
-            self.router.draining = self
+            let (drain_mode, dismissed_at) = self
                 .data_plane
                 .0
-                .with_sessions(|sessions| sessions.drain_mode);
+                .with_sessions(|sessions| (sessions.drain_mode, sessions.dismissed_at(self.id)));
+            self.router.draining = drain_mode;
+            let next_check = dismissed_at
+                .map(|at| self.dismiss(at))
+                .into_iter()
+                .chain(next_check);
             let wakeup = self.router.drive(time::now());
             self.update_waiter_count();
             if self.run_actions() || exit_at.is_some_and(|deadline| deadline <= time::now()) {
@@ -154,6 +160,7 @@ impl RouterTask {
                     }
                 }
                 Ok(()) = drain_state.changed() => {}
+                Ok(()) = slow_since.changed() => {}
                 () = timer => {}
             }
         }
@@ -166,6 +173,22 @@ impl RouterTask {
         let now = time::now();
         self.router
             .advance_drain(drain, self.id, without_jobs.is_empty(), now);
+        now + CHECK_INTERVAL
+    }
+
+    /// Tries to close a dismissed client's connection from the time `at`, and returns when the next
+    /// attempt is due.
+    fn dismiss(&mut self, at: Instant) -> Instant {
+        let (context, now) = (&self.data_plane.0, time::now());
+        let mut without_jobs = vec![self.id];
+        context.retain_without_jobs(&mut without_jobs);
+        if at <= now
+            && !without_jobs.is_empty()
+            && !self.reply_queue.has_unsubmitted_input()
+            && self.router.dismiss(now)
+        {
+            context.with_sessions(|sessions| sessions.close_if_idle(self.id));
+        }
         now + CHECK_INTERVAL
     }
 

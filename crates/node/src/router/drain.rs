@@ -1,13 +1,14 @@
-//! Applies the [rules of a drain](crate::drain_policy) to a router.
+//! Applies the [rules of a drain](crate::drain_policy) to a router, and closes a router that a
+//! slow node has dismissed.
 
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
 };
 
-use trellis_types::ConnectionId;
+use trellis_types::{ConnectionId, Seconds};
 
-use super::{GroupRequest, RouteState, Router, RouterAction};
+use super::{GroupRequest, RouteState, Router, RouterAction, pending::ReservePhase};
 use crate::{
     CloseReason, SessionReply, SessionRequest,
     drain_policy::{ClientDrain, ConnectionActivity, DrainAction},
@@ -44,6 +45,41 @@ impl Router {
             }
             DrainAction::Close => self.close(CloseReason::Drained),
         }
+    }
+
+    /// Closes the connection of a client without a job in the home group, if that loses no job and
+    /// no reply. Call this before [`Self::drive`].
+    ///
+    /// Returns true if the client only waits for a job in the home group. The caller can close that
+    /// session without a round trip through the slow node's log.
+    pub(crate) fn dismiss(&mut self, now: Instant) -> bool {
+        self.flush(now);
+        if self.has_remote_jobs() {
+            self.poll_reservations(now);
+            return false;
+        }
+        let is_only_request = self.slots.len() == 1;
+        if let Some(slot) = self.slots.front_mut() {
+            let request = slot.request.properties();
+            if !is_only_request || !request.is_reserve || request.timeout == Some(Seconds(0)) {
+                return false;
+            }
+            match &slot.state {
+                RouteState::Sent(group) if *group == self.home => return true,
+                // A job may be on its way. Otherwise the reserve is queued again.
+                RouteState::Sent(group) if !slot.rerouted => {
+                    slot.rerouted = true;
+                    self.actions
+                        .push(RouterAction::Control(*group, GroupRequest::EndWait));
+                    return false;
+                }
+                RouteState::Queued(_) => {}
+                RouteState::Reserving(reserve) if reserve.phase != ReservePhase::Reserving => {}
+                _ => return false,
+            }
+        }
+        self.close(CloseReason::Drained);
+        false
     }
 
     /// Polls the groups in which an idle client has jobs, to learn whether those reservations have

@@ -143,8 +143,8 @@ struct Slot {
     started_at: Option<Instant>,
     /// When the request was last sent to a group.
     sent_at: Option<Instant>,
-    /// A change of the routing table interrupted this reserve. Its `TIMED_OUT` means that it must
-    /// be routed again.
+    /// A change of the routing table or a dismissal interrupted this reserve. Its `TIMED_OUT` means
+    /// that it must be routed again.
     rerouted: bool,
 }
 

@@ -39,6 +39,7 @@ mod batches;
 mod cleanup;
 mod closing;
 mod delivery_lease;
+mod dismissal;
 mod drain;
 mod effects;
 mod ending;

@@ -471,6 +471,7 @@ impl Clone for ModelSessionTable {
             puts_refused: old.puts_refused,
             shutting_down: old.shutting_down,
             drain: old.drain,
+            dismissal: old.dismissal,
             refuses_clients: old.refuses_clients,
             orphan_ms: old.orphan_ms,
             commit_timeout: old.commit_timeout,

@@ -62,6 +62,9 @@ pub(crate) struct SessionTable {
     pub(super) shutting_down: bool,
     /// Set once the node starts to disconnect its clients gradually.
     pub(super) drain: Option<ClientDrain>,
+    /// Set while the node is slow: the last session that was opened before, and the times at which
+    /// the sessions up to it may be closed.
+    pub(super) dismissal: Option<(ConnectionId, ClientDrain)>,
     /// The drain has reached the stage at which new beanstalkd connections and new pulls are
     /// refused.
     pub(crate) refuses_clients: bool,
@@ -113,6 +116,7 @@ impl SessionTable {
             puts_refused: false,
             shutting_down: false,
             drain: None,
+            dismissal: None,
             refuses_clients: false,
             orphan_ms: 0,
             commit_timeout,
@@ -217,12 +221,12 @@ impl SessionTable {
 
     /// Returns whether a new session of this kind must be refused.
     ///
-    /// Remote sessions are refused as soon as a drain starts, because their routers switch to
-    /// another node without waiting for a load balancer.
+    /// Remote sessions are refused as soon as a drain starts, and while the node is slow, because
+    /// their routers switch to another node without waiting for a load balancer.
     pub(super) fn refuses_new(&self, kind: SessionKind) -> bool {
         let is_draining = match kind {
             SessionKind::Beanstalk | SessionKind::Routed => self.refuses_clients,
-            SessionKind::Remote => self.drain.is_some(),
+            SessionKind::Remote => self.drain.is_some() || self.dismissal.is_some(),
             SessionKind::Api => false,
         };
         is_draining || self.shutting_down || !matches!(self.phase, Phase::Open(_))
@@ -390,7 +394,7 @@ impl SessionTable {
             }
             DriveOutcome::Close(CloseReason::Quit) => self.quit(id, now),
             DriveOutcome::Close(reason) => self.close(id, Some(reason)),
-            DriveOutcome::Continue => {}
+            DriveOutcome::Continue => self.close_if_dismissed(id, now),
         }
         self.wake_forwarder_if_ready();
     }

@@ -7,5 +7,6 @@ mod leadership;
 mod membership;
 mod queues;
 mod serving;
+mod shards;
 mod startup;
 mod upgrade;

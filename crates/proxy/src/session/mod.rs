@@ -116,8 +116,8 @@ pub(crate) struct Session {
     /// The current node's welcome, with its latest heartbeat.
     node: Welcome,
     link: Link,
-    /// The current node has asked the proxy to leave.
-    is_draining: bool,
+    /// The current node is draining or slow.
+    must_leave: bool,
     /// The number of attempts to resume the session.
     generation: u64,
     /// See [`FRUITLESS_MOVES_MAX`].
@@ -148,9 +148,9 @@ impl Session {
             input: Input::Open,
             pipeline: Pipeline::default(),
             client: ClientState::default(),
+            must_leave: node.is_slow,
             node,
             link: Link::Active,
-            is_draining: false,
             generation: 0,
             fruitless_moves: 0,
             heard_at: now,
@@ -172,6 +172,11 @@ impl Session {
     /// Returns whether the connection to the current node is still open.
     pub(crate) fn is_linked(&self) -> bool {
         self.link != Link::Lost
+    }
+
+    /// Returns whether the current node is lost or silent, so that even a slow one is better.
+    pub(crate) fn has_failed(&self, now: Instant) -> bool {
+        self.link == Link::Lost || now >= self.heard_at + SILENCE_MAX
     }
 
     /// Returns whether the caller should read from the client.
@@ -263,7 +268,7 @@ impl Session {
                 self.node.heartbeat = heartbeat;
                 self.fruitless_moves = 0;
             }
-            (FromNode(Notice::Leave), _) => self.is_draining = true,
+            (FromNode(Notice::Leave), _) => self.must_leave = true,
             (FromNode(Notice::NotResumed(refusal)), _) => return Err(Failure::Refused(refusal)),
             (FromNode(Notice::Resumed(count)), Link::Resuming) if count <= self.pipeline.len() => {
                 self.expect(Link::Replaying(count), now);
@@ -312,8 +317,8 @@ impl Session {
         if self.fruitless_moves > FRUITLESS_MOVES_MAX {
             self.finish(Err(Failure::ClosedRepeatedly));
         }
+        self.must_leave = welcome.is_slow;
         self.node = welcome;
-        self.is_draining = false;
         self.has_canceled_reserve = false;
         self.heard_at = now;
         self.replies = ReplyDecoder::new();
@@ -368,9 +373,9 @@ impl Session {
         if is_silent {
             self.outage.get_or_insert((MoveReason::Silent, now));
         }
-        let has_failed = is_silent || self.link == Link::Lost;
+        let has_failed = self.has_failed(now);
         let can_move = !self.client.has_jobs_outside(self.node.group);
-        let is_leaving = self.is_draining && self.link == Link::Active && can_move;
+        let is_leaving = self.must_leave && self.link == Link::Active && can_move;
 
         self.decode_next();
         if self.is_shutting_down && !self.client.has_jobs() {

@@ -22,6 +22,7 @@ fn welcome(time: u64, routing_version: u64) -> Welcome {
         cluster: "cluster".to_owned(),
         group: GroupId(0),
         body_bytes_max: 10,
+        is_slow: false,
         heartbeat: Heartbeat {
             time: Timestamp(time),
             routing_version,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     sync::watch,
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval},
 };
 use trellis_api::{
     Code, Problem,
@@ -67,7 +67,7 @@ pub(crate) struct WorkerSession {
     collecting: FuturesUnordered<BoxFuture<'static, CollectedBatch>>,
     cancel: watch::Sender<bool>,
     /// Whether the session ends once its batches are settled. This is set when this node shuts
-    /// down, or a session on this node or in another group has ended.
+    /// down or becomes slow, or a session on this node or in another group has ended.
     is_draining: bool,
 }
 
@@ -106,9 +106,11 @@ impl WorkerSession {
         let mut ping = interval(PING_INTERVAL);
         let mut verify = interval(VERIFY_INTERVAL);
         verify.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let Ok(mut drain) = local.node().map(|node| node.data_plane().drain_guard()) else {
+        let Ok(data_plane) = local.node().map(|node| node.data_plane()) else {
             return SessionEnd::Redirected;
         };
+        let mut drain = data_plane.drain_guard();
+        let mut dismissed = std::pin::pin!(data_plane.wait_until_dismissed(Instant::now()));
         loop {
             if self.is_draining && self.remote.drain() && self.batches.is_empty() {
                 break;
@@ -116,6 +118,10 @@ impl WorkerSession {
             let is_connected = tokio::select! {
                 () = &mut closed => break,
                 () = drain.draining(), if !self.is_draining => {
+                    self.is_draining = true;
+                    true
+                }
+                () = &mut dismissed, if !self.is_draining => {
                     self.is_draining = true;
                     true
                 }

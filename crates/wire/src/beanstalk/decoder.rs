@@ -116,6 +116,11 @@ impl Decoder {
         self.buffer.len()
     }
 
+    /// Returns whether every command that has begun to arrive has been decoded.
+    pub fn is_between_commands(&self) -> bool {
+        self.buffer.is_empty() && matches!(self.state, State::Line { .. })
+    }
+
     /// Returns the number of bytes still missing from the current put's body, including its CRLF,
     /// for admission control.
     ///

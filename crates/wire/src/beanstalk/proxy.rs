@@ -59,7 +59,7 @@ pub enum Notice {
     /// The node is draining or cannot execute commands.
     Unavailable,
     Heartbeat(Heartbeat),
-    /// The node is draining, so the proxy should move the session.
+    /// The node is draining or slow, so the proxy should move the session.
     Leave,
     /// The session has moved. This many recorded replies follow.
     Resumed(usize),
@@ -76,6 +76,8 @@ pub struct Welcome {
     /// beanstalkd's `max-job-size`.
     pub body_bytes_max: u32,
     pub heartbeat: Heartbeat,
+    /// The node works, but the proxy should prefer another. Older releases ignore this.
+    pub is_slow: bool,
 }
 
 /// Shows that a node can execute commands.
@@ -185,12 +187,13 @@ impl Notice {
         let _ = match self {
             Self::Welcome(node) => write!(
                 out,
-                "WELCOME {} {} {} {} {}",
+                "WELCOME {} {} {} {} {}{}",
                 node.cluster,
                 node.group.0,
                 node.body_bytes_max,
                 node.heartbeat.time.0,
-                node.heartbeat.routing_version
+                node.heartbeat.routing_version,
+                if node.is_slow { " SLOW" } else { "" }
             ),
             Self::Unavailable => out.write_str("UNAVAILABLE"),
             Self::Heartbeat(beat) => {
@@ -214,6 +217,7 @@ impl Notice {
                 group: GroupId(words.parse()?),
                 body_bytes_max: words.parse()?,
                 heartbeat: words.heartbeat()?,
+                is_slow: words.word() == Some("SLOW"),
             }),
             "UNAVAILABLE" => Self::Unavailable,
             "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?),

@@ -293,10 +293,10 @@ pub(super) async fn serve_request(
     Ok(stream::iter(chunks.map(Ok)).boxed())
 }
 
-/// Returns the API for forwarded requests. A node that is not serving clients refuses at once, so
-/// that the sender tries another one.
+/// Returns the API for forwarded requests. A node that is not serving clients, or is slow, refuses
+/// at once, so that the sender tries another one.
 fn api(groups: &Groups) -> Result<&Arc<dyn PeerApi>, Status> {
-    let is_open = groups.data_plane.incarnation().is_some();
+    let is_open = groups.data_plane.incarnation().is_some() && !groups.data_plane.is_slow();
     let api = groups.forwarding.api.get().filter(|_| is_open);
     api.ok_or_else(|| Status::unavailable("this node is not serving requests"))
 }

@@ -87,6 +87,17 @@ impl SessionState {
         }
     }
 
+    /// Returns whether the session may have a reservation, according to its replies.
+    pub(crate) fn may_have_jobs(&self) -> bool {
+        !self.reserved_jobs.is_empty() || self.has_untracked_jobs
+    }
+
+    /// Records that the state machine has no reservation of this session.
+    pub(crate) fn forget_reservations(&mut self) {
+        self.reserved_jobs.clear();
+        self.has_untracked_jobs = false;
+    }
+
     fn track_job(&mut self, job: JobId) {
         if self.reserved_jobs.len() >= TRACKED_JOBS_MAX {
             self.reserved_jobs.pop_first();

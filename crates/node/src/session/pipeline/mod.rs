@@ -281,10 +281,7 @@ impl SessionState {
     /// unapplied command.
     pub(crate) fn is_known_idle(&self) -> bool {
         let is_unstarted = self.queued == self.slots.len();
-        is_unstarted
-            && self.reserved_jobs.is_empty()
-            && self.undelivered_jobs.is_empty()
-            && !self.has_untracked_jobs
+        is_unstarted && self.undelivered_jobs.is_empty() && !self.may_have_jobs()
     }
 
     /// Returns whether closing the session now would lose no reply, except that of a blocked or

@@ -2,6 +2,7 @@
 
 mod cleanup;
 mod delivery_leases;
+mod dismissal;
 mod drain;
 mod kicks;
 mod pipelines;

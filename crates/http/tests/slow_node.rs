@@ -1,0 +1,91 @@
+//! Tests that a slow node ends the HTTP and WebSocket connections that were open before.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    sync::{Arc, OnceLock},
+};
+
+use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
+use trellis_http::{AdfSettings, ApiPort, ApiSettings};
+use trellis_types::Seconds;
+use tungstenite::{Message, protocol::frame::coding::CloseCode};
+
+/// Returns a single node, and the addresses of its API and Adf ports.
+fn start() -> (Cluster, [SocketAddr; 2]) {
+    let mut cluster = Cluster::new(&["a"]);
+    cluster.start_all();
+    cluster.wait_ready(&["a"]);
+    let node = Arc::new(OnceLock::from(cluster.node("a")));
+    let settings = ApiSettings {
+        capacity: Default::default(),
+        access: Default::default(),
+        push: Arc::default(),
+        hosts: Vec::new(),
+        price_per_million: None,
+        sqs: Default::default(),
+    };
+    let ports = [(); 2].map(|()| ApiPort::bind(([127, 0, 0, 1], 0).into()).expect("a port"));
+    let addresses = ports.each_ref().map(|port| port.address().expect("bound"));
+    let ([api, adf], wait, timeout) = (ports, Seconds(1), Seconds(1));
+    cluster.block_on("a", async {
+        tokio::spawn(api.run(node.clone(), settings.clone()));
+        tokio::spawn(adf.run_adf(node, settings, AdfSettings { wait, timeout }));
+    });
+    (cluster, addresses)
+}
+
+fn connect(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).expect("it listens");
+    stream
+        .set_read_timeout(Some(WAIT_TIMEOUT))
+        .expect("a timeout");
+    stream
+}
+
+/// Sends a request, and returns whether its response ends the connection.
+fn is_closed_by_response(stream: &mut TcpStream) -> bool {
+    let request = b"HEAD /v1/queues HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n";
+    stream.write_all(request).expect("it reads");
+    let (mut head, mut byte) = (String::new(), [0]);
+    while !head.ends_with("\r\n\r\n") {
+        stream.read_exact(&mut byte).expect("a response");
+        head.push(byte[0].into());
+    }
+    head.contains("connection: close")
+}
+
+#[test]
+fn a_keep_alive_connection_is_closed_once() {
+    let (cluster, addresses) = start();
+    for address in addresses {
+        cluster.node("a").data_plane().set_slow(false);
+        let mut earlier = connect(address);
+        assert!(!is_closed_by_response(&mut earlier));
+        cluster.node("a").data_plane().set_slow(true);
+        assert!(is_closed_by_response(&mut earlier));
+        assert_eq!(earlier.read(&mut [0]).ok(), Some(0));
+        assert!(!is_closed_by_response(&mut connect(address)));
+    }
+}
+
+#[test]
+fn an_idle_worker_is_told_to_reconnect() {
+    let (cluster, [api, adf]) = start();
+    for (address, path) in [(api, "v1/work"), (adf, "queue/json")] {
+        cluster.node("a").data_plane().set_slow(false);
+        let handshake = tungstenite::client(format!("ws://{address}/{path}"), connect(address));
+        let (mut socket, _) = handshake.expect("a WebSocket");
+        // The reply, an error, shows that the session has started.
+        let request = r#"{"requestid":"1","action":"count","queue":"q"}"#;
+        socket.send(request.into()).expect("it reads");
+        while !socket.read().expect("a reply").is_text() {}
+        cluster.node("a").data_plane().set_slow(true);
+        let frame = loop {
+            if let Message::Close(frame) = socket.read().expect("a close frame") {
+                break frame;
+            }
+        };
+        assert_eq!(frame.map(|frame| frame.code), Some(CloseCode::Away));
+    }
+}

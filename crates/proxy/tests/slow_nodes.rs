@@ -1,0 +1,177 @@
+//! Tests of how beanstalkd clients leave a slow node, directly and through the proxy.
+
+use std::{
+    io::{ErrorKind, Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+};
+
+use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress, Listener};
+use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
+use trellis_proxy::{NodeAddress, Proxy, ProxySettings, tcp_connector};
+use trellis_testkit::{Client, process::free_port};
+use trellis_wire::beanstalk::{Reply, Request};
+
+fn free_address() -> SocketAddr {
+    ([127, 0, 0, 1], free_port().expect("a port")).into()
+}
+
+/// Returns the cluster and the beanstalkd addresses of its nodes.
+fn start(names: &[&str]) -> (Cluster, Vec<SocketAddr>) {
+    let mut cluster = Cluster::new(names);
+    cluster.start_all();
+    let listen = |name: &&str| {
+        let (node, address) = (cluster.node(name), free_address());
+        cluster.block_on(name, async {
+            let settings = FrontendSettings::new(vec![ListenAddress::Tcp(address)]);
+            tokio::spawn(Frontend::bind(settings).expect("a port").run(node));
+        });
+        cluster.wait("the listener", |_| {
+            Client::connect(address)
+                .ok()?
+                .request(&Request::ListTubeUsed)
+                .ok()
+        });
+        cluster.wait("a heartbeat", |cluster| {
+            cluster.node(name).data_plane().heartbeat()
+        });
+        address
+    };
+    let addresses = names.iter().map(listen).collect();
+    (cluster, addresses)
+}
+
+/// Starts a proxy on the runtime of the node `a`.
+fn start_proxy(
+    cluster: &Cluster,
+    connector: trellis_proxy::Connector,
+    nodes: &[SocketAddr],
+) -> (Proxy, SocketAddr) {
+    let settings = ProxySettings {
+        resume_timeout: WAIT_TIMEOUT,
+        connections_max: 100,
+    };
+    let (proxy, address) = (Proxy::new(settings, connector), free_address());
+    set_nodes(&proxy, nodes);
+    let accepting = proxy.clone();
+    cluster.block_on("a", async {
+        let listener = Listener::bind(&ListenAddress::Tcp(address)).expect("a port");
+        tokio::spawn(async move { accepting.accept(listener).await });
+    });
+    (proxy, address)
+}
+
+fn set_nodes(proxy: &Proxy, nodes: &[SocketAddr]) {
+    let address = |&socket| NodeAddress {
+        socket,
+        tls_name: None,
+    };
+    proxy.set_nodes(nodes.iter().map(address).collect());
+}
+
+fn wait_for_connections(cluster: &Cluster, name: &str, count: u64) {
+    cluster.wait("the connections", |cluster| {
+        (cluster.node(name).data_plane().counters().connections == count).then_some(())
+    });
+}
+
+fn total_jobs(cluster: &Cluster) -> Option<u64> {
+    (cluster.node("a").data_plane()).with_machine(|machine| machine.server().total_jobs)
+}
+
+#[test]
+fn a_busy_producer_leaves_with_a_reply_to_every_put_that_was_executed() {
+    let (cluster, nodes) = start(&["a"]);
+    let mut producer = Client::connect(nodes[0]).expect("a connection");
+    let mut inserted = 0;
+    let error = loop {
+        match producer.put("x", 0) {
+            Ok(_) => inserted += 1,
+            Err(error) => break error,
+        }
+        cluster.node("a").data_plane().set_slow(inserted >= 10);
+    };
+    assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
+    let mut later = Client::connect(nodes[0]).expect("a connection");
+    for _ in 0..100 {
+        later.put("x", 0).expect("a later connection is kept");
+    }
+    assert_eq!(total_jobs(&cluster), Some(inserted + 100));
+}
+
+#[test]
+fn a_command_that_has_begun_to_arrive_is_executed() {
+    let (cluster, nodes) = start(&["a"]);
+    let mut producer = TcpStream::connect(nodes[0]).expect("a connection");
+    producer
+        .set_read_timeout(Some(WAIT_TIMEOUT))
+        .expect("a timeout");
+    producer
+        .write_all(b"use t\r\nput 0 0 9 2\r\nx")
+        .expect("a write");
+    producer.read_exact(&mut [0; 9]).expect("USING");
+    let mut idle = Client::connect(nodes[0]).expect("a connection");
+    wait_for_connections(&cluster, "a", 2);
+    cluster.node("a").data_plane().set_slow(true);
+    assert!(idle.receive().is_err());
+    producer.write_all(b"y\r\n").expect("a write");
+    let mut rest = String::new();
+    producer.read_to_string(&mut rest).expect("no reset");
+    assert_eq!(rest, "INSERTED 1\r\n");
+}
+
+#[test]
+fn the_proxy_uses_a_slow_node_only_while_it_has_no_other() {
+    let (cluster, nodes) = start(&["a", "b", "c"]);
+    let (proxy, address) = start_proxy(&cluster, tcp_connector(None), &nodes[..1]);
+    let mut worker = Client::connect(address).expect("a connection");
+    let job = worker.put("x", 0).expect("a put");
+    worker.reserve(9).expect("a reserve").expect("the job");
+
+    cluster.node("a").data_plane().set_slow(true);
+    let mut producer = Client::connect(address).expect("a connection");
+    for _ in 0..50 {
+        producer.put("x", 0).expect("the slow node serves");
+    }
+    set_nodes(&proxy, &nodes[..2]);
+    wait_for_connections(&cluster, "b", 2);
+    wait_for_connections(&cluster, "a", 0);
+    let deleted = worker.expect_reply(&Request::Delete(job), &Reply::Deleted);
+    deleted.expect("the job is still reserved");
+
+    // The slow node has the fewest connections, and a new proxy has no reason to avoid it.
+    let (_proxy, address) = start_proxy(&cluster, tcp_connector(None), &nodes[..2]);
+    let mut later = Client::connect(address).expect("a connection");
+    later.put("x", 0).expect("a put");
+    assert_eq!(cluster.node("b").data_plane().counters().producers, 1);
+}
+
+#[test]
+fn the_proxy_avoids_an_address_that_has_passed_to_another_cluster() {
+    let ((cluster, nodes), (other, foreign)) = (start(&["a"]), start(&["a"]));
+    let reused = free_address();
+    let target = std::sync::Arc::new(parking_lot::Mutex::new(nodes[0]));
+    let (connect, current) = (tcp_connector(None), target.clone());
+    let connector = Box::new(move |address: &NodeAddress| {
+        let mut address = address.clone();
+        if address.socket == reused {
+            address.socket = *current.lock();
+        }
+        connect(&address)
+    });
+    let (proxy, address) = start_proxy(&cluster, connector, &[reused]);
+    let put = || {
+        let mut client = Client::connect(address).expect("a connection");
+        client.put("x", 0).expect("a put");
+        client
+    };
+    drop(put());
+    *target.lock() = foreign[0];
+    set_nodes(&proxy, &[reused, nodes[0]]);
+    let _clients = [put(), put(), put()];
+    assert_eq!(total_jobs(&other), Some(0));
+
+    // After a restore, the new cluster is the only one.
+    set_nodes(&proxy, &[reused]);
+    put();
+    assert_eq!(total_jobs(&other), Some(1));
+}
