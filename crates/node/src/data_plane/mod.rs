@@ -35,6 +35,7 @@ use crate::{
     leader::LeaderEvent,
     session::Phase,
     tasks::{
+        dismissal::close_dismissed,
         fencing::{BUSY_CHECK_INTERVAL, check_timeouts, open_incarnations},
         forwarder::run_forwarder,
         leader::{serve_forward, watch_role},
@@ -123,7 +124,7 @@ impl DataPlane {
         tasks.spawn(run_notifier(self.0.clone(), running.clone()));
         tasks.spawn(open_incarnations(self.0.clone(), next_epoch));
         tasks.spawn(run_forwarder(self.0.clone(), consensus.clone(), peers));
-        tasks.spawn(slow::close_dismissed(self.0.clone(), consensus.clone()));
+        tasks.spawn(close_dismissed(self.0.clone(), consensus.clone()));
         tasks.spawn(watch_role(self.0.clone(), consensus));
         tasks.spawn(stats::restore_totals(self.0.clone(), running.clone()));
         tasks.spawn(serve_reads(self.0.clone(), running));

@@ -4,13 +4,11 @@
 //! first moment at which that loses nothing. It keeps later ones, because some clients know no
 //! other address. Unlike a drain, this refuses no command.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
-use tokio::time::sleep;
-use trellis_consensus::{Consensus, time};
+use trellis_consensus::time;
 
 use super::DataPlane;
-use crate::{context::NodeContext, drain_policy::CHECK_INTERVAL};
 
 impl DataPlane {
     /// Records whether this node is too slow to serve its clients well. Each change to `true`
@@ -41,25 +39,5 @@ impl DataPlane {
         let is_dismissed = |since: &Option<Instant>| *since > Some(opened_at.into_std());
         // The context owns the sender, so this cannot fail.
         let _ = self.0.slow_since.subscribe().wait_for(is_dismissed).await;
-    }
-}
-
-/// Closes the dismissed sessions that are idle. A busy one closes right behind a reply.
-pub(super) async fn close_dismissed(context: Arc<NodeContext>, consensus: Consensus) {
-    let mut slow_since = context.slow_since.subscribe();
-    loop {
-        // The state machine stays locked, so that no session gets a job between the check and the
-        // close.
-        let (has_more, effects) = consensus.with_machine(|machine| {
-            let mut sessions = context.sessions.lock();
-            let has_more = sessions.close_dismissed(machine, time::now());
-            (has_more, sessions.take_effects())
-        });
-        context.run_effects(effects);
-        if has_more {
-            sleep(CHECK_INTERVAL).await;
-        } else if slow_since.changed().await.is_err() {
-            return;
-        }
     }
 }
