@@ -251,7 +251,7 @@ impl<'a> Connection<'a> {
             let reason = match reason {
                 MoveReason::Lost => "closed the connection",
                 MoveReason::Silent => "is silent or has lost its leader",
-                MoveReason::Draining => "is draining or slow",
+                MoveReason::Draining => "is slow or is draining",
             };
             let milliseconds = pause.as_millis();
             let reason = format_args!("{from} {reason}; resumed on {to} after {milliseconds} ms");

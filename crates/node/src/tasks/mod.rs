@@ -5,7 +5,7 @@
 //! `leader` runs while this node leads, and `apply` turns applied entries into replies. `reads`
 //! serves the requests that need no entry, with the help of `read_index`, `stats` and
 //! `unused_tubes`. `claims` resolves a command for a job that is reserved on another node.
-//! `notifier` and `unrouted` have work only in a sharded cluster.
+//! `notifier` and `unrouted` have work only in a sharded cluster, and `dismissal` on a slow node.
 
 pub(crate) mod apply;
 mod claims;
