@@ -82,6 +82,9 @@ pub(crate) struct NodeContext {
     pub(crate) leader_commit: AtomicU64,
     /// Set once the node drains. The drain waits for the receivers to be dropped; see `DrainGuard`.
     pub(crate) drain: watch::Sender<Option<ClientDrain>>,
+    /// Set while the node is slow; see `DataPlane::set_slow`. The session table may be locked while
+    /// this is borrowed, but not the reverse.
+    pub(crate) slow_since: watch::Sender<Option<Instant>>,
     /// When a beanstalkd client last connected, or `DataPlane::submit` was last called. A drain
     /// uses this to see whether load balancers still send clients.
     pub(crate) last_arrival: Mutex<Option<Instant>>,
@@ -138,6 +141,7 @@ impl NodeContext {
             last_leader_contact: Mutex::new(None),
             leader_commit: AtomicU64::new(0),
             drain: watch::Sender::new(None),
+            slow_since: watch::Sender::new(None),
             last_arrival: Mutex::new(None),
             totals: Mutex::default(),
             stopping: Mutex::new(false),
