@@ -247,7 +247,8 @@ impl Cluster {
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: limits::JOBS_MAX_DEFAULT,
                 default_messages_max: 0,
-                slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
+                // The tests share the machine, whose load must not make a node slow.
+                slow_node_delay: Duration::from_secs(2),
             },
             version: "0.0.0-test".to_owned(),
         };

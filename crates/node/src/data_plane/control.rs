@@ -37,7 +37,9 @@ impl DataPlaneControl for DataPlane {
         }
     }
 
-    fn set_slow(&self, _is_slow: bool) {}
+    fn set_slow(&self, is_slow: bool) {
+        self.set_slow(is_slow);
+    }
 
     fn clock_report(&self) -> pb::Clock {
         self.clock_report()

@@ -77,7 +77,7 @@ impl SessionTable {
                     to_drive.push(id);
                 }
                 _ if session.is_resumable => self.close(id, Some(CloseReason::OutcomeUnknown)),
-                TimedOutRequest::Sent(_) if is_behind && !session.reserved_jobs.is_empty() => {}
+                TimedOutRequest::Sent(_) if is_behind && session.may_have_jobs() => {}
                 TimedOutRequest::Sent(index) => {
                     // An API session gets only the close reason, because its frontend takes
                     // `InternalError` to mean that the command had no effect.

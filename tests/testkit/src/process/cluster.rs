@@ -107,6 +107,7 @@ impl ClusterBuilder {
             .append(true)
             .open(dir.join("log"))?;
         let mut local = super::clean_command(&binary);
+        local.envs(super::tolerance_for(&binary));
         local.envs(self.settings.iter().cloned());
         local.args(["local", "--nodes", &self.nodes_per_group.to_string()]);
         if self.groups > 1 {

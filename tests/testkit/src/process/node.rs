@@ -53,6 +53,7 @@ impl LaunchConfig {
         let wrapper = self.wrapper.iter().map(Path::new);
         let mut argv = wrapper.chain([&*self.binary]);
         let mut command = clean_command(argv.next().unwrap_or(&self.binary));
+        command.envs(super::tolerance_for(&self.binary));
         command.args(argv).envs(self.variables.iter().cloned());
         command
     }

@@ -91,7 +91,7 @@ pub(crate) struct SessionState {
     inflight_claims: usize,
     /// The jobs that the session has reserved, according to its replies. A command for any other
     /// job is submitted as a claim.
-    pub(super) reserved_jobs: BTreeSet<JobId>,
+    reserved_jobs: BTreeSet<JobId>,
     /// Whether the session may have reserved a job that is not in `reserved_jobs`.
     has_untracked_jobs: bool,
     /// During a drain, the time of the latest request or reply. Reserves are refused while this is
