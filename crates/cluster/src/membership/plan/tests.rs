@@ -25,6 +25,7 @@ fn three_voters() -> ClusterView {
         level: Some(1),
         address: None,
         quarantined: false,
+        unfit: false,
     };
     ClusterView {
         leader: NodeId(1),
@@ -394,6 +395,11 @@ fn leadership_goes_to_the_reachable_voter_with_the_least_lag() {
     let cluster_view = three_voters().with_view(2, |member_view| member_view.lag = Some(5));
     assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
     assert_eq!(cluster_view.transferee(Some(NodeId(2))), Some(NodeId(2)));
+    let cluster_view = cluster_view.with_view(3, |member_view| member_view.unfit = true);
+    assert_eq!(cluster_view.fit_transferee(), Some(NodeId(2)));
+    let cluster_view = cluster_view.with_dead(2);
+    assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
+    assert_eq!(cluster_view.fit_transferee(), None);
     assert_eq!(
         three_voters().with_dead(3).transferee(Some(NodeId(3))),
         None
