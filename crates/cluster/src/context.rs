@@ -454,12 +454,16 @@ impl ClusterContext {
             .map(ToString::to_string)
     }
 
+    /// Whether this node is slow, or has resigned because it may be.
+    pub(crate) fn is_suspect(&self) -> bool {
+        let minority = self.membership().minority();
+        self.verdicts.borrow().suspects(self.id(), minority)
+    }
+
     /// Whether this node is fit to become the leader: it is not stalled, slow, excluded or
     /// quarantined, and is not draining unless the cluster still needs it.
     pub(crate) fn can_lead(&self) -> bool {
-        let minority = self.membership().minority();
-        let is_suspect = self.verdicts.borrow().suspects(self.id(), minority);
-        !is_suspect
+        !self.is_suspect()
             && (!self.is_draining() || self.drain_progress.lock().is_needed)
             && !self.stalled.load(Ordering::Relaxed)
             && !self.excluded.load(Ordering::Relaxed)

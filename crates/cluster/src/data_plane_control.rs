@@ -23,8 +23,8 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// `None` unless this node leads and `node` has an open incarnation.
     fn ping_delay(&self, node: NodeId) -> Option<Duration>;
 
-    /// Sets whether this leader's pings ask for large replies (design 18.3).
-    fn request_padding(&self, wanted: bool);
+    /// Sets the nodes that this leader's pings ask for large replies (design 18.3).
+    fn request_padding(&self, nodes: Vec<NodeId>);
 
     /// Sets whether this node is slow, so that its clients should move to other nodes.
     fn set_slow(&self, is_slow: bool);

@@ -18,8 +18,8 @@ use crate::HeartbeatReply;
 pub(crate) struct AckTracker {
     /// For each member, the term and send time of the latest message that it has acknowledged.
     latest: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
-    /// For each member, the latest reply to a heartbeat that reported its progress.
-    pub(crate) heartbeats: Mutex<BTreeMap<NodeId, HeartbeatReply>>,
+    /// For each member, the latest reply to a heartbeat, if that reported its progress.
+    pub(crate) heartbeats: Mutex<BTreeMap<NodeId, Option<HeartbeatReply>>>,
 }
 
 impl AckTracker {

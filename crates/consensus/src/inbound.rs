@@ -7,6 +7,7 @@
 //! - Entries are rejected while the node's disk quota is used up (ADR 0009).
 //! - Entries wait while `apply` is far behind ([`ApplyBacklog`], ADR 0023).
 //! - A heartbeat is acknowledged without waiting for the disk (ADR 0003).
+//! - After a vote, pre-votes are refused for a multiple of its sync time (design 14.5).
 //! - A node whose state has diverged refuses a leadership transfer (ADR 0005).
 //!
 //! Errors are gRPC statuses. UNAVAILABLE usually means that Raft is not running, INVALID_ARGUMENT
@@ -35,6 +36,7 @@ use openraft::{
     },
 };
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tonic::Status;
 use trellis_rpc::pb::{self, append_reply::Reply};
 use trellis_types::NodeId;
@@ -50,9 +52,14 @@ use crate::{
         AppliedState, Entry, LogId, StateMachine, TypeConfig, log_id_from_pb, log_id_to_pb,
         vote_from_pb, vote_to_pb,
     },
+    settings::ELECTION_TIME_MAX,
     snapshot::receive::{self, DownloadState, SharedSpaceError},
     status::{missing_field, stopped_status},
 };
+
+/// A voter gives its candidate the time of this many syncs to establish itself. That takes two more
+/// in sequence and, if they exceed the leader lease, openraft's pause after a lost majority.
+const SYNCS_PER_ELECTION: u32 = 8;
 
 /// The receiving end of Raft's RPCs, independent of the transport. Clones share their state.
 #[derive(Clone)]
@@ -75,6 +82,8 @@ struct Inner {
     download_state: Arc<tokio::sync::Mutex<DownloadState>>,
     snapshot_space_error: SharedSpaceError,
     backlog: ApplyBacklog,
+    /// Until when the election in which this node last voted may last. Locked during a vote.
+    election_ends_at: tokio::sync::Mutex<Instant>,
     /// See [`RaftInbound::report_idle_with`].
     is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -102,6 +111,7 @@ impl RaftInbound {
             applied,
             snapshot_stall_timeout,
             backlog: ApplyBacklog::default(),
+            election_ends_at: Instant::now().into(),
             is_idle: OnceLock::new(),
         }))
     }
@@ -208,7 +218,7 @@ impl RaftInbound {
                     if let Some(last) = request.entries.last() {
                         this.wait_for_apply(last.position().index, bytes).await;
                     }
-                    this.check_request(request).await
+                    Ok((this.check_request(request).await?, bytes))
                 }
             })
             .scan((), move |(), request| {
@@ -293,15 +303,25 @@ impl RaftInbound {
             let vote = raft.with_raft_state(|state| *state.vote_ref()).await;
             decoded.leadership_transfer_from = Some(vote.map_err(stopped_status)?);
         }
-        let response = raft.vote(decoded).await;
-        Ok(self.encode_vote_reply(response.map_err(stopped_status)?))
+        let mut election_ends_at = self.0.election_ends_at.lock().await;
+        let start = Instant::now();
+        let response = raft.vote(decoded).await.map_err(stopped_status)?;
+        if response.vote_granted {
+            *election_ends_at = start + ELECTION_TIME_MAX.min(start.elapsed() * SYNCS_PER_ELECTION);
+        }
+        Ok(self.encode_vote_reply(response))
     }
 
     /// Returns whether this node would grant the vote, without changing its term or vote.
     pub async fn pre_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteReply, Status> {
         let raft = self.running_raft()?;
         let response = raft.pre_vote(decode_vote_request(request)?).await;
-        Ok(self.encode_vote_reply(response.map_err(stopped_status)?))
+        let mut response = response.map_err(stopped_status)?;
+        // openraft's election timeout is fixed, so with slow disks each election would be
+        // interrupted by the next.
+        let election_ends_at = *self.0.election_ends_at.lock().await;
+        response.vote_granted &= Instant::now() >= election_ends_at;
+        Ok(self.encode_vote_reply(response))
     }
 
     fn encode_vote_reply(&self, response: VoteResponse<TypeConfig>) -> pb::VoteReply {

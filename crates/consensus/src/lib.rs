@@ -54,7 +54,7 @@ pub use payload::Payload;
 pub use proposal::Proposal;
 pub use role::Role;
 pub use service::RaftService;
-pub use settings::{ConsensusSettings, ELECTION_BACKOFF_MAX};
+pub use settings::ConsensusSettings;
 pub use storage::{
     BodySource, BodyStore, LoadedState, PinnedBody, Snapshot, SnapshotFile, SnapshotReceiver,
     StateStore,

@@ -55,8 +55,8 @@ const APPEND_ENTRIES_MAX: u64 = 4096;
 /// The batch size for openraft's automatic purges. It does not restrict `Consensus::purge`.
 const PURGE_BATCH: u64 = 1024;
 
-/// The largest factor by which the election timeout grows after failed elections (design 14.4).
-pub const ELECTION_BACKOFF_MAX: u32 = 16;
+/// The longest time that slow disks can make an election take. Clients have failed long before.
+pub(crate) const ELECTION_TIME_MAX: Duration = Duration::from_secs(20);
 
 impl ConsensusSettings {
     /// Returns the openraft configuration, or an error message if the timings contradict each

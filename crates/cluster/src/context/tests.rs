@@ -61,7 +61,7 @@ impl DataPlaneControl for BlockRecorder {
     fn ping_delay(&self, _: NodeId) -> Option<Duration> {
         None
     }
-    fn request_padding(&self, _: bool) {}
+    fn request_padding(&self, _: Vec<NodeId>) {}
     fn set_slow(&self, _: bool) {}
     fn clock_report(&self) -> pb::Clock {
         pb::Clock::default()

@@ -236,6 +236,13 @@ impl Judge {
         let now = self.last_check;
         let successors = observations.iter().filter(|(_, seen)| !seen.needs_snapshot);
         let retries = self.resigned.len().checked_sub(membership.minority());
+        // If this node has succeeded itself, no other leader has been tried yet.
+        let own_terms = self
+            .resigned
+            .iter()
+            .rev()
+            .take_while(|node| **node == self.leader);
+        let retries = retries.filter(|_| own_terms.count() != 1);
         let wait = retries.map_or(Duration::ZERO, |retries| {
             RETRY_AFTER * (1 << retries.min(RETRIES_MAX))
         });

@@ -13,7 +13,7 @@ use futures::{
 };
 use tokio::time::sleep_until;
 use tracing::{info, warn};
-use trellis_consensus::{Consensus, PeerProgress, time};
+use trellis_consensus::{Consensus, HeartbeatReply, PeerProgress, time};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::slow_node::Symptom;
 use trellis_types::{NodeId, Timestamp};
@@ -51,8 +51,7 @@ const BYTES_PER_SECOND_PER_MS: u64 = 32 * 1024;
 const LOAD_ALLOWANCE_MAX: Duration = Duration::from_millis(350);
 const LOAD_WINDOW_SECONDS: u64 = 3;
 
-/// Measures how long entries wait for their commit and, on the leader, judges the followers. Never
-/// returns.
+/// Measures how long entries wait for their commit and, on the leader, judges the followers.
 pub(crate) async fn watch_delays(context: Arc<ClusterContext>, consensus: Consensus) {
     let Some(data_plane) = context.data_plane.get() else {
         return;
@@ -63,6 +62,7 @@ pub(crate) async fn watch_delays(context: Arc<ClusterContext>, consensus: Consen
         data_plane: &**data_plane,
         history: LogHistory::default(),
         judge: None,
+        term_started_at: time::now(),
         round_trips: BTreeMap::new(),
     };
     // The checks continue during a proposal, because a slow leader may never commit it.
@@ -101,6 +101,7 @@ struct Watcher<'a> {
     data_plane: &'a dyn DataPlaneControl,
     history: LogHistory,
     judge: Option<Judge>,
+    term_started_at: Instant,
     /// The round trips of each follower's latest heartbeats.
     round_trips: BTreeMap<NodeId, VecDeque<Duration>>,
 }
@@ -129,6 +130,10 @@ impl Watcher<'_> {
     /// Updates the verdicts, and returns the commands that record the followers' lags.
     fn check_followers(&mut self, term: u64, now: Instant) -> Vec<LeaderCommand> {
         let (context, membership) = (self.context, self.consensus.membership());
+        let judge = self.judge.take().filter(|judge| judge.term == term);
+        if judge.is_none() {
+            self.term_started_at = now;
+        }
         let metrics = self.consensus.metrics();
         let limit = context.slow_node_delay + self.load_allowance(now);
         self.round_trips
@@ -138,10 +143,13 @@ impl Watcher<'_> {
             let report = context.member_table.get(peer.node);
             let contact_age = report.as_ref().map(|(_, age)| *age).into_iter();
             let contact_age = contact_age.chain(peer.ack_age).min();
+            let is_serving = report.is_some_and(|(report, _)| report.is_serving);
+            // Earlier releases report neither, so they are no measure for the others.
+            let is_measured = is_serving || self.consensus.last_heartbeat(peer.node).is_some();
             if membership.is_voter(peer.node)
+                && is_measured
                 && contact_age.is_some_and(|age| age <= LIVE_REPORT_AGE_MAX)
             {
-                let is_serving = report.is_some_and(|(report, _)| report.is_serving);
                 let needs_snapshot = peer.matched.is_some() && peer.matched < metrics.purged;
                 let late = self.lateness(peer, is_serving, limit, now);
                 observations.insert(
@@ -156,19 +164,13 @@ impl Watcher<'_> {
         }
 
         let known = context.verdicts.borrow().clone();
-        let judge = self.judge.take().filter(|judge| judge.term == term);
         let new_judge = || Judge::new(context.id(), term, &known, &membership, now);
         let judge = self.judge.insert(judge.unwrap_or_else(new_judge));
         let verdicts = judge.check(&observations, &membership, now);
         let has_majority = judge.has_prompt_majority(&observations, &membership);
 
-        // Only followers with clients send large messages. If those of one are late, the others
-        // must show whether its link or the leader's is the cause.
         self.data_plane
-            .request_padding(observations.iter().any(|(node, seen)| {
-                let is_forwarding = |late: Evidence| late.symptom == Symptom::Forwarding;
-                seen.late.is_some_and(is_forwarding) && !verdicts.slow.contains_key(node)
-            }));
+            .request_padding(nodes_to_test(&observations, &verdicts));
         if verdicts.resigning_term.is_some() && known.resigning_term != Some(term) {
             let late = observations.iter().filter_map(|(node, seen)| {
                 Some(format!("{}: {}", context.name_of(*node), seen.late?))
@@ -189,6 +191,19 @@ impl Watcher<'_> {
         commands
     }
 
+    /// Returns the follower's latest reply in this term. Until there is one, the follower is as late
+    /// as the term is old.
+    fn last_heartbeat(&self, node: NodeId) -> HeartbeatReply {
+        let reply = self.consensus.last_heartbeat(node);
+        let reply = reply.filter(|reply| reply.sent_at >= self.term_started_at);
+        reply.unwrap_or(HeartbeatReply {
+            sent_at: self.term_started_at,
+            round_trip: Duration::ZERO,
+            received: u64::MAX,
+            applied: u64::MAX,
+        })
+    }
+
     /// Returns the follower's longest delay if it exceeds `limit` and twice its distance.
     fn lateness(
         &mut self,
@@ -201,7 +216,7 @@ impl Watcher<'_> {
         if self.context.slow_node_delay.is_zero() || self.context.stalled.load(Ordering::Relaxed) {
             return None;
         }
-        let reply = self.consensus.last_heartbeat(peer.node)?;
+        let reply = self.last_heartbeat(peer.node);
         let round_trips = self.round_trips.entry(peer.node).or_default();
         round_trips.push_front(reply.round_trip);
         round_trips.truncate(DISTANCE_CHECKS);
@@ -258,16 +273,13 @@ impl Watcher<'_> {
         has_majority: bool,
     ) -> Vec<LeaderCommand> {
         let lag_of = |node| {
-            let delay = observations.get(&node).and_then(|seen| seen.late);
-            let delay = delay.map_or(Duration::ZERO, |late| late.delay);
-            let lag = || {
-                self.consensus
-                    .last_heartbeat(node)
-                    .map(|reply| self.history.lag(&reply).delay)
-            };
-            let is_lagging = has_majority && !delay.is_zero() && lag() >= Some(LAGGING_AFTER);
+            let lag = self.history.lag(&self.last_heartbeat(node)).delay;
+            let is_late = observations
+                .get(&node)
+                .is_some_and(|seen| seen.late.is_some());
+            let is_lagging = has_majority && is_late && lag >= LAGGING_AFTER;
             if is_lagging || verdicts.slow.contains_key(&node) {
-                time::millis(lag().unwrap_or_default()).max(1)
+                time::millis(lag).max(1)
             } else {
                 0
             }
@@ -296,4 +308,22 @@ impl Watcher<'_> {
         });
         commands.collect()
     }
+}
+
+/// Returns the followers that should send large messages, as otherwise only those with clients do.
+///
+/// If the commands of one are late, the others must show whether its link or the leader's is the
+/// cause. Once it is slow and its clients have left, it must show that its link has recovered.
+fn nodes_to_test(observations: &BTreeMap<NodeId, Observation>, verdicts: &Verdicts) -> Vec<NodeId> {
+    let is_forwarding = |late: &Evidence| late.symptom == Symptom::Forwarding;
+    let is_unexplained = observations.iter().any(|(node, seen)| {
+        seen.late.as_ref().is_some_and(is_forwarding) && !verdicts.slow.contains_key(node)
+    });
+    let needs_test = |node: &NodeId| {
+        verdicts
+            .slow
+            .get(node)
+            .map_or(is_unexplained, is_forwarding)
+    };
+    observations.keys().copied().filter(needs_test).collect()
 }

@@ -1,12 +1,11 @@
 //! The methods of [`Consensus`] that change the membership or the leader.
 //!
-//! Except for [`Consensus::initialize`] and the two that campaign, they must be called on the
+//! Except for [`Consensus::initialize`] and [`Consensus::campaign_now`], they must be called on the
 //! leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    sync::atomic::Ordering,
 };
 
 use openraft::{
@@ -162,15 +161,6 @@ impl Consensus {
             .transfer_leader(to)
             .await
             .map_err(|_| ChangeError::Stopped)
-    }
-
-    /// Campaigns if a majority would vote for this node, even if [`Self::allow_campaign`] has
-    /// stopped the election timeout. This cannot depose a leader that a majority follows.
-    pub async fn campaign(&self) {
-        if self.check_started().is_some() && !self.0.state_diverged.load(Ordering::Relaxed) {
-            // This fails only if Raft has stopped.
-            let _ = self.0.raft.trigger().elect(true).await;
-        }
     }
 
     /// Campaigns immediately, as if the leader had transferred leadership to this node. Voters then

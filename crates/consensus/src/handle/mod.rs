@@ -182,7 +182,7 @@ impl Consensus {
     /// Returns the latest heartbeat reply of `member`, which may be from an earlier term. Releases
     /// before 0.4.0 report no progress, so they have none.
     pub fn last_heartbeat(&self, member: NodeId) -> Option<HeartbeatReply> {
-        self.0.acks.heartbeats.lock().get(&member).copied()
+        *self.0.acks.heartbeats.lock().get(&member)?
     }
 
     /// Appends one entry if this node is the leader of `term` and a majority has acknowledged it

@@ -47,10 +47,10 @@ use super::{
     convert, log_id_to_pb, vote_to_pb,
 };
 use crate::{
-    ConsensusSettings, ELECTION_BACKOFF_MAX, HeartbeatReply, Member, Transport, TransportError,
-    TransportResult,
+    ConsensusSettings, HeartbeatReply, Member, Transport, TransportError, TransportResult,
     acks::AckTracker,
     clocks::ElectionClocks,
+    settings::ELECTION_TIME_MAX,
     snapshot::{handle::RaftSnapshot, send::read_parts},
 };
 
@@ -184,7 +184,7 @@ impl PeerConnection {
         is_pre_vote: bool,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         // A voter replies after a sync, and its vote counts for as long as the election lasts.
-        let limit = self.settings.election_max * ELECTION_BACKOFF_MAX;
+        let limit = ELECTION_TIME_MAX;
         let term = request.vote.leader_id.term;
         let request = pb::VoteRequest {
             vote: Some(vote_to_pb(request.vote)),
@@ -228,6 +228,15 @@ impl PeerConnection {
         let reply = self
             .with_timeout(RPCTypes::AppendEntries, limit, call)
             .await?;
+        if let Some(Reply::Accepted(accepted)) = &reply.reply {
+            let heartbeat = accepted.progress.map(|progress| HeartbeatReply {
+                sent_at: sent.sent_at.into_std(),
+                round_trip: sent.sent_at.elapsed(),
+                received: progress.received,
+                applied: progress.applied,
+            });
+            self.acks.heartbeats.lock().insert(self.target, heartbeat);
+        }
         self.append_result(reply, sent)
     }
 
@@ -246,15 +255,6 @@ impl PeerConnection {
                 // Record this before openraft counts the reply, so that `Consensus::read_index`
                 // finds it when openraft responds.
                 self.acks.record(self.target, sent.term, sent.sent_at);
-                if let Some(progress) = accepted.progress {
-                    let reply = HeartbeatReply {
-                        sent_at: sent.sent_at.into_std(),
-                        round_trip: sent.sent_at.elapsed(),
-                        received: progress.received,
-                        applied: progress.applied,
-                    };
-                    self.acks.heartbeats.lock().insert(self.target, reply);
-                }
                 Ok(Ok(convert::log_id_from_pb(accepted.matched)))
             }
             Reply::Conflict(conflict) => Ok(Err(AppendError::Conflict {

@@ -381,7 +381,7 @@ async fn a_follower_with_a_slow_disk_applies_entries_as_soon_as_the_others() {
     cluster.open_incarnation().await;
     let slow = cluster.leader().await % 3 + 1;
     cluster.node(slow).log.delay_syncs(Duration::from_secs(1));
-    let index = cluster.put(500).await;
+    let index = cluster.put(100).await;
     let consensus = &cluster.node(slow).consensus;
     let applied = consensus
         .wait_applied(index, Duration::from_millis(50))

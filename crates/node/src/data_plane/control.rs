@@ -31,9 +31,9 @@ impl DataPlaneControl for DataPlane {
         leader.state.delays.lock().get(&node).copied()
     }
 
-    fn request_padding(&self, wanted: bool) {
+    fn request_padding(&self, nodes: Vec<NodeId>) {
         if let Some(leader) = &*self.0.leader.lock() {
-            leader.state.wants_padding.store(wanted, Ordering::Relaxed);
+            *leader.state.padded_nodes.lock() = nodes;
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -41,8 +41,8 @@ pub(crate) struct LeaderState {
     pub(crate) live: Mutex<Vec<IncarnationId>>,
     /// How long each node's replies to pings took at the latest check.
     pub(crate) delays: Mutex<BTreeMap<NodeId, Duration>>,
-    /// Whether pings ask for a large reply (design 18.3).
-    pub(crate) wants_padding: AtomicBool,
+    /// The nodes whose pings ask for a large reply (design 18.3).
+    pub(crate) padded_nodes: Mutex<Vec<NodeId>>,
 }
 
 pub(crate) enum LeaderEvent {

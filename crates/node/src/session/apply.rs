@@ -202,8 +202,7 @@ impl SessionTable {
                 ) {
                     session.mark_worker(&mut self.counters);
                 }
-                session.complete(index, reply);
-                self.withhold_if_needed(id, index, command_reply, entry.machine);
+                self.complete(id, index, reply, command_reply, entry.machine);
                 return self.mark_dirty(id);
             }
             CommandStatus::Blocked => session.on_blocked(index),
@@ -236,8 +235,8 @@ impl SessionTable {
             {
                 session.on_job_after_hang_up(index, job);
             } else {
-                session.complete(index, to_session_reply(command_reply, entry));
-                self.withhold_if_needed(id, index, command_reply, entry.machine);
+                let reply = to_session_reply(command_reply, entry);
+                self.complete(id, index, reply, command_reply, entry.machine);
             }
             self.mark_dirty(id);
         } else {
@@ -251,33 +250,36 @@ impl SessionTable {
         self.delivery.behind_at = Some((now, cluster_time));
     }
 
-    /// Withholds the reply at `index` if it delivers jobs that the delivery lease does not cover.
+    /// Completes the request at `index`, and withholds a reply that delivers jobs if the delivery
+    /// lease does not cover it.
+    ///
     /// If their reservation has already ended on the nodes that are up to date, another worker may
-    /// be running them, so this closes the session instead (design 6.5).
-    fn withhold_if_needed(
+    /// be running them. The session is then closed, unless that would end other jobs (design 6.5).
+    fn complete(
         &mut self,
         id: ConnectionId,
         index: usize,
-        reply: &CommandReply,
+        reply: SessionReply,
+        command_reply: &CommandReply,
         machine: &Machine,
     ) {
-        let Some(job) = first_delivered_job(reply) else {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        let had_jobs = session.may_have_jobs();
+        session.complete(index, reply);
+        let job = first_delivered_job(command_reply);
+        let Some(job) = job.filter(|_| self.outbound.has(Feature::DeliveryLeases)) else {
             return;
         };
         let times = self.delivery.behind_at.zip(machine.deadline(job));
-        let is_overdue = times.is_some_and(|((_, now), deadline)| deadline < now);
-        let lease = is_overdue.then_some(DeliveryLease::NEVER);
-        if self.outbound.has(Feature::DeliveryLeases)
-            && let Some(lease) = lease.or_else(|| self.delivery.missing_lease())
-            && let Some(session) = self.sessions.get_mut(&id)
-        {
+        if !had_jobs && times.is_some_and(|((_, now), deadline)| deadline < now) {
+            session.withhold(index, DeliveryLease::NEVER);
+            session.collect_replies();
+            self.close(id, Some(CloseReason::Fenced));
+        } else if let Some(lease) = self.delivery.missing_lease() {
             session.withhold(index, lease);
-            if is_overdue {
-                session.collect_replies();
-                self.close(id, Some(CloseReason::Fenced));
-            } else {
-                self.delivery.withholding_sessions.push(id);
-            }
+            self.delivery.withholding_sessions.push(id);
         }
     }
 

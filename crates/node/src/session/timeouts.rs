@@ -6,8 +6,8 @@
 //!   The batch is still resent.
 //! - A read fails, and the session stays open.
 //! - A blocked reserve, or a reply that is waiting for the delivery lease, is not affected.
-//! - On a node that is behind but applies entries, a session that has a job keeps waiting. Its
-//!   commands take effect in time, and closing it would end its reservations (design 18.5).
+//! - On a node that is behind but applies entries, the writes of a session that has a job keep
+//!   waiting, because failing them would make that job run again (design 18.5).
 //!
 //! A resumable session is closed instead of getting an error, so that its proxy tries another node
 //! (ADR 0022).
@@ -77,7 +77,8 @@ impl SessionTable {
                     to_drive.push(id);
                 }
                 _ if session.is_resumable => self.close(id, Some(CloseReason::OutcomeUnknown)),
-                TimedOutRequest::Sent(_) if is_behind && session.may_have_jobs() => {}
+                TimedOutRequest::Sent(_) | TimedOutRequest::Unsent(_)
+                    if is_behind && session.may_have_jobs() => {}
                 TimedOutRequest::Sent(index) => {
                     // An API session gets only the close reason, because its frontend takes
                     // `InternalError` to mean that the command had no effect.

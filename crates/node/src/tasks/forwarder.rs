@@ -213,7 +213,7 @@ impl ForwardStream<'_> {
                     pending_lease = Some((ping.lease_min_applied_index, DeliveryLease { term, expiry }));
                     let applied = *applied.borrow();
                     let IncidentReport { total: incidents, queues: queue_incidents } = self.context.incidents();
-                    let padding = Bytes::from(vec![0; if ping.wants_padding { PADDING_BYTES } else { 0 }]);
+                    let padding = self.padding(&ping);
                     let pong = pb::Pong { number, applied, incidents, queue_incidents, padding };
                     if !upstream.send(ToLeader::Pong(pong)).await {
                         return true;
@@ -269,6 +269,16 @@ impl ForwardStream<'_> {
         } else {
             Err(Status::unavailable("the stream was closed"))
         }
+    }
+
+    /// A slow node sends no padding while it has clients, because that could block their commands.
+    fn padding(&self, ping: &pb::Ping) -> Bytes {
+        let is_slow = || self.context.slow_since.borrow().is_some();
+        let has_clients = || !self.context.sessions.lock().session_ids().is_empty();
+        if !ping.wants_padding || (is_slow() && has_clients()) {
+            return Bytes::new();
+        }
+        vec![0; PADDING_BYTES].into()
     }
 
     fn on_ping(&self, ping: &pb::Ping) {

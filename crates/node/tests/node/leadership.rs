@@ -132,6 +132,7 @@ fn slow_disks_elect_a_leader() {
     }
     cluster.kill(&leader);
     let next = cluster.wait_leader(&others);
+    cluster.wait_ready(&[&next]);
     cluster.put(&next, "letter");
 }
 
@@ -153,7 +154,8 @@ fn a_drained_node_with_the_longest_log_is_elected_and_then_transfers_leadership(
     cluster.wait("the transfer", |cluster| {
         cluster.status(behind).leads.then_some(())
     });
-    cluster.put(behind, "letter");
+    cluster.wait_ready(&[behind]);
+    assert_eq!(cluster.status(behind).jobs, 1);
 }
 
 #[test]

@@ -163,6 +163,17 @@ fn shared_slowness_makes_nobody_slow_and_resignations_ever_rarer() {
 }
 
 #[test]
+fn a_leader_that_is_elected_again_resigns_once_more_without_waiting() {
+    let mut fixture = Fixture::new(3);
+    let waits = [1, 1, 1].map(|next| {
+        let wait = fixture.until_change(&["L", "L"]);
+        fixture.elect(next);
+        wait
+    });
+    assert_eq!(waits, [Some(2_300), Some(1_000), Some(60_000)]);
+}
+
+#[test]
 fn five_nodes_replace_two_slow_leaders_in_a_row() {
     let mut fixture = Fixture::new(5);
     assert_eq!(fixture.until_change(&["L"; 4]), Some(2_300));

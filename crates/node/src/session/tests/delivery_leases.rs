@@ -92,7 +92,10 @@ fn a_revoked_reserve_is_resubmitted_with_its_remaining_timeout() {
 
 #[test]
 fn a_reservation_that_has_ended_on_the_way_is_not_reported() {
-    for (late_ms, replies, reserves) in [(59_000, vec!["reserved 1"], 1), (61_000, vec![], 0)] {
+    for (late_ms, replies, reserves) in [
+        (59_000, vec!["reserved 1"], 1),
+        (61_000, vec!["closed: Fenced"], 0),
+    ] {
         let mut fixture = SessionFixture::new();
         let (ann, bob) = (fixture.connect(), fixture.connect());
         fixture.send(&ann, [RESERVE]);
@@ -121,11 +124,12 @@ fn a_worker_with_a_job_waits_for_a_node_that_is_behind() {
         fixture.advance(1_000);
     }
     assert_eq!(worker.take_replies(), [""; 0]);
-    assert_eq!(producer.take_replies(), ["InternalError"]);
+    let timed_out = ["InternalError", "closed: OutcomeUnknown"];
+    assert_eq!(producer.take_replies(), timed_out);
     fixture.advance(1_000);
     assert_eq!(
         worker.take_replies(),
-        ["InternalError"],
+        timed_out,
         "the node has stopped applying entries"
     );
 }

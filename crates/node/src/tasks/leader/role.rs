@@ -95,7 +95,7 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
         quorum_lost: Mutex::new(false),
         live: Mutex::default(),
         delays: Mutex::default(),
-        wants_padding: false.into(),
+        padded_nodes: Mutex::default(),
     });
     *context.leader.lock() = Some(LeaderHandle {
         term,

@@ -1,6 +1,6 @@
 //! Handles the events of the forward streams, and sends pings on them.
 
-use std::{collections::VecDeque, sync::atomic::Ordering};
+use std::collections::VecDeque;
 
 use tokio::sync::mpsc;
 use tracing::debug;
@@ -127,8 +127,8 @@ impl LeaderTask {
             return;
         };
         // A stream that is already late needs no test, and must not be delayed further.
-        let wants_padding =
-            stream.unanswered.is_empty() && self.state.wants_padding.load(Ordering::Relaxed);
+        let wants_padding = stream.unanswered.is_empty()
+            && self.state.padded_nodes.lock().contains(&incarnation.node);
         stream.last_ping_number += 1;
         stream.unanswered.push_back(SentPing {
             number: stream.last_ping_number,
