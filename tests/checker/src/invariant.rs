@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A guarantee that a history can violate. The `I` invariants apply to every run, `G` to sharded
+/// A guarantee that a history can violate. The `I` invariants apply to any cluster, `G` to sharded
 /// clusters and `M` to managed queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs)] // described by `description`
@@ -25,6 +25,8 @@ pub enum Invariant {
     I19,
     I20,
     I21,
+    I22,
+    I23,
     G4,
     G5,
     G7,
@@ -58,6 +60,9 @@ impl Invariant {
 
     /// The invariants that are checked if the cluster has several groups.
     pub const SHARDED: [Self; 4] = [Self::G4, Self::G5, Self::G7, Self::G9];
+
+    /// The invariants that are checked if the run requires progress during faults.
+    pub const PROGRESS: [Self; 2] = [Self::I22, Self::I23];
 
     /// The invariants that are checked in every history.
     pub const CORE: [Self; 16] = [
@@ -100,6 +105,10 @@ impl Invariant {
             Self::I19 => "a node that cannot write to its disk stops acknowledging changes",
             Self::I20 => "a job body is delivered unaltered",
             Self::I21 => "a client of the proxy gets every reply while the cluster works",
+            Self::I22 => "a healthy majority serves its clients for as long as a fault lasts",
+            Self::I23 => {
+                "during a lasting fault, a slow node is unready and healthy ones are ready"
+            }
             Self::G4 => "no node acknowledges an operation for a group without a majority",
             Self::G5 => "a worker waiting in several groups gets ready jobs from any of them",
             Self::G7 => "a job ID identifies the group that owns its tube",

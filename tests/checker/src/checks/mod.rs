@@ -9,6 +9,7 @@ mod linearizability;
 mod managed;
 mod nodes;
 mod order;
+mod progress;
 mod proxy;
 mod quiescence;
 mod replies;
@@ -120,6 +121,7 @@ fn check_conditions(
     findings.extend(replies::check(run, partition, coverage));
     findings.extend(order::check(run, partition, failed_tubes, coverage));
     findings.extend(proxy::check(run, coverage));
+    findings.extend(progress::check(run, coverage));
     findings.extend(disk::check(run, coverage));
     findings.extend(nodes::check(run, coverage));
     findings.extend(clock::check(run, partition, coverage));

@@ -21,7 +21,7 @@ pub use call::Call;
 pub use reader::{ReadError, read, read_file};
 pub use record::{
     ClosedBy, FaultStage, FinalJob, FinalState, FinalTube, GroupLayout, Header, NodeEvent, PROXY,
-    ProbeTubes, Record, Requirements, TimeBounds, VERSION,
+    ProbeTubes, Progress, Record, Requirements, TimeBounds, VERSION,
 };
 pub use recorder::Recorder;
 pub use reply::{JobState, JobStats, Reply, TubeStats};

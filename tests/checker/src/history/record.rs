@@ -90,6 +90,9 @@ pub enum Record {
         digest: Option<String>,
         /// The applied index at which the digest was computed.
         digest_at: Option<u64>,
+        /// Whether the node passed its readiness probe.
+        #[serde(default)]
+        ready: Option<bool>,
     },
     /// The drain phase: after the faults have ended, the clients process all remaining jobs.
     Liveness {
@@ -143,6 +146,20 @@ pub struct Header {
     /// The parameters of the managed workload, if the run has one.
     #[serde(default)]
     pub managed: Option<ManagedLoad>,
+    /// Set if the run requires progress during faults. Each fault must then name all nodes that it
+    /// affects, and samples must include readiness.
+    #[serde(default)]
+    pub progress: Option<Progress>,
+}
+
+/// The parameters of I22 and I23.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The initial voters of all groups.
+    pub members: Vec<String>,
+    /// How long a write may take on a healthy cluster. It must be well below the delay that a
+    /// lasting fault causes.
+    pub latency_ms: u64,
 }
 
 /// The tubes of the probe clients, each of which repeats one simple pattern to test a guarantee of
@@ -300,6 +317,7 @@ impl Header {
             groups: Vec::new(),
             probe_tubes: None,
             managed: None,
+            progress: None,
         }
     }
 }

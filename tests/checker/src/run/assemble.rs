@@ -155,6 +155,7 @@ impl Run {
                     now,
                     digest,
                     digest_at,
+                    ready,
                 } => run.samples.push(Sample {
                     time: t,
                     node,
@@ -162,6 +163,7 @@ impl Run {
                     cluster_time: now.map(|now| now.0),
                     digest,
                     digest_index: digest_at,
+                    ready,
                 }),
                 Record::Liveness {
                     t,
@@ -207,6 +209,7 @@ impl Run {
             number,
             from,
             to,
+            nodes: nodes.to_vec(),
             groups,
         });
     }

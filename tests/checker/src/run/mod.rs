@@ -1,6 +1,7 @@
 //! A [`Run`] is an assembled history. It answers the checks' questions about faults and sessions.
 
 mod assemble;
+mod periods;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,6 +13,7 @@ use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
 
 pub use assemble::HistoryError;
+pub(crate) use periods::Period;
 
 /// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart.
 /// The simulation also records a leadership transfer as number 8.
@@ -53,6 +55,7 @@ pub struct Sample {
     pub cluster_time: Option<u64>,
     pub digest: Option<String>,
     pub digest_index: Option<u64>,
+    pub ready: Option<bool>,
 }
 
 /// The last phase of a run, in which the faults are over and all remaining jobs must be processed.
@@ -72,6 +75,8 @@ struct Fault {
     number: u32,
     from: Nanos,
     to: Nanos,
+    /// The names of the affected nodes.
+    nodes: Vec<String>,
     /// The groups of the affected nodes.
     groups: Vec<GroupId>,
 }

@@ -41,7 +41,7 @@ pub struct UnknownProfileError {
 
 impl Profile {
     /// The names that [`Profile::named`] accepts.
-    pub const NAMES: [&'static str; 5] = ["mixed", "busy", "crowded", "timers", "bodies"];
+    pub const NAMES: [&'static str; 6] = ["mixed", "busy", "crowded", "timers", "bodies", "idle"];
 
     /// Returns the profile with this name:
     ///
@@ -50,6 +50,7 @@ impl Profile {
     /// - `crowded` is `busy` with still more clients and tubes.
     /// - `timers` stresses delays, TTRs and tube pauses.
     /// - `bodies` uses large bodies.
+    /// - `idle` has no clients, so that paced writers can be measured alone.
     pub fn named(name: &str) -> Result<Self, UnknownProfileError> {
         let mixed = Self {
             name: name.to_owned(),
@@ -93,6 +94,10 @@ impl Profile {
                 tubes: 6,
                 ..mixed
             }),
+            "idle" => Ok(Self {
+                clients: 0,
+                ..mixed
+            }),
             _ => Err(UnknownProfileError {
                 found: name.to_owned(),
                 allowed: Self::NAMES.join(", "),
@@ -106,10 +111,16 @@ impl Profile {
         TubeName::parse(name.as_bytes()).unwrap_or_else(|_| TubeName::default_tube())
     }
 
-    /// Returns the shared tubes and the probe tubes.
+    /// Returns the tube of the paced writers. Only the drain phase consumes its jobs.
+    pub fn paced_tube() -> TubeName {
+        TubeName::parse(b"paced").unwrap_or_else(|_| TubeName::default_tube())
+    }
+
+    /// Returns the shared tubes, the probe tubes and the tube of the paced writers.
     pub fn all_tubes(&self) -> Vec<TubeName> {
         let numbered = (0..self.tubes.max(1)).map(|n| self.tube(n));
         let probe_tubes = self.probe_tubes.iter().flat_map(ProbeTubes::tubes);
-        numbered.chain(probe_tubes.cloned()).collect()
+        let others = probe_tubes.cloned().chain([Self::paced_tube()]);
+        numbered.chain(others).collect()
     }
 }

@@ -151,6 +151,7 @@ impl Fixture {
             groups: Vec::new(),
             probe_tubes: None,
             managed: None,
+            progress: None,
         };
         let mut fixture = Self {
             records: vec![Record::Header(header)],
@@ -272,12 +273,17 @@ impl Fixture {
 
     /// Records a fault of node n1 between `from` and `to`.
     pub(crate) fn fault(&mut self, from: u64, to: u64) -> &mut Self {
+        self.fault_of(6, &["n1"], from, to)
+    }
+
+    /// Records the fault with this number between `from` and `to`.
+    pub(crate) fn fault_of(&mut self, fault: u32, nodes: &[&str], from: u64, to: u64) -> &mut Self {
         for (t, stage) in [(from, FaultStage::Begin), (to, FaultStage::End)] {
             self.records.push(Record::Nemesis {
                 t: t * MILLI,
-                fault: 6,
-                what: "a pause".to_owned(),
-                nodes: vec!["n1".to_owned()],
+                fault,
+                what: "a fault".to_owned(),
+                nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
                 stage,
                 effect: true,
             });
@@ -309,6 +315,20 @@ impl Fixture {
             now: Some(Timestamp(now)),
             digest: Some(digest.to_owned()),
             digest_at: Some(applied),
+            ready: None,
+        });
+        self
+    }
+
+    pub(crate) fn readiness(&mut self, node: &str, at: u64, is_ready: bool) -> &mut Self {
+        self.records.push(Record::Sample {
+            t: at * MILLI,
+            node: node.to_owned(),
+            applied: 0,
+            now: None,
+            digest: None,
+            digest_at: None,
+            ready: Some(is_ready),
         });
         self
     }

@@ -6,5 +6,6 @@ mod fixture;
 mod groups;
 mod jobs;
 mod managed;
+mod progress;
 mod stalls;
 mod tubes;

@@ -1,0 +1,172 @@
+//! Checks I22 and I23: while faults leave a healthy majority, it serves its clients, and readiness
+//! tells its nodes from a slow one.
+//!
+//! Only the writes of a healthy node's own clients count. A client of a proxy or load balancer may
+//! be on any node.
+
+use crate::{
+    Coverage, Finding, Invariant, Operation, Run, display,
+    history::{Call, MILLI, Nanos, Reply, SECOND},
+    run::Period,
+};
+
+/// The longest time for which clients may wait without any write being acknowledged.
+const PAUSE_MAX: Nanos = 5 * SECOND;
+
+/// Replaces [`PAUSE_MAX`] while all nodes are slow, because an election takes several syncs.
+const SHARED_PAUSE_MAX: Nanos = 10 * SECOND;
+
+/// The time in which the cluster must have recognized a slow node, and replaced it as the leader.
+const SETTLE_TIME: Nanos = 12 * SECOND;
+
+/// The share of writes that must be fast after [`SETTLE_TIME`].
+const FAST_PERCENT_MIN: usize = 95;
+
+/// With fewer writes, a single slow one would exceed the share.
+const WRITES_MIN: usize = 20;
+
+/// A sample from the last moments of a period may already show the repair that ends it.
+const REPAIR_TIME: Nanos = SECOND;
+
+pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
+    let Some(progress) = &run.header.progress else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for group in run.groups.all() {
+        for period in run.periods(*group, &progress.members) {
+            let writes = healthy_writes(run, &period);
+            let latency_max = progress.latency_ms.saturating_mul(MILLI);
+            for (label, judgment) in [
+                ("pauses", check_pauses(run, &period, &writes)),
+                ("latency", check_latency(run, &period, &writes, latency_max)),
+                ("readiness", check_readiness(run, &period)),
+            ] {
+                let label = format!("fault periods judged for {label}");
+                *coverage.conditions.entry(label).or_default() += u64::from(judgment.is_some());
+                findings.extend(judgment.and_then(Result::err));
+            }
+        }
+    }
+    findings
+}
+
+/// `None` if the period is too short, or has too few observations.
+type Judgment = Option<Result<(), Finding>>;
+
+/// A write, with its index in [`Run::ops`].
+type Write<'a> = (usize, &'a Operation);
+
+/// Returns the writes that were pending at a healthy node during the period, in order of invocation.
+fn healthy_writes<'a>(run: &'a Run, period: &Period<'_>) -> Vec<Write<'a>> {
+    let is_included = |(_, op): &Write<'_>| {
+        op.completed_at > period.from
+            && op.invoked_at < period.to
+            && !op.call.may_bypass_log()
+            && period.healthy.contains(&run.client_and_node(op).1)
+            && run.is_group_local(op)
+    };
+    run.ops.iter().enumerate().filter(is_included).collect()
+}
+
+/// A reserve may be waiting for a job, so its duration shows nothing.
+fn expects_prompt_reply((_, op): &&Write<'_>) -> bool {
+    !matches!(op.call, Call::Reserve { .. })
+}
+
+/// Checks that each write is soon followed by an acknowledgement, of itself or of another write.
+fn check_pauses(run: &Run, period: &Period<'_>, writes: &[Write<'_>]) -> Judgment {
+    let pause_max = if period.has_shared_slowness {
+        SHARED_PAUSE_MAX
+    } else {
+        PAUSE_MAX
+    };
+    let acknowledged = writes.iter().filter(|(_, op)| op.is_acknowledged());
+    let mut acks: Vec<Nanos> = acknowledged.map(|(_, op)| op.completed_at).collect();
+    acks.sort_unstable();
+    let mut judgment = None;
+    for (index, op) in writes.iter().filter(expects_prompt_reply) {
+        let since = op.invoked_at.max(period.from);
+        let deadline = since + pause_max;
+        // A write that an earlier fault made fail, or that met a limit, does not show that a client
+        // is waiting.
+        let is_waiting = (op.invoked_at >= period.from || op.completed_at > deadline)
+            && op.reply() != Some(&Reply::OutOfMemory);
+        if !is_waiting || deadline > period.to {
+            continue;
+        }
+        let next_ack = acks.get(acks.partition_point(|time| *time < since));
+        let until = next_ack.map_or(period.to, |time| period.to.min(*time));
+        if until > deadline {
+            let description = format!(
+                "the healthy nodes {} acknowledged no write from {} to {}",
+                period.healthy.join(", "),
+                display::format_time(run, since),
+                display::format_time(run, until)
+            );
+            let excerpt = display::format_ops(run, [*index]);
+            let finding = Finding::new(run, Invariant::I22, deadline, description, excerpt);
+            return Some(Err(finding));
+        }
+        judgment = Some(Ok(()));
+    }
+    judgment
+}
+
+/// Checks that nearly all writes after [`SETTLE_TIME`] are acknowledged within `latency_max`.
+fn check_latency(
+    run: &Run,
+    period: &Period<'_>,
+    writes: &[Write<'_>],
+    latency_max: Nanos,
+) -> Judgment {
+    let window = period.from.saturating_add(SETTLE_TIME)..period.to.saturating_sub(latency_max);
+    let settled = writes.iter().filter(expects_prompt_reply);
+    let (fast, slow): (Vec<&Write<'_>>, Vec<_>) = settled
+        .filter(|(_, op)| window.contains(&op.invoked_at))
+        .partition(|(_, op)| {
+            op.is_acknowledged() && op.completed_at - op.invoked_at <= latency_max
+        });
+    let count = fast.len() + slow.len();
+    if period.has_shared_slowness || count < WRITES_MIN {
+        return None;
+    }
+    if fast.len() * 100 >= count * FAST_PERCENT_MIN {
+        return Some(Ok(()));
+    }
+    let description = format!(
+        "until {}, the healthy nodes {} acknowledged only {} of {count} writes within {} ms",
+        display::format_time(run, window.end),
+        period.healthy.join(", "),
+        fast.len(),
+        latency_max / MILLI
+    );
+    let excerpt = display::format_ops(run, slow.iter().take(3).map(|(index, _)| *index));
+    let finding = Finding::new(run, Invariant::I22, window.start, description, excerpt);
+    Some(Err(finding))
+}
+
+/// Checks that after [`SETTLE_TIME`], each healthy node is always ready, and a slow one never.
+fn check_readiness(run: &Run, period: &Period<'_>) -> Judgment {
+    let window = period.from.saturating_add(SETTLE_TIME)..period.to.saturating_sub(REPAIR_TIME);
+    let mut judgment = None;
+    for sample in &run.samples {
+        let Some(is_ready) = sample.ready.filter(|_| window.contains(&sample.time)) else {
+            continue;
+        };
+        let node = sample.node.as_str();
+        let problem = if is_ready && period.slow.contains(&node) {
+            "is slow, but ready"
+        } else if !is_ready && period.healthy.contains(&node) {
+            "is healthy, but not ready"
+        } else {
+            judgment = Some(Ok(()));
+            continue;
+        };
+        let since = display::format_time(run, period.from);
+        let description = format!("{node} {problem}; the faults have not changed since {since}");
+        let finding = Finding::new(run, Invariant::I23, sample.time, description, Vec::new());
+        return Some(Err(finding));
+    }
+    judgment
+}
