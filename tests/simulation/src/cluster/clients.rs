@@ -44,6 +44,11 @@ impl ClientHost {
     }
 }
 
+/// Returns the names of the initial members.
+pub(super) fn node_names(count: usize) -> Vec<String> {
+    (0..count).map(|n| format!("trellis-{n}")).collect()
+}
+
 /// Creates the context for the clients of `node_count` nodes. Their history is written to `out`.
 pub(super) fn client_context(
     node_count: usize,
@@ -53,7 +58,7 @@ pub(super) fn client_context(
     out: Box<dyn io::Write + Send>,
     header: Header,
 ) -> Arc<ClientContext> {
-    let nodes: Vec<_> = (0..node_count).map(|n| format!("trellis-{n}")).collect();
+    let nodes = node_names(node_count);
     let client_host = ClientHost {
         net: net.clone(),
         nodes: nodes.clone(),

@@ -33,6 +33,7 @@ mod disk;
 mod duplication;
 mod fault;
 mod host;
+mod lasting;
 mod nemesis;
 mod net;
 mod peer_network;

@@ -4,6 +4,7 @@
 //! The bytes of a connection arrive in order, and packet loss appears only as delay. A cut link
 //! holds data until it is healed, and drops handshakes and resets. The kernel of a powered host
 //! resets the connections of a killed process, while a host without power does not respond at all.
+//! Bandwidth is unlimited, except at a [`Bottleneck`].
 //!
 //! One mutex protects all state. Wakers and new sockets are handed out only after it is released,
 //! because dropping a socket locks it again.
@@ -20,12 +21,19 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::sync::{mpsc, oneshot};
 
 use self::{
+    bottleneck::Bottleneck,
     link::Link,
     packet::{Packet, PacketKind, TcpConnectionId},
     socket_state::{BROKEN, HUNG_UP, READ, SocketState, WRITE},
 };
-pub(super) use self::{link::LinkQuality, packet::HostId, socket::frontend_stream};
+pub(super) use self::{
+    bottleneck::{Capacity, Direction},
+    link::LinkQuality,
+    packet::HostId,
+    socket::frontend_stream,
+};
 
+mod bottleneck;
 mod link;
 mod packet;
 mod socket;
@@ -84,10 +92,11 @@ struct NetState {
     hosts: BTreeMap<HostId, HostState>,
     names: BTreeMap<String, HostId>,
     links: BTreeMap<(HostId, HostId), Link>,
+    bottlenecks: BTreeMap<(HostId, Direction), Bottleneck>,
     connections: BTreeMap<TcpConnectionId, TcpConnection>,
     next_connection_id: TcpConnectionId,
-    /// The number of packets that have reached a cut link. The nemesis uses it to verify that a cut
-    /// took effect.
+    /// The number of packets that have reached a cut link or a congested bottleneck. It shows that
+    /// such a fault took effect.
     blocked_packets: u64,
 }
 
@@ -198,6 +207,38 @@ impl NetState {
         self.in_flight.insert((arrival_ms, self.seq), packet);
     }
 
+    /// Queues a packet between peers at the bottleneck on its path. Returns it if there is none.
+    fn enqueue(&mut self, packet: Packet) -> Option<Packet> {
+        let connection = self.connections.get(&packet.connection);
+        let is_peer_data = matches!(packet.kind, PacketKind::Data(..) | PacketKind::Fin(_))
+            && connection.is_some_and(|connection| connection.port == Port::Peers);
+        let path = [(packet.from, Direction::Out), (packet.to, Direction::In)];
+        let mut bottlenecks = self.bottlenecks.iter_mut();
+        match bottlenecks.find(|(place, _)| is_peer_data && path.contains(place)) {
+            Some((_, bottleneck)) => {
+                self.blocked_packets += u64::from(bottleneck.is_congested(self.now));
+                bottleneck.push(self.now, packet);
+                None
+            }
+            None => Some(packet),
+        }
+    }
+
+    /// Returns the packets that leave the bottlenecks in this millisecond.
+    fn dequeue(&mut self) -> Vec<Packet> {
+        let connections = &self.connections;
+        // The kernel discards what it has queued for a connection that was reset.
+        let is_reset = |id| {
+            let connection = connections.get(&id);
+            connection
+                .is_none_or(|connection| connection.sides.iter().any(|side| side.reset_received))
+        };
+        let bottlenecks = self.bottlenecks.values_mut();
+        bottlenecks
+            .flat_map(|bottleneck| bottleneck.transmit(is_reset))
+            .collect()
+    }
+
     fn arrive(&mut self, packet: Packet, notifications: &mut Notifications) {
         let Packet {
             from,
@@ -300,6 +341,7 @@ impl Net {
             hosts: BTreeMap::new(),
             names: BTreeMap::new(),
             links: BTreeMap::new(),
+            bottlenecks: BTreeMap::new(),
             connections: BTreeMap::new(),
             next_connection_id: 1,
             blocked_packets: 0,
@@ -310,7 +352,7 @@ impl Net {
         self.0.lock().now
     }
 
-    /// Returns the number of packets that have reached a cut link so far.
+    /// Returns the number of packets that have reached a cut link or a congested bottleneck so far.
     pub(super) fn blocked_packets(&self) -> u64 {
         self.0.lock().blocked_packets
     }
@@ -326,6 +368,11 @@ impl Net {
                     break;
                 }
                 let packet = first.remove();
+                if let Some(packet) = state.enqueue(packet) {
+                    state.arrive(packet, &mut notifications);
+                }
+            }
+            for packet in state.dequeue() {
                 state.arrive(packet, &mut notifications);
             }
             if now.is_multiple_of(1_000) {
@@ -419,6 +466,28 @@ impl Net {
     /// Sets the latency and loss rate of the link in one direction.
     pub(super) fn set_quality(&self, from: HostId, to: HostId, quality: LinkQuality) {
         self.0.lock().link(from, to).quality = quality;
+    }
+
+    /// Limits all of the host's peer connections together, in one direction.
+    pub(super) fn add_bottleneck(&self, host: HostId, direction: Direction, capacity: Capacity) {
+        let bottleneck = Bottleneck::new(capacity);
+        self.0
+            .lock()
+            .bottlenecks
+            .insert((host, direction), bottleneck);
+    }
+
+    /// Removes all bottlenecks. The packets that they held arrive at once.
+    pub(super) fn remove_bottlenecks(&self) {
+        let mut notifications = Notifications::default();
+        {
+            let mut state = self.0.lock();
+            let bottlenecks = std::mem::take(&mut state.bottlenecks).into_values();
+            for packet in bottlenecks.flat_map(Bottleneck::into_packets) {
+                state.arrive(packet, &mut notifications);
+            }
+        }
+        notifications.deliver(self);
     }
 
     /// Cuts the link in one direction.

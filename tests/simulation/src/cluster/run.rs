@@ -20,7 +20,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use trellis_checker::{
     Verdict, check,
-    history::{self, Header, Record, Requirements, TimeBounds, VERSION, managed::ManagedLoad},
+    history::{
+        self, Header, Progress, Record, Requirements, TimeBounds, VERSION, managed::ManagedLoad,
+    },
     workload::Profile,
 };
 use trellis_queue::{FEATURE_LEVEL, Feature};
@@ -30,7 +32,13 @@ use trellis_testkit::recording::{
 };
 
 use super::{
-    clients::client_context, duplication, nemesis::Nemesis, net::Net, proxy, world::World,
+    clients::{client_context, node_names},
+    duplication,
+    lasting::LastingFault,
+    nemesis::Nemesis,
+    net::Net,
+    proxy,
+    world::World,
 };
 
 /// How long the initial members may take to become ready.
@@ -63,7 +71,7 @@ const HEALTHY_PHASE_MS: u64 = 20_000;
 pub struct RunConfig {
     /// Determines the cluster size, the workload and the faults.
     pub seed: u64,
-    /// How long faults are injected, in simulated seconds.
+    /// How long random faults are injected, in simulated seconds.
     pub seconds: u64,
     /// The commit under test, which is recorded in the history.
     pub commit: String,
@@ -159,6 +167,10 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             concurrency: 6,
             all_faults_known: true,
         }),
+        progress: Some(Progress {
+            members: node_names(node_count),
+            latency_ms: 100,
+        }),
     };
     // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed
     // queues.
@@ -182,7 +194,11 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     clients.recorder.finish().map_err(describe_error)?;
     let verdict = if complete {
         let records = history::read_file(history_path).map_err(describe_error)?;
-        Some(check(records).map_err(|error| error.to_string())?)
+        let mut verdict = check(records).map_err(|error| error.to_string())?;
+        let lasting = LastingFault::for_seed(seed);
+        let unjudged = lasting.and_then(|fault| fault.missing_judgment(&verdict.coverage));
+        verdict.unmet_requirements.extend(unjudged);
+        Some(verdict)
     } else {
         None
     };
@@ -221,8 +237,8 @@ fn workload_profile(seed: u64) -> Result<Profile, String> {
     })
 }
 
-/// Runs the phases in order: bootstrap, faults under load, recovery, draining, and reading the
-/// final states. Returns false if the run was aborted.
+/// Runs the phases in order: bootstrap, a lasting fault and random faults under load, recovery,
+/// draining, and reading the final states. Returns false if the run was aborted.
 fn run_phases(
     config: &RunConfig,
     world: &mut World,
@@ -256,7 +272,11 @@ fn run_phases(
         config.seed,
         if config.seed.is_multiple_of(2) { 10 } else { 0 },
     );
+    let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
     let injector = nemesis.insert(Nemesis::new(config.seed, world.now));
+    injector
+        .fault_counts
+        .extend(lasting.map(|number| (number, 1)));
     let start = world.now;
     let end = start + config.seconds * 1_000;
     // A run that had no majority for most of the time would be inconclusive, so the fault phase is

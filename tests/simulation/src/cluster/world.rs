@@ -280,9 +280,9 @@ impl World {
         }
     }
 
-    /// Records the applied index and digest of the running nodes, except duplicates, in the
-    /// history. Also checks their status for violations, and kills processes that have stopped or
-    /// failed to boot.
+    /// Records the applied index, digest and readiness of the running nodes, except duplicates, in
+    /// the history. Also checks their status for violations, and kills processes that have stopped
+    /// or failed to boot.
     fn sample_nodes(&mut self) {
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
@@ -292,7 +292,10 @@ impl World {
                 self.kill(index, true, 0);
                 continue;
             }
-            let Some(status) = host.status().filter(|_| !host.frozen) else {
+            let status = host.status().filter(|_| !host.frozen);
+            let is_ready = status.as_ref().is_some_and(|status| status.ready);
+            self.clients.set_ready(index, is_ready);
+            let Some(status) = status else {
                 continue;
             };
             if status.doors_open && host.copy_of.is_some() {
@@ -323,6 +326,7 @@ impl World {
                 now: is_caught_up.then_some(Timestamp(status.time_ms)),
                 digest: digest.as_ref().map(|digest| digest.value.clone()),
                 digest_at: digest.map(|digest| digest.index),
+                ready: Some(is_ready),
             });
             if status.digest_mismatches > 0 {
                 let message = format!(

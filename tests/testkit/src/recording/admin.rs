@@ -1,4 +1,4 @@
-//! Samples the applied index, cluster time and digest of each node through its admin port.
+//! Samples the applied index, cluster time, digest and readiness of each node through its admin port.
 
 use std::{io, net::SocketAddr, thread, time::Duration};
 
@@ -22,6 +22,7 @@ pub(super) struct NodeStatus {
     pub(super) digest: Option<String>,
     /// The log index at which `digest` was computed.
     pub(super) digest_at: Option<u64>,
+    pub(super) ready: Option<bool>,
 }
 
 /// Requests `/v1/status` once.
@@ -33,6 +34,7 @@ pub(super) fn read_status(address: SocketAddr) -> io::Result<NodeStatus> {
         time_ms: status["time_ms"].as_u64(),
         digest: status["digest"]["value"].as_str().map(str::to_owned),
         digest_at: status["digest"]["index"].as_u64(),
+        ready: status["ready"].as_bool(),
     })
 }
 
@@ -52,7 +54,12 @@ pub(super) fn sample_status(shared: &RunContext<RealEnvironment>, node: usize) {
         return;
     };
     while !shared.is_stopped() {
-        if let Ok(status) = read_status(admin) {
+        let status = read_status(admin);
+        let is_ready = status
+            .as_ref()
+            .is_ok_and(|status| status.ready == Some(true));
+        shared.set_ready(node, is_ready);
+        if let Ok(status) = status {
             shared.recorder.write(&Record::Sample {
                 t: shared.now(),
                 node: shared.nodes[node].clone(),
@@ -60,6 +67,7 @@ pub(super) fn sample_status(shared: &RunContext<RealEnvironment>, node: usize) {
                 now: status.time_ms.map(Timestamp),
                 digest: status.digest,
                 digest_at: status.digest_at,
+                ready: status.ready,
             });
         }
         thread::sleep(POLL_INTERVAL);

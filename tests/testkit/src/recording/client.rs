@@ -42,8 +42,17 @@ impl<P: Environment> RecordingClient<P> {
         }
     }
 
-    fn next_node(&mut self) {
+    pub(super) fn next_node(&mut self) {
         self.node = (self.node + 1) % self.shared.nodes.len().max(1);
+    }
+
+    /// Selects the first ready node, beginning with the current one, as a load balancer would. If
+    /// none is ready, it keeps the current one.
+    pub(super) fn skip_unready_nodes(&mut self) {
+        let count = self.shared.nodes.len();
+        let mut nodes = (0..count).map(|step| (self.node + step) % count);
+        let ready = nodes.find(|node| self.shared.is_ready(*node));
+        self.node = ready.unwrap_or(self.node);
     }
 
     /// Connects unless it is connected already. If the attempt fails, it selects the next node for
@@ -71,6 +80,10 @@ impl<P: Environment> RecordingClient<P> {
                 false
             }
         }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.connection.is_some()
     }
 
     pub(super) fn close(&mut self, by: ClosedBy) {

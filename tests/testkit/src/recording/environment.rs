@@ -76,6 +76,8 @@ pub struct RunContext<P> {
     pub stopped: AtomicBool,
     /// The number of replies that the clients of plain tubes have recorded.
     pub reply_count: AtomicU64,
+    /// Whether each node passed its latest readiness probe, by node index.
+    ready: Vec<AtomicBool>,
     /// The highest job ID of each group that those clients have put or reserved.
     highest_ids: Mutex<BTreeMap<GroupId, JobId>>,
     /// Ranges of IDs that a restore or recovery has skipped.
@@ -99,6 +101,7 @@ impl<P: Environment> RunContext<P> {
             plain_ids: header.managed.map(|_| Mutex::default()),
             recorder: Recorder::new(out, header),
             workload,
+            ready: nodes.iter().map(|_| AtomicBool::new(false)).collect(),
             nodes,
             stopped: AtomicBool::new(false),
             reply_count: AtomicU64::new(0),
@@ -110,6 +113,17 @@ impl<P: Environment> RunContext<P> {
     /// Returns the time on the history's clock.
     pub fn now(&self) -> Nanos {
         self.environment.now()
+    }
+
+    /// Notes the result of a readiness probe. An index beyond [`Self::nodes`] is ignored.
+    pub fn set_ready(&self, node: usize, is_ready: bool) {
+        if let Some(ready) = self.ready.get(node) {
+            ready.store(is_ready, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn is_ready(&self, node: usize) -> bool {
+        self.ready[node].load(Ordering::Relaxed)
     }
 
     /// Notes a job ID that a client of plain tubes got in an `INSERTED` or `RESERVED` reply.

@@ -20,6 +20,7 @@ mod environment;
 mod final_state;
 pub mod managed;
 mod no_reply;
+mod paced;
 mod real_environment;
 mod tubes;
 mod webhook;
@@ -28,6 +29,7 @@ pub use client::{keep_tubes_alive, run_client};
 pub use drain::drain;
 pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;
+pub use paced::{PACED_BODY_BYTES, PACED_PUTS_PER_SECOND, run_paced_writers};
 pub use real_environment::{ApiConfig, NodeAddress};
 
 use no_reply::NoReplyError;
@@ -116,6 +118,12 @@ impl Recording {
             clients,
             samplers,
         })
+    }
+
+    /// Adds `count` paced writers for `duration`. See [`run_paced_writers`].
+    pub fn start_paced_writers(&mut self, count: u32, duration: Duration) {
+        let writers = run_paced_writers(self.shared.clone(), count, duration);
+        self.clients.spawn_on(writers, self.runtime.handle());
     }
 
     /// Returns the managed load.

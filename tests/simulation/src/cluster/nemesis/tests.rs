@@ -36,6 +36,7 @@ fn three_node_world(seed: u64) -> World {
         groups: Vec::new(),
         probe_tubes: None,
         managed: None,
+        progress: None,
     };
     let profile = Profile::named("mixed").expect("a profile");
     let clients = client_context(3, false, &net, profile, Box::new(std::io::sink()), header);

@@ -40,6 +40,26 @@ fn read_text(net: &Net, side: usize) -> Result<String, io::ErrorKind> {
 }
 
 #[test]
+fn a_bottleneck_limits_the_rate_and_a_large_packet_blocks_its_connection() {
+    let (net, _client, _server) = connected();
+    let capacity = Capacity {
+        bytes_per_ms: 1,
+        packet_bytes_max: 20,
+    };
+    net.add_bottleneck(B, Direction::In, capacity);
+    let (small, large) = ("s".repeat(20), "l".repeat(21));
+    for text in [&small, &large, &small] {
+        assert!(net.write(1, 0, text.as_bytes()).is_ok());
+    }
+    advance(&net, 19);
+    assert_eq!(read_text(&net, 1), Err(io::ErrorKind::WouldBlock));
+    advance(&net, 1_000);
+    assert_eq!(read_text(&net, 1), Ok(small.clone()));
+    net.remove_bottlenecks();
+    assert_eq!(read_text(&net, 1), Ok(large + &small));
+}
+
+#[test]
 fn bytes_arrive_delayed_and_in_order() {
     let (net, _client, _server) = connected();
     net.set_quality(
