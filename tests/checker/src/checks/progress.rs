@@ -19,10 +19,11 @@ const SHARED_PAUSE_MAX: Nanos = 10 * SECOND;
 /// The time in which the cluster must have recognized a slow node, and replaced it as the leader.
 const SETTLE_TIME: Nanos = 12 * SECOND;
 
-/// The share of writes that must be fast after [`SETTLE_TIME`].
-const FAST_PERCENT_MIN: usize = 95;
+/// The share of writes that may be slow after [`SETTLE_TIME`].
+const SLOW_PERCENT_MAX: usize = 5;
 
-/// With fewer writes, a single slow one would exceed the share.
+/// Fewer writes cannot show that the share holds. They can still violate it, because slow writes
+/// are also few.
 const WRITES_MIN: usize = 20;
 
 /// A sample from the last moments of a period may already show the repair that ends it.
@@ -128,11 +129,11 @@ fn check_latency(
             op.is_acknowledged() && op.completed_at - op.invoked_at <= latency_max
         });
     let count = fast.len() + slow.len();
-    if period.has_shared_slowness || count < WRITES_MIN {
+    if period.has_shared_slowness {
         return None;
     }
-    if fast.len() * 100 >= count * FAST_PERCENT_MIN {
-        return Some(Ok(()));
+    if slow.len() * 100 <= count.max(WRITES_MIN) * SLOW_PERCENT_MAX {
+        return (count >= WRITES_MIN).then_some(Ok(()));
     }
     let description = format!(
         "until {}, the healthy nodes {} acknowledged only {} of {count} writes within {} ms",

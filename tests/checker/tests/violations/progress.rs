@@ -137,6 +137,9 @@ fn writes_are_fast_again_after_twelve_seconds() {
     // Two of the 40 writes after 13 s may be slow.
     slow_until(13_400).assert_passes();
     slow_until(13_600).assert_violates(I22);
+    let mut few = during(3, NARROW_LINK, &["n1"]);
+    few.write(14_000, 17_000).assert_passes();
+    few.write(17_000, 20_000).assert_violates(I22);
     let conditions = slow_until(13_400).verdict().coverage.conditions;
     assert_eq!(conditions["fault periods judged for pauses"], 1);
     assert_eq!(conditions["fault periods judged for latency"], 1);

@@ -95,7 +95,7 @@ impl LastingFault {
     /// `None` after recording as a violation that it had no effect.
     pub(super) fn run(&self, world: &mut World) -> Option<u32> {
         let count = world.hosts.len();
-        let duration_ms = world.random.random_range(17_000..25_000);
+        let duration_ms = world.random.random_range(17_000..21_000);
         let writers = WRITERS_PER_NODE * count as u32;
         let load_time = Duration::from_millis(LEAD_TIME_MS + duration_ms);
         world.spawn_client(run_paced_writers(world.clients.clone(), writers, load_time));
