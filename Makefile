@@ -25,7 +25,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 # $(call driver,NAME) builds a program that runs a long suite. Building it together with the server would change the server's features.
 driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
 
-.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
+.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -68,7 +68,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
   sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
-  chaos            Inject faults into real clusters; 20 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
+  chaos            Inject faults into real clusters; 30 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; SCENARIO=name for one scenario, SCENARIO=groups:name to run it with two groups)
   disks            Run nodes on faulty disks; 15 minutes, needs root (DISKS="power-cut slow-follower" SEED=$(SEED) CUTS=10)
   seeded-bugs      Verify that the tests detect deliberate bugs, the patches in tests/mutations (BUGS=name,name;
@@ -84,6 +84,7 @@ Benchmarks (BENCH="..." passes further arguments)
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
   bench-scale      Measure with many tubes, connections and jobs (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)
   bench-history    Measure lookups, memory and throughput with message history; 10 minutes, needs root (BASELINE=binary)
+  bench-partial    Measure writes while a node is slow or half broken; 10 minutes, needs root (ONLY="narrow-leader mtu-follower")
   bench-sqs        Compare the SQS protocol with ElasticMQ and the HTTP API; 5 minutes, needs Java 17 and Maven
   bench-micro      Measure the time and allocations of apply, encoding, decoding and the log (BENCH="apply put")
 endef
@@ -244,6 +245,11 @@ bench-scale: build
 	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		$(if $(ONLY),--only "$(ONLY)") $(if $(JOBS),--jobs $(JOBS)) $(if $(GONE),--gone $(GONE)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(BENCH)
+
+bench-partial:
+	@$(INSTALL) faults
+	@$(call driver,trellis-chaos)
+	@$(call server,$(or $(PROFILE),release)) "$$CARGO_TARGET_DIR/fast/trellis-chaos" bench $(ONLY) --binary "$$server" --keep "$$BUILD_CACHE/kept"
 
 bench-sqs: build
 	@sh tests/scripts/bench_sqs.sh $(BENCH)

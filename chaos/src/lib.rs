@@ -12,6 +12,7 @@
 
 mod cluster;
 mod disks;
+mod figures;
 mod nemesis;
 pub mod report;
 pub mod result;
@@ -20,6 +21,7 @@ mod scenario;
 
 pub use cluster::{Cluster, Programs, Setup};
 pub use disks::{DISK_SCENARIOS, DiskScenario, DiskSettings};
+pub use figures::Figures;
 pub use nemesis::{InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind};
 pub use result::RunResult;
 pub use run::{Settings, run_scenario};

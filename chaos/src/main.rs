@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitCode},
     time::{Duration, Instant},
 };
@@ -11,15 +11,15 @@ use anyhow::{Context as _, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use trellis_chaos::{
-    DISK_SCENARIOS, DiskScenario, DiskSettings, NEMESIS_KINDS, Programs, RunResult, Scenario,
-    Settings, report, result::RunVerdict, run_scenario,
+    DISK_SCENARIOS, DiskScenario, DiskSettings, Figures, NEMESIS_KINDS, Programs, RunResult,
+    Scenario, Settings, report, result::RunVerdict, run_scenario,
 };
 use trellis_chaos_disk::MountArgs;
 use trellis_testkit::network::Network;
 
 /// By default, the fixed scenarios run first, and then random ones until this many minutes have
 /// passed in total.
-const DEFAULT_MINUTES: u64 = 20;
+const DEFAULT_MINUTES: u64 = 30;
 
 /// The number of steps in a random scenario. Each step is a pair of nemeses.
 const PAIRS_PER_SCENARIO: usize = 3;
@@ -38,6 +38,17 @@ enum CliCommand {
     Run(RunArgs),
     /// Run the disk scenarios. They need FUSE, but no network namespaces.
     Disks(DiskArgs),
+    /// Measure paced writers during each lasting fault, and print a Markdown table.
+    Bench {
+        /// Nemeses to measure [default: all lasting ones].
+        nemeses: Vec<String>,
+        /// Path of the server binary.
+        #[arg(long)]
+        binary: PathBuf,
+        /// Directory for the histories and logs of runs that do not pass.
+        #[arg(long, default_value = "chaos-kept")]
+        keep: PathBuf,
+    },
     /// Generate the fault report from the results of all test suites.
     Report {
         /// Directory that contains the result files (`*.jsonl`).
@@ -135,7 +146,7 @@ fn run(command: CliCommand) -> Result<bool> {
             for scenario in Scenario::fixed() {
                 let step_names: Vec<_> =
                     scenario.steps.iter().map(|step| step.outer.name).collect();
-                println!("{:<12} {}", scenario.name, step_names.join(", "));
+                println!("{:<14} {}", scenario.name, step_names.join(", "));
             }
             println!();
             for kind in NEMESIS_KINDS {
@@ -151,20 +162,73 @@ fn run(command: CliCommand) -> Result<bool> {
             Ok(true)
         }
         CliCommand::Run(args) => run_chaos(args),
+        CliCommand::Bench {
+            nemeses,
+            binary,
+            keep,
+        } => run_bench(&nemeses, &binary, keep),
         CliCommand::Disks(args) => run_disks(args),
         CliCommand::Mount(args) => trellis_chaos_disk::serve(args).map(|()| true),
     }
 }
 
-fn run_chaos(args: RunArgs) -> Result<bool> {
+/// Returns the programs of a cluster in network namespaces. Fails if it could not be created.
+fn namespace_programs(server: &Path) -> Result<Programs> {
     if !Network::is_supported() {
         bail!("network namespaces need root");
     }
+    Ok(Programs {
+        server: server.canonicalize().context("--binary")?,
+        disk: env::current_exe()?,
+    })
+}
+
+/// Runs each lasting fault on a new cluster, with no clients but the paced writers.
+fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<bool> {
     let settings = Settings {
-        programs: Programs {
-            server: args.binary.canonicalize().context("--binary")?,
-            disk: env::current_exe()?,
-        },
+        programs: namespace_programs(binary)?,
+        profile: "idle".to_owned(),
+        rate_min: 0.0,
+        commit: git_commit(),
+        keep_dir,
+        keep_all: false,
+    };
+    let mut kinds: Vec<_> = NEMESIS_KINDS.iter().filter(|kind| kind.lasting).collect();
+    if let Some(name) = nemeses
+        .iter()
+        .find(|name| kinds.iter().all(|kind| kind.name != *name))
+    {
+        bail!("{name:?} is not a lasting nemesis");
+    }
+    kinds.retain(|kind| nemeses.is_empty() || nemeses.iter().any(|name| name == kind.name));
+    println!("| Fault | Longest pause | Acknowledged in the last 15 s | p99 in the last 15 s |");
+    println!("| --- | ---: | ---: | ---: |");
+    let mut all_passed = true;
+    for kind in kinds {
+        let result = run_scenario(&Scenario::named(kind.name)?, 1, &settings, &mut |_| {})?;
+        if let Some(figures) = result.measurements.get(kind.name) {
+            let figures: Figures = serde_json::from_value(figures.clone())?;
+            println!(
+                "| {} | {:.2} s | {}% | {} |",
+                kind.description,
+                figures.longest_pause_ms as f64 / 1e3,
+                figures.acknowledged_percent,
+                figures
+                    .p99_ms
+                    .map_or("none".to_owned(), |p99| format!("{p99} ms"))
+            );
+        }
+        for reason in &result.reasons {
+            eprintln!("{} {}: {reason}", kind.name, result.verdict);
+            all_passed = false;
+        }
+    }
+    Ok(all_passed)
+}
+
+fn run_chaos(args: RunArgs) -> Result<bool> {
+    let settings = Settings {
+        programs: namespace_programs(&args.binary)?,
         profile: args.profile,
         rate_min: args.rate,
         commit: git_commit(),

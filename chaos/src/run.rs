@@ -18,15 +18,18 @@ use std::{
 use anyhow::{Context as _, Error, Result};
 use rand::{SeedableRng as _, rngs::StdRng};
 use trellis_checker::{
-    Invariant, Verdict, check,
-    history::{self, FaultStage, Header, Nanos, Requirements, SECOND, managed::ManagedLoad},
+    Invariant, Run, Verdict, check,
+    history::{
+        self, FaultStage, Header, Nanos, Progress, Requirements, SECOND, managed::ManagedLoad,
+    },
     workload::Profile,
 };
 use trellis_testkit::recording::Recording;
 
 use crate::{
     cluster::{Cluster, Programs, READY_TIMEOUT, node_name},
-    nemesis::{Nemesis, NemesisKind},
+    figures::{Figures, LASTING_TIME},
+    nemesis::{Nemesis, NemesisKind, PACED_WRITERS},
     result::{AckTimes, FaultRecord, RunResult, RunVerdict, Suite},
     scenario::{Scenario, Step},
 };
@@ -37,8 +40,16 @@ const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the workload runs without faults after each step, so that any lasting damage can show.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// How long the clients may take to consume the remaining jobs at the end.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the paced writers run before a lasting fault. They allow twice as long for injecting it.
+const PACED_LEAD_TIME: Duration = Duration::from_secs(2);
+
+/// How long a write may take while a healthy majority serves. It allows for a machine that the
+/// workload saturates, and is half of the delay of a slow sync.
+const WRITE_LATENCY_MS: u64 = 150;
+
+/// How long the clients may take to consume the remaining jobs at the end. Each lasting fault leaves
+/// 5,400.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The settings that apply to all scenarios of one invocation.
 #[derive(Clone, Debug)]
@@ -83,6 +94,7 @@ pub fn run_scenario(
         cluster,
         random: StdRng::seed_from_u64(seed),
         faults: Vec::new(),
+        lasting: Vec::new(),
         outage_time: Duration::ZERO,
         outage_replies: 0,
         log,
@@ -98,7 +110,21 @@ pub fn run_scenario(
     }
     let duration = start.elapsed();
     run.finish(&mut failures);
-    let verdict = check(history::read_file(&history)?)?;
+    let records = history::read_file(&history)?;
+    let mut measurements = serde_json::Map::new();
+    if !run.lasting.is_empty() {
+        let recorded = Run::from_records(records.clone())?;
+        for (name, from, to) in run.lasting {
+            let figures = Figures::measure(&recorded, from, to);
+            measurements.insert(name.to_owned(), serde_json::to_value(figures)?);
+        }
+    }
+    let verdict = check(records)?;
+    for (label, count) in &verdict.coverage.conditions {
+        if label.starts_with("fault periods") {
+            (run.log)(&format!("  {count} {label}"));
+        }
+    }
     let mut result = RunResult {
         balanced: scenario.load_balanced,
         groups: scenario.setup().sharded,
@@ -112,6 +138,7 @@ pub fn run_scenario(
         unknown: verdict.coverage.unknown,
         invariants: checked_invariants(scenario),
         faults: run.faults,
+        measurements,
         ..RunResult::new(Suite::Chaos, &scenario.name, seed)
     };
     AckTimes::from_history(&history)?.set_gaps(&mut result.faults);
@@ -135,6 +162,7 @@ fn checked_invariants(scenario: &Scenario) -> Vec<String> {
     let sharded = sharded.filter(|_| scenario.setup().sharded);
     let all = Invariant::CORE
         .iter()
+        .chain(&Invariant::PROGRESS)
         .chain(&Invariant::MANAGED)
         .chain(sharded);
     all.map(ToString::to_string).collect()
@@ -170,6 +198,8 @@ struct ScenarioRun<'a> {
     cluster: Cluster,
     random: StdRng,
     faults: Vec<FaultRecord>,
+    /// The name, start and end of each lasting fault.
+    lasting: Vec<(&'static str, Nanos, Nanos)>,
     outage_time: Duration,
     outage_replies: u64,
     log: &'a mut dyn FnMut(&str),
@@ -180,6 +210,11 @@ impl ScenarioRun<'_> {
     fn run_step(&mut self, step: &Step) -> Result<(), StepError> {
         let start = Instant::now();
         let replies_before = self.reply_count();
+        let is_lasting = step.outer.lasting && step.inner.is_none();
+        if is_lasting && let Some(workload) = self.cluster.workload_mut() {
+            workload.start_paced_writers(PACED_WRITERS, LASTING_TIME + 3 * PACED_LEAD_TIME);
+            thread::sleep(PACED_LEAD_TIME);
+        }
         let mut outer = (step.outer.create)();
         self.cluster.clear_affected();
         let group = self.cluster.select_random_group(&mut self.random);
@@ -199,6 +234,13 @@ impl ScenarioRun<'_> {
                 .with_context(|| format!("cannot heal {}", kind.name))
                 .map_err(StepError::Nemesis)?;
             inner = Some(fault_index);
+        } else if is_lasting {
+            thread::sleep(LASTING_TIME);
+            // The checker requires a slow node to be unready until its fault ends, so the history
+            // must not include the recovery.
+            let (fault, now) = (&self.faults[fault_index], self.now());
+            self.record_fault(fault, now, FaultStage::End);
+            self.lasting.push((step.outer.name, fault.from, now));
         } else {
             thread::sleep(outer.duration());
         }
@@ -214,8 +256,9 @@ impl ScenarioRun<'_> {
         let now = self.now();
         for index in [Some(fault_index), inner].into_iter().flatten() {
             self.faults[index].to = now;
-            let fault = &self.faults[index];
-            self.record_fault(fault, fault.to, FaultStage::End);
+            if !is_lasting {
+                self.record_fault(&self.faults[index], now, FaultStage::End);
+            }
         }
         let replies = self.reply_count() - replies_before;
         if is_outage {
@@ -349,15 +392,19 @@ fn start_workload(
         faults: faults as u64,
         finals: cluster.all_members().len() as u64,
     };
-    let tubes = Profile::named(&settings.profile)?.all_tubes();
-    let (groups, probe_tubes) = cluster.distribute_tubes(&tubes)?;
+    let profile = Profile::named(&settings.profile)?;
+    let (groups, probe_tubes) = cluster.distribute_tubes(&profile.all_tubes())?;
     let header = Header {
         commit: settings.commit.clone(),
         groups,
         probe_tubes,
-        managed: Some(ManagedLoad {
+        managed: (profile.clients > 0).then_some(ManagedLoad {
             concurrency: 8,
             all_faults_known: false,
+        }),
+        progress: Some(Progress {
+            members: cluster.all_members().into_iter().map(node_name).collect(),
+            latency_ms: WRITE_LATENCY_MS,
         }),
         ..Header::for_processes("chaos", seed, &settings.profile, requirements)
     };

@@ -90,6 +90,16 @@ const FIXED_SCENARIOS: &[(&str, &str)] = &[
     ("recovery", "recover kill-leader"),
     ("members", "member-add member-remove member-returns"),
     ("restarts*", "terminate-leader drain rolling-restart moved"),
+    ("addresses", "exchanged"),
+    (
+        "slow-leader",
+        "narrow-leader lossy-leader mtu-leader pausing-leader dead-leader",
+    ),
+    (
+        "slow-follower",
+        "narrow-follower lossy-follower mtu-follower pausing-follower",
+    ),
+    ("slow-syncs", "syncs-leader syncs-follower syncs-all"),
     (
         "groups",
         "kill-majority cut-groups kill-host freeze-apart place-tube rolling-restart",
@@ -209,6 +219,7 @@ impl Scenario {
                 && kill_is_allowed
                 && clocks_are_safe
                 && !outer.outage
+                && !outer.lasting
                 && outer.name != inner.name
             {
                 scenario.steps.push(Step {

@@ -148,7 +148,7 @@ impl Cluster {
 
     /// Makes each node's host name resolve on every host, to the node's proxy if there is one, and
     /// otherwise to its peer address.
-    fn publish_host_names(&self) -> Result<()> {
+    pub fn publish_host_names(&self) -> Result<()> {
         let host_count = self.peer_hosts.len();
         let names: Vec<(String, Ipv4Addr)> = (0..host_count)
             .map(|node| {
@@ -295,7 +295,26 @@ impl Cluster {
     /// Gives the node a new peer IP address and makes its host name lead there. The node listens on
     /// it from its next start.
     pub fn move_peer_address(&mut self, node: usize) -> Result<()> {
-        let new_host = self.peer_hosts[node] + 20;
+        self.set_peer_host(node, self.peer_hosts[node] + 20)?;
+        self.publish_host_names()
+    }
+
+    /// Gives each member of the current group the peer address of the next one. All must have been
+    /// moved before. Their host names are stale until [`Self::publish_host_names`] is called.
+    pub fn rotate_peer_addresses(&mut self) -> Result<()> {
+        let members = self.members().to_vec();
+        let mut addresses: Vec<_> = members.iter().map(|node| self.peer_hosts[*node]).collect();
+        for (node, address) in members.iter().zip(&addresses) {
+            self.network()?.remove_address(host(*node), *address)?;
+        }
+        addresses.rotate_left(1);
+        for (node, address) in members.into_iter().zip(addresses) {
+            self.set_peer_host(node, address)?;
+        }
+        Ok(())
+    }
+
+    fn set_peer_host(&mut self, node: usize, new_host: u8) -> Result<()> {
         self.network()?.add_address(host(node), new_host)?;
         self.peer_hosts[node] = new_host;
         let ip = self.ip(new_host);
@@ -303,7 +322,7 @@ impl Cluster {
         if let Some(links) = &self.links {
             links.set_peer_host(node, new_host);
         }
-        self.publish_host_names()
+        Ok(())
     }
 
     /// Returns all IP addresses that the node's peer traffic can use, including those of its proxy.

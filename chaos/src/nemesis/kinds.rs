@@ -1,8 +1,9 @@
 //! The table of all nemeses, with the properties by which scenarios combine them.
 
 use super::{
-    Nemesis, bit_flips, clocks, disk_space, disks, files, freezes, groups, kills, links, members,
-    packet_loss, partitions, recovery, restarts, snapshots,
+    Nemesis, bit_flips, clocks, disk_space, disks, files, freezes, groups, kills,
+    lasting::{Cause, Slowness},
+    links, members, packet_loss, partitions, recovery, restarts, snapshots,
 };
 use crate::cluster::Setup;
 
@@ -35,6 +36,9 @@ pub struct NemesisKind {
     /// Whether it is a normal operation rather than a failure, so that the checker must not relax
     /// any invariant for it.
     pub harmless: bool,
+    /// Whether it lasts for 30 s, during which paced writers measure the service. It is not part of
+    /// random pairs.
+    pub lasting: bool,
     /// Creates an instance for one use.
     pub create: fn() -> Box<dyn Nemesis>,
 }
@@ -66,6 +70,7 @@ impl NemesisKind {
             kills: false,
             unkillable: false,
             harmless: false,
+            lasting: false,
             create,
         }
     }
@@ -98,6 +103,11 @@ impl NemesisKind {
     const fn slow(mut self) -> Self {
         self.slow = true;
         self
+    }
+
+    const fn lasting(mut self) -> Self {
+        self.lasting = true;
+        self.slow()
     }
 
     const fn proxied(mut self) -> Self {
@@ -135,6 +145,7 @@ impl NemesisKind {
 #[rustfmt::skip]
 pub const NEMESIS_KINDS: &[NemesisKind] = &[
     NemesisKind::new("kill-leader", 1, "kill -9 of the leader", || Box::new(kills::Kill::leader())).nestable().kills(),
+    NemesisKind::new("dead-leader", 1, "kill -9 of the leader, which stays down", || Box::new(kills::Kill::leader())).lasting(),
     NemesisKind::new("kill-leaders", 2, "repeated kill -9 of the current leader, faster than recovery", || Box::new(kills::RepeatedLeaderKill::default())).nestable().kills(),
     NemesisKind::new("kill-follower", 3, "kill -9 of a follower", || Box::new(kills::Kill::follower())).nestable().kills(),
     NemesisKind::new("kill-both", 3, "kill -9 of a follower, and of the leader while the follower catches up", || Box::new(kills::KillFollowerThenLeader)).kills(),
@@ -168,6 +179,8 @@ pub const NEMESIS_KINDS: &[NemesisKind] = &[
     NemesisKind::new("sync-fails", 27, "one fsync of a leader's log fails", || Box::new(disks::SyncFailure::default())).faulty_disks(),
     NemesisKind::new("sync-hangs", 28, "fsync of the leader's log hangs", || Box::new(disks::SyncHang::default())).faulty_disks().slow().unkillable(),
     NemesisKind::new("disk-slow", 29, "a follower's disk is a hundred times slower", || Box::new(disks::SlowDisk::default())).faulty_disks().slow(),
+    NemesisKind::new("syncs-leader", 29, "each sync of the leader takes 300 ms", || Slowness::leader(Cause::Disk)).faulty_disks().lasting(),
+    NemesisKind::new("syncs-follower", 29, "each sync of a follower takes 300 ms", || Slowness::follower(Cause::Disk)).faulty_disks().lasting(),
     NemesisKind::new("disk-low", 30, "the disks of a majority are low on space", || Box::new(disk_space::LowDiskSpace::default())).small_volumes().slow(),
     NemesisKind::new("disk-full", 30, "a node's disk is full to the last byte", || Box::new(disk_space::FullDisk::default())).small_volumes().slow(),
     NemesisKind::new("power-cut", 31, "power cut of one node, which loses its unsynced data", || Box::new(disks::PowerCut::new(1))).faulty_disks(),
@@ -188,6 +201,16 @@ pub const NEMESIS_KINDS: &[NemesisKind] = &[
     NemesisKind::new("kill-majority", 55, "kill -9 of two of three of one group; the other group continues", || Box::new(groups::KillMajority::default())).sharded().outage().kills(),
     NemesisKind::new("kill-host", 56, "kill -9 of the node that serves most clients of another group's nodes", || Box::new(groups::KillBusiestNode::default())).sharded().nestable().kills(),
     NemesisKind::new("place-tube", 57, "a tube is placed in the other group and back, under load", || Box::new(groups::MoveTube)).sharded().nestable().harmless(),
+    NemesisKind::new("narrow-leader", 60, "the link of the leader carries half of the writes", || Slowness::leader(Cause::NarrowLink)).lasting(),
+    NemesisKind::new("narrow-follower", 60, "the link of a follower carries half of the writes", || Slowness::follower(Cause::NarrowLink)).lasting(),
+    NemesisKind::new("lossy-leader", 61, "the link of the leader loses 25% of the packets", || Slowness::leader(Cause::LossyLink)).lasting(),
+    NemesisKind::new("lossy-follower", 61, "the link of a follower loses 25% of the packets", || Slowness::follower(Cause::LossyLink)).lasting(),
+    NemesisKind::new("mtu-leader", 62, "the link of the leader drops packets above 1,400 bytes", || Slowness::leader(Cause::LargePackets)).lasting(),
+    NemesisKind::new("mtu-follower", 62, "the link of a follower drops packets above 1,400 bytes", || Slowness::follower(Cause::LargePackets)).lasting(),
+    NemesisKind::new("pausing-leader", 63, "the leader is stopped for 0.9 s of each second", || Slowness::leader(Cause::Pauses)).lasting(),
+    NemesisKind::new("pausing-follower", 63, "a follower is stopped for 0.9 s of each second", || Slowness::follower(Cause::Pauses)).lasting(),
+    NemesisKind::new("syncs-all", 64, "each sync of every node takes 400 ms, and the leader is killed", || Slowness::leader(Cause::AllDisks)).faulty_disks().lasting(),
+    NemesisKind::new("exchanged", 65, "all nodes restart at each other's addresses, while their names still lead to the old ones", || Box::new(restarts::AddressExchange)).outage().kills(),
 ];
 
 #[cfg(test)]

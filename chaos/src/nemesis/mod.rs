@@ -12,6 +12,7 @@ mod freezes;
 mod groups;
 mod kills;
 mod kinds;
+mod lasting;
 mod links;
 mod members;
 mod packet_loss;
@@ -26,6 +27,7 @@ use anyhow::Result;
 use rand::rngs::StdRng;
 
 pub use kinds::{NEMESIS_KINDS, NemesisKind};
+pub(crate) use lasting::PACED_WRITERS;
 
 use crate::cluster::Cluster;
 
@@ -47,7 +49,7 @@ pub trait Nemesis {
     fn heal(&mut self, cluster: &mut Cluster, random: &mut StdRng) -> Result<()>;
 
     /// How long the runner waits between injecting and healing. If another fault is nested in this
-    /// one, the inner fault's duration applies instead.
+    /// one, the inner fault's duration applies instead. A lasting kind has a fixed duration.
     fn duration(&self) -> Duration {
         Duration::from_secs(4)
     }

@@ -1,4 +1,4 @@
-//! Nemeses that restart nodes: graceful shutdown, drain, rolling restart, and a change of address.
+//! Nemeses that restart nodes: graceful shutdown, drain, rolling restart, and changes of address.
 
 use std::{thread, time::Duration};
 
@@ -6,12 +6,16 @@ use anyhow::{Context as _, Result, bail};
 use rand::rngs::StdRng;
 use rustix::process::Signal;
 use trellis_checker::history::NodeEvent;
+use trellis_testkit::network::{Filter, Hook, PEER_PORT};
 
 use super::{InjectedFault, Nemesis, OneShotNemesis};
-use crate::cluster::{Cluster, READY_TIMEOUT, node_name, wait_until};
+use crate::cluster::{Cluster, READY_TIMEOUT, host, node_name, wait_until};
 
 /// How long a graceful shutdown may take: the node's own drain timeout, plus a margin.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// How long host names lead to the former addresses of their nodes.
+const STALE_NAMES_TIME: Duration = Duration::from_secs(5);
 
 /// Stops the node with SIGTERM, verifies that it exits with code 0, and starts it again.
 fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {
@@ -131,5 +135,53 @@ impl Nemesis for AddressChange {
 
     fn duration(&self) -> Duration {
         Duration::from_secs(1)
+    }
+}
+
+/// Restarts all members at each other's peer addresses, as can happen to pods. For a while, each
+/// host name leads to another node.
+#[derive(Debug)]
+pub(super) struct AddressExchange;
+
+impl OneShotNemesis for AddressExchange {
+    fn run(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<InjectedFault> {
+        let members = cluster.members().to_vec();
+        for node in &members {
+            cluster.kill(*node)?;
+            // A host's first address must stay, because its clients use it.
+            cluster.move_peer_address(*node)?;
+        }
+        cluster.rotate_peer_addresses()?;
+        // A rule without a target only counts. Only an established connection carries data.
+        let rule = format!("-p tcp --dport {PEER_PORT} --tcp-flags PSH PSH");
+        let rules = [rule.split(' ').map(str::to_owned).collect()];
+        let mut counters = Vec::new();
+        for node in &members {
+            counters.push(Filter::install(
+                cluster.network()?,
+                host(*node),
+                Hook::Input,
+                "stale",
+                &rules,
+            )?);
+            cluster.start(*node)?;
+        }
+        wait_until(READY_TIMEOUT, "each node is mistaken for another", || {
+            for counter in &counters {
+                if counter.matched_packets(cluster.network()?)? == 0 {
+                    bail!("a node has received nothing from its peers");
+                }
+            }
+            Ok(())
+        })?;
+        thread::sleep(STALE_NAMES_TIME);
+        for counter in counters {
+            counter.remove(cluster.network()?)?;
+        }
+        cluster.publish_host_names()?;
+        Ok(InjectedFault::new(
+            members,
+            "each node was mistaken for another",
+        ))
     }
 }

@@ -101,6 +101,13 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(57, "a tube placed in another group under load", &[]),
     fault(58, "the memory limit is reached", &["a_full_cluster_refuses_all_growth_and_can_be_drained"]),
     fault(59, "a file is truncated, zeroed at its end, removed or rolled back while another node lags", &["a_truncated_segment_is_detected", "a_missing_segment_is_detected", "a_damaged_log_of_one_node_loses_no_job_while_another_lags"]),
+    fault(60, "one node's link carries less than is written", &[]),
+    fault(61, "one node's link keeps losing packets", &[]),
+    fault(62, "one node's link drops large packets", &[]),
+    fault(63, "a process keeps pausing", &[]),
+    fault(64, "all disks are slow, and the leader is killed", &[]),
+    fault(65, "nodes restart at each other's addresses", &[]),
+    fault(66, "a link that is narrow or lossy only for what one node sends", &[]),
 ];
 
 #[cfg(test)]
@@ -136,10 +143,10 @@ mod tests {
         // unused.
         let retired = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
-        let expected = (1..=59).filter(|number| !retired.contains(number));
+        let expected = (1..=66).filter(|number| !retired.contains(number));
         assert_eq!(numbers, expected.collect::<Vec<_>>());
         // Only the chaos, simulation or disk scenarios cover these faults.
-        let without_named_test = [14, 17, 36, 54, 56, 57];
+        let without_named_test = [14, 17, 36, 54, 56, 57, 60, 61, 62, 63, 64, 65, 66];
         for fault in FAULTS {
             let is_covered = !fault.tests.is_empty() || fault.caveat.is_some();
             assert!(

@@ -119,6 +119,7 @@ mod tests {
         }
         let invariants = [
             &Invariant::CORE[..],
+            &Invariant::PROGRESS,
             &Invariant::MANAGED,
             &Invariant::SHARDED,
         ];

@@ -3,16 +3,19 @@
 //! A [`Network`] is a Linux bridge with a subnet `10.231.x.0/24`. Each *host* is a network
 //! namespace that is attached to the bridge through a veth pair, and is identified by the last byte
 //! of its first address. The test process stays in the root namespace, and has its own address on
-//! the bridge. A [`Filter`] applies iptables rules inside one host.
+//! the bridge. A [`Filter`] applies iptables rules inside one host, and a [`Shaper`] limits its
+//! bandwidth.
 //!
 //! The names of interfaces and namespaces contain the creator's PID, so a later run can remove
 //! those that a killed test left.
 
 mod cluster;
 mod filter;
+mod shaper;
 
 pub use cluster::NamespaceCluster;
 pub use filter::{Filter, Hook};
+pub use shaper::Shaper;
 
 use std::{
     fs, io,
@@ -118,6 +121,24 @@ impl Network {
         Ok(())
     }
 
+    /// Takes an additional address from `host`, and makes all hosts forget where it was.
+    pub fn remove_address(&self, host: u8, address: u8) -> io::Result<()> {
+        let address = format!("{}/24", self.address(address));
+        self.run(host, &["ip", "addr", "del", &address, "dev", "eth0"])?;
+        ip(&["neigh", "flush", "dev", &self.bridge()])?;
+        for host in self.hosts().iter() {
+            self.run(*host, &["ip", "neigh", "flush", "all"])?;
+        }
+        Ok(())
+    }
+
+    /// Switches off the segmentation offload of `host`, so that filters and shapers see its packets
+    /// at their real size.
+    pub fn send_single_packets(&self, host: u8) -> io::Result<()> {
+        self.run(host, &["ip", "link", "set", "eth0", "gso_max_segs", "1"])?;
+        Ok(())
+    }
+
     /// Sets the names that resolve inside `host`, by replacing the content of its `/etc/hosts`.
     pub fn set_host_names(&self, host: u8, names: &[(String, Ipv4Addr)]) -> io::Result<()> {
         let dir = self.config_dir(host);
@@ -194,9 +215,13 @@ impl Drop for Network {
     }
 }
 
-/// Runs `ip` and returns its standard output.
 fn ip(args: &[&str]) -> io::Result<String> {
-    let output = Command::new("ip")
+    run_tool("ip", args)
+}
+
+/// Runs a program and returns its standard output.
+fn run_tool(program: &str, args: &[&str]) -> io::Result<String> {
+    let output = Command::new(program)
         .args(args)
         .stdin(Stdio::null())
         .output()?;
@@ -204,7 +229,10 @@ fn ip(args: &[&str]) -> io::Result<String> {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(io::Error::other(format!("ip {}: {stderr}", args.join(" "))))
+    Err(io::Error::other(format!(
+        "{program} {}: {stderr}",
+        args.join(" ")
+    )))
 }
 
 /// Reserves a subnet that no interface of this machine uses.
