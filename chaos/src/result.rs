@@ -67,8 +67,8 @@ pub struct RunResult {
     /// `--keep-all` was given. A disk scenario saves only its history, and this is the path of that
     /// file.
     pub kept: Option<PathBuf>,
-    /// The measurements of a disk scenario, or the [`Figures`](crate::Figures) of each lasting fault,
-    /// by name.
+    /// The measurements of a disk scenario, or the [`Figures`](crate::Figures) of each lasting
+    /// fault, by name.
     #[serde(default, rename = "figures", skip_serializing_if = "Map::is_empty")]
     pub measurements: Map<String, Value>,
 }

@@ -40,15 +40,16 @@ const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the workload runs without faults after each step, so that any lasting damage can show.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// How long the paced writers run before a lasting fault. They allow twice as long for injecting it.
+/// How long the paced writers run before a lasting fault. They allow twice as long for injecting
+/// it.
 const PACED_LEAD_TIME: Duration = Duration::from_secs(2);
 
 /// How long a write may take while a healthy majority serves. It allows for a machine that the
 /// workload saturates, and is half of the delay of a slow sync.
 const WRITE_LATENCY_MS: u64 = 150;
 
-/// How long the clients may take to consume the remaining jobs at the end. Each lasting fault leaves
-/// 5,400.
+/// How long the clients may take to consume the remaining jobs at the end. Each lasting fault
+/// leaves 5,400.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The settings that apply to all scenarios of one invocation.

@@ -14,8 +14,9 @@ use crate::cluster::{Cluster, READY_TIMEOUT, host, node_name, wait_until};
 /// How long a graceful shutdown may take: the node's own drain timeout, plus a margin.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// How long host names lead to the former addresses of their nodes.
-const STALE_NAMES_TIME: Duration = Duration::from_secs(5);
+/// How long host names lead to the former addresses of their nodes. It outlasts the 5 s for which a
+/// node that has moved waits at startup.
+const STALE_NAMES_TIME: Duration = Duration::from_secs(10);
 
 /// Stops the node with SIGTERM, verifies that it exits with code 0, and starts it again.
 fn restart(cluster: &mut Cluster, node: usize) -> Result<()> {

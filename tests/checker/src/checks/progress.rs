@@ -58,7 +58,8 @@ type Judgment = Option<Result<(), Finding>>;
 /// A write, with its index in [`Run::ops`].
 type Write<'a> = (usize, &'a Operation);
 
-/// Returns the writes that were pending at a healthy node during the period, in order of invocation.
+/// Returns the writes that were pending at a healthy node during the period, in order of
+/// invocation.
 fn healthy_writes<'a>(run: &'a Run, period: &Period<'_>) -> Vec<Write<'a>> {
     let is_included = |(_, op): &Write<'_>| {
         op.completed_at > period.from

@@ -18,9 +18,9 @@ const DEGRADED_LINKS: u32 = 17;
 /// All disks are equally slow. That makes no node less healthy than another.
 const SHARED_SLOWNESS: u32 = 64;
 
-/// The faults that make their node clearly slower than its peers. A slow disk (29) does not, because
-/// a node applies entries before its own sync. Nor does a bad outgoing link (66), which a follower
-/// without clients hardly uses.
+/// The faults that make their node clearly slower than its peers. A slow disk (29) does not,
+/// because a node applies entries before its own sync. Nor does a bad outgoing link (66), which a
+/// follower without clients hardly uses.
 const SLOWING_FAULTS: [u32; 4] = [60, 61, 62, 63];
 
 /// A time in which the faults do not change, and leave a healthy majority of one group.

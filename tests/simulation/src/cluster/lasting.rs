@@ -1,5 +1,6 @@
 //! The lasting faults, which leave a node running but slow. Each even seed runs one of them, alone
-//! and before the random faults, so that the checker sees how the cluster serves once it has settled.
+//! and before the random faults, so that the checker sees how the cluster serves once it has
+//! settled.
 
 use std::time::Duration;
 

@@ -24,8 +24,8 @@
 //! | Iteration order of hash maps | The standard library takes its keys from `getrandom` |
 //! | State left by earlier runs | Each seed runs in a new process |
 //!
-//! Kernel sockets, RocksDB, races between threads and bandwidth limits are not simulated. The chaos
-//! suite covers the first two.
+//! Kernel sockets, RocksDB and races between threads are not simulated. The chaos suite covers the
+//! first two.
 
 mod active_fault;
 mod clients;

@@ -1,4 +1,5 @@
-//! Samples the applied index, cluster time, digest and readiness of each node through its admin port.
+//! Samples the applied index, cluster time, digest and readiness of each node through its admin
+//! port.
 
 use std::{io, net::SocketAddr, thread, time::Duration};
 

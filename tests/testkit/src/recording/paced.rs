@@ -1,5 +1,5 @@
-//! Writers that put large jobs at a fixed rate. Unlike the workload's clients, they never block in a
-//! reserve, and they offer a known number of bytes per second.
+//! Writers that put large jobs at a fixed rate. Unlike the workload's clients, they never block in
+//! a reserve, and they offer a known number of bytes per second.
 
 use std::{sync::Arc, time::Duration};
 
