@@ -375,6 +375,8 @@ fn finish_upgrade(world: &World, load: &Load) {
 /// Reads each initial member's final state through its client port, and writes it to the history.
 fn record_final_states(world: &mut World) -> bool {
     let clients = world.clients.clone();
+    // Read the nodes concurrently, because one takes many simulated seconds.
+    let mut results = Vec::new();
     for node in 0..clients.nodes.len() {
         let result = Arc::new(Mutex::new(None));
         let (slot, task_clients) = (result.clone(), clients.clone());
@@ -383,6 +385,9 @@ fn record_final_states(world: &mut World) -> bool {
             let state = recording::final_state(&task_clients, node, timeout).await;
             *slot.lock() = Some(state);
         });
+        results.push(result);
+    }
+    for result in results {
         world.run_until(120_000, |_| result.lock().is_some());
         let state = result.lock().take();
         match state {
