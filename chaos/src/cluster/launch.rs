@@ -98,6 +98,9 @@ impl Cluster {
             variables = clock.env_variables();
             self.clocks.push(clock);
         }
+        if setup.faulty_disks {
+            variables.push(("TRELLIS_SYNC_TIMEOUT_MS".to_owned(), "10000".to_owned()));
+        }
         variables.extend(ApiConfig::variables(self.api_address(node), self.root_ip()));
         let members = initial_members(node / HOSTS_PER_GROUP).into_iter();
         let members = members.map(|node| format!("{}={}", node_name(node), peer_address(node)));
@@ -142,7 +145,7 @@ impl Cluster {
             .iter()
             .map(|launch| format!("{}={}", launch.name, launch.peers))
             .collect();
-        let settings = ["log=warn"]
+        let settings = ["log=warn", "sync_timeout_ms=10000"]
             .into_iter()
             .chain(setup.settings.iter().map(String::as_str));
         let flags: Vec<_> = settings.map(|pair| format!("--set={pair}")).collect();

@@ -69,7 +69,7 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(24, "failover to a node with another clock", &["cluster_time_does_not_decrease_when_all_nodes_restart"]),
     fault_with_caveat(25, "strobing clock, leap second, paused machine", &["a_paused_leader_resets_all_ages"], "a monotonic clock that stands still needs a hypervisor: the process is stopped instead, and its wall clock set 5 minutes ahead"),
     fault(27, "fsync fails once", &["a_failed_sync_stops_the_node_once_and_nothing_is_acknowledged_after_it"]),
-    fault(28, "fsync hangs", &["a_write_that_hangs_for_ten_seconds_has_failed", "a_leader_with_a_stalled_log_transfers_leadership"]),
+    fault(28, "fsync hangs", &["a_write_that_hangs_stops_the_node", "a_leader_with_a_stalled_log_transfers_leadership"]),
     fault(29, "a disk a hundred times slower", &["slow_disks_depose_no_leader_and_nothing_is_acknowledged_unsynced"]),
     fault(30, "no space", &["a_low_voter_is_excluded_until_it_is_a_quarter_above_the_threshold", "puts_are_refused_when_no_majority_has_space", "while_puts_are_refused_the_queue_can_be_drained"]),
     fault(31, "power cut", &["acknowledged_entries_survive_a_power_failure_of_all_nodes"]),

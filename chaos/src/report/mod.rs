@@ -283,7 +283,7 @@ fn write_disk_tests(out: &mut String, disks: &[RunResult]) -> Result<()> {
     write!(
         out,
         "\n## Disk tests\n\n\
-         A node stops when a sync has hung for 10 s. Its process can exit only when the kernel returns from that call, so\n\
+         In these tests, a node stops when a sync has hung for 10 s. Its process can exit only when the kernel returns from that call, so\n\
          \"exited after\" in `sync-hang` shows the length of the injected hang.\n\n\
          | test | seed | faults in effect | acknowledged | unknown | longest gap, ms | verdict | measurements |\n\
          | --- | --- | --- | --- | --- | --- | --- | --- |\n"

@@ -1,8 +1,9 @@
 //! Decides which incarnations are live, from their replies to the leader's pings.
 //!
 //! The *age* of an incarnation is the time since the leader sent the latest ping that it answered.
-//! A reply is valid only if the node's applied index has advanced or has reached the commit index
-//! of that ping, so a node whose `apply` is stuck ages like an unreachable one.
+//! A reply is valid only if the node's applied index has reached the commit index of that ping, or
+//! the leader has seen it advance since the ping was sent. A node whose `apply` is stuck thus ages
+//! like an unreachable one.
 //!
 //! Above [`LIVE_AGE_MAX`] the incarnation is *suspended*: its blocked reserves get no jobs until it
 //! is resumed. Above the node lease it is *expired*, which ends its sessions. A leader that is new,
@@ -40,6 +41,8 @@ struct Liveness {
     /// How long the latest valid reply took.
     round_trip: Duration,
     applied: u64,
+    /// When a reply last showed a higher applied index. After a pause, several arrive at once.
+    advanced_at: Option<Instant>,
     last_proposal: Option<Instant>,
 }
 
@@ -74,13 +77,15 @@ impl LivenessTracker {
         let Some(liveness) = self.incarnations.get_mut(&incarnation) else {
             return false;
         };
-        let is_valid = applied > liveness.applied || applied >= committed;
+        if applied > liveness.applied {
+            (liveness.applied, liveness.advanced_at) = (applied, Some(now));
+        }
+        let is_valid = applied >= committed || liveness.advanced_at >= Some(sent);
         if is_valid {
             liveness.since = liveness.since.max(sent);
             liveness.answered = true;
             liveness.round_trip = now.saturating_duration_since(sent);
         }
-        liveness.applied = liveness.applied.max(applied);
         is_valid
     }
 
@@ -149,6 +154,7 @@ impl LivenessTracker {
                 answered: false,
                 round_trip: Duration::ZERO,
                 applied: 0,
+                advanced_at: None,
                 last_proposal: None,
             });
             let elapsed = now.saturating_duration_since(liveness.since);
@@ -303,6 +309,18 @@ mod tests {
             [LeaderCommand::ResumeIncarnation(incarnation())],
             "its applied index advanced"
         );
+    }
+
+    #[test]
+    fn a_node_that_keeps_pausing_but_applies_entries_stays_live() {
+        let mut fixture = Fixture::new();
+        for second in 1..10 {
+            assert_eq!(fixture.advance_to(second * 1_000), []);
+            // It answers the waiting pings before it applies the waiting entries.
+            for age_ms in [900, 700, 500, 300, 100] {
+                fixture.pong(second * 1_000 - age_ms, 99, second);
+            }
+        }
     }
 
     /// The lease was revoked, but the entry with the suspension may have been lost.

@@ -28,7 +28,7 @@ pub(super) enum Fault {
     DegradedLinks,
     /// Each sync of a node's log is delayed.
     SlowDisk,
-    /// A node's syncs hang, possibly for so long that it must stop.
+    /// A node's syncs hang for up to 13 s.
     HungDisk,
     /// A node's syncs fail, so its process must stop.
     FailedSync,

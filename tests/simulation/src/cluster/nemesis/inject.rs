@@ -155,8 +155,6 @@ impl Nemesis {
                 (vec![victim], long_ms, Undo::RepairDisk)
             }
             Fault::HungDisk => {
-                // A write that hangs for ten seconds counts as failed, and the node then stops.
-                world.may_stop.insert(world.hosts[victim].id);
                 world.hosts[victim].dir.log.hold_syncs(true);
                 let duration_ms = self.random.random_range(500..13_000);
                 (vec![victim], duration_ms, Undo::RepairDisk)
