@@ -61,6 +61,8 @@ pub struct Settings {
     /// The minimum number of acknowledged operations per second, averaged over the time without
     /// outages.
     pub rate_min: f64,
+    /// Whether to check the time bounds of I22 and I23, which need an optimized server.
+    pub checks_progress: bool,
     /// The Git commit of the source, which is stored in the results.
     pub commit: String,
     /// The directory in which the history and logs of a run are saved if it does not pass.
@@ -403,7 +405,7 @@ fn start_workload(
             concurrency: 8,
             all_faults_known: false,
         }),
-        progress: Some(Progress {
+        progress: settings.checks_progress.then(|| Progress {
             members: cluster.all_members().into_iter().map(node_name).collect(),
             latency_ms: WRITE_LATENCY_MS,
         }),

@@ -23,6 +23,7 @@ fn assert_passes(name: &str) {
         },
         profile: "busy".to_owned(),
         rate_min: RATE_MIN,
+        checks_progress: false,
         commit: String::new(),
         keep_dir: env::temp_dir().join("trellis-chaos-kept"),
         keep_all: false,
