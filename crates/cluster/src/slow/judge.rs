@@ -15,9 +15,9 @@ use trellis_types::NodeId;
 
 use super::verdicts::{Evidence, Verdicts};
 
-/// The default of the delay above which a nearby follower of a lightly loaded leader is late. It is
-/// longer than the period of a CPU limit, and shorter than TCP's retransmission timeout.
-pub const SLOW_NODE_DELAY_DEFAULT: Duration = Duration::from_millis(150);
+/// The default of the delay above which a nearby follower of a lightly loaded leader is late. A CPU
+/// limit pauses a process for less, and TCP waits for longer before it retransmits a packet.
+pub const SLOW_NODE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 
 /// A follower with this debt, if it was late within [`RECENT`], is no longer *prompt*.
 const SUSPECT_DEBT: Duration = Duration::from_millis(1_250);
@@ -27,6 +27,8 @@ const RESIGN_DEBT: Duration = Duration::from_millis(2_250);
 /// A follower with this debt is slow, until it has repaid all of it.
 const SLOW_DEBT: Duration = Duration::from_secs(5);
 const REPAY_DIVISOR: u32 = 3;
+/// A follower is late for at least this long at a time. Packet loss causes many short delays.
+const EPISODE_MIN: Duration = Duration::from_millis(450);
 const RECENT: Duration = Duration::from_secs(2);
 
 /// The debt from one pause of the leader's process, which must not be enough to resign.
@@ -60,6 +62,8 @@ struct Account {
     debt: Duration,
     is_slow: bool,
     last_late: Option<(Instant, Evidence)>,
+    /// When the latest run of late observations began.
+    episode_start: Option<Instant>,
     last_reached: Option<Instant>,
     recovered_at: Option<Instant>,
     relapses: u32,
@@ -72,7 +76,14 @@ impl Account {
     }
 
     fn update(&mut self, observation: Option<&Observation>, step: Duration, now: Instant) {
-        if observation.is_some() {
+        if let Some(observation) = observation {
+            let was_late = self
+                .last_late
+                .is_some_and(|(at, _)| Some(at) == self.last_reached);
+            if observation.late.is_some() && !was_late {
+                self.episode_start = Some(now);
+            }
+            self.last_late = observation.late.map(|late| (now, late)).or(self.last_late);
             self.last_reached = Some(now);
         } else if self
             .last_reached
@@ -80,8 +91,9 @@ impl Account {
         {
             return;
         }
+        let is_in_episode = self.episode_start.is_some_and(|at| now < at + EPISODE_MIN);
         if let Some(observation) = observation
-            && let Some(evidence) = observation.late
+            && (observation.late.is_some() || is_in_episode)
         {
             let limit = if self.is_slow {
                 self.slow_debt()
@@ -91,7 +103,6 @@ impl Account {
                 RESIGN_DEBT
             };
             self.debt = limit.min(self.debt + step);
-            self.last_late = Some((now, evidence));
         } else {
             self.debt = self.debt.saturating_sub(step / REPAY_DIVISOR);
             if self.debt.is_zero() && std::mem::take(&mut self.is_slow) {

@@ -37,12 +37,14 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A follower drops verdicts that are not repeated, because its leader may be an earlier release.
 const VERDICT_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// From this lag on, a node's waiters are served last (design 6.5).
+/// From this delay on, a node's waiters are served last (design 6.5).
 const LAGGING_AFTER: Duration = Duration::from_secs(1);
 
 /// A follower's distance is its shortest round trip in this many checks, up to [`DISTANCE_MAX`].
-const DISTANCE_CHECKS: usize = 20;
-const DISTANCE_MAX: Duration = Duration::from_millis(250);
+const DISTANCE_CHECKS: usize = 10;
+const DISTANCE_MAX: Duration = Duration::from_millis(200);
+/// TCP takes this many round trips for a job of the default maximum size on an idle connection.
+const DISTANCE_FACTOR: u32 = 3;
 
 /// Work causes delay too. Each of these rates adds a millisecond to the limit, up to
 /// [`LOAD_ALLOWANCE_MAX`].
@@ -133,6 +135,7 @@ impl Watcher<'_> {
         let judge = self.judge.take().filter(|judge| judge.term == term);
         if judge.is_none() {
             self.term_started_at = now;
+            self.round_trips.clear();
         }
         let metrics = self.consensus.metrics();
         let limit = context.slow_node_delay + self.load_allowance(now);
@@ -204,7 +207,7 @@ impl Watcher<'_> {
         })
     }
 
-    /// Returns the follower's longest delay if it exceeds `limit` and twice its distance.
+    /// Returns the follower's longest delay if it exceeds `limit` and what its distance explains.
     fn lateness(
         &mut self,
         peer: &PeerProgress,
@@ -218,7 +221,9 @@ impl Watcher<'_> {
         }
         let reply = self.last_heartbeat(peer.node);
         let round_trips = self.round_trips.entry(peer.node).or_default();
-        round_trips.push_front(reply.round_trip);
+        if reply.sent_at > self.term_started_at {
+            round_trips.push_front(reply.round_trip);
+        }
         round_trips.truncate(DISTANCE_CHECKS);
         let distance = round_trips
             .iter()
@@ -240,7 +245,7 @@ impl Watcher<'_> {
                 .and_then(|matched| self.history.sync_stall(matched, now)),
         ];
         let late = delays.into_iter().flatten();
-        let late = late.filter(|late| late.delay > limit + distance * 2);
+        let late = late.filter(|late| late.delay > limit + distance * DISTANCE_FACTOR);
         late.reduce(|first, next| {
             if next.delay > first.delay * 2 {
                 next
@@ -273,13 +278,12 @@ impl Watcher<'_> {
         has_majority: bool,
     ) -> Vec<LeaderCommand> {
         let lag_of = |node| {
-            let lag = self.history.lag(&self.last_heartbeat(node)).delay;
-            let is_late = observations
-                .get(&node)
-                .is_some_and(|seen| seen.late.is_some());
-            let is_lagging = has_majority && is_late && lag >= LAGGING_AFTER;
-            if is_lagging || verdicts.slow.contains_key(&node) {
-                time::millis(lag).max(1)
+            let late = observations.get(&node).and_then(|seen| seen.late);
+            let delay = late.map_or(Duration::ZERO, |late| late.delay);
+            let is_lagging =
+                (has_majority && delay >= LAGGING_AFTER) || verdicts.slow.contains_key(&node);
+            if is_lagging {
+                time::millis(delay).max(1)
             } else {
                 0
             }

@@ -1,6 +1,7 @@
 //! Decides which incarnations are live, from their replies to the leader's pings.
 //!
-//! The *age* of an incarnation is the time since the leader sent the latest ping that it answered.
+//! The *age* of an incarnation is the time since its latest reply. Below feature level 5, nothing
+//! else protects jobs from a node that replies late, so the age counts from that reply's ping.
 //! A reply is valid only if the node's applied index has reached the commit index of that ping, or
 //! the leader has seen it advance since the ping was sent. A node whose `apply` is stuck thus ages
 //! like an unreachable one.
@@ -29,12 +30,16 @@ const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct LivenessTracker {
     incarnations: BTreeMap<IncarnationId, Liveness>,
     last_check: Instant,
+    /// Whether an age counts from the arrival of a reply instead of from its ping.
+    pub(crate) tolerates_delay: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Liveness {
-    /// When the latest answered ping was sent, or when the ages were last reset.
+    /// The time from which the age counts.
     since: Instant,
+    /// When the latest answered ping was sent, or when the ages were last reset.
+    pinged_at: Instant,
     /// Whether the node has replied since the last reset. A low age alone does not prove that it is
     /// live.
     answered: bool,
@@ -51,6 +56,7 @@ impl LivenessTracker {
         Self {
             incarnations: BTreeMap::new(),
             last_check: now,
+            tolerates_delay: false,
         }
     }
 
@@ -58,7 +64,7 @@ impl LivenessTracker {
     pub(crate) fn reset(&mut self, now: Instant) {
         self.last_check = now;
         for liveness in self.incarnations.values_mut() {
-            liveness.since = now;
+            (liveness.since, liveness.pinged_at) = (now, now);
             liveness.answered = false;
         }
     }
@@ -82,7 +88,12 @@ impl LivenessTracker {
         }
         let is_valid = applied >= committed || liveness.advanced_at >= Some(sent);
         if is_valid {
-            liveness.since = liveness.since.max(sent);
+            liveness.pinged_at = liveness.pinged_at.max(sent);
+            liveness.since = if self.tolerates_delay {
+                now
+            } else {
+                liveness.pinged_at
+            };
             liveness.answered = true;
             liveness.round_trip = now.saturating_duration_since(sent);
         }
@@ -107,7 +118,7 @@ impl LivenessTracker {
     /// next if that is longer. Pings are sent every `interval`.
     pub(crate) fn delays(&self, now: Instant, interval: Duration) -> BTreeMap<NodeId, Duration> {
         let delays = self.incarnations.iter().map(|(incarnation, liveness)| {
-            let waited = now.saturating_duration_since(liveness.since + interval);
+            let waited = now.saturating_duration_since(liveness.pinged_at + interval);
             (incarnation.node, waited.max(liveness.round_trip))
         });
         delays.collect()
@@ -151,6 +162,7 @@ impl LivenessTracker {
         for (incarnation, (suspended, revoked)) in open {
             let liveness = self.incarnations.entry(incarnation).or_insert(Liveness {
                 since: now,
+                pinged_at: now,
                 answered: false,
                 round_trip: Duration::ZERO,
                 applied: 0,
@@ -290,6 +302,16 @@ mod tests {
             fixture.advance_to(1_700),
             [LeaderCommand::SuspendIncarnation(incarnation())]
         );
+    }
+
+    #[test]
+    fn a_node_whose_replies_are_late_stays_live_from_level_5() {
+        let mut fixture = Fixture::new();
+        fixture.liveness.tolerates_delay = true;
+        for second in 1..20 {
+            assert_eq!(fixture.advance_to(second * 1_000), []);
+            fixture.pong(second * 100, 0, 0);
+        }
     }
 
     #[test]

@@ -34,8 +34,8 @@ fn output_text(output: &Output) -> String {
 fn a_seed_reproduces_its_history_byte_for_byte() {
     let first_dir = tempfile::tempdir().expect("a temporary directory");
     let second_dir = tempfile::tempdir().expect("a temporary directory");
-    // Seed 4 starts at an earlier feature level, and seed 12 has five nodes.
-    for seed in ["4", "12"] {
+    // Seed 4 starts at an earlier feature level and has a lasting fault. Seed 5 has neither.
+    for seed in ["4", "5"] {
         let mut histories = Vec::new();
         for dir in [first_dir.path(), second_dir.path()] {
             let output = run_simulation(dir, &["--seed", seed, "--seconds", "12"]);

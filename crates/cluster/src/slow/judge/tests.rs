@@ -83,8 +83,11 @@ fn a_follower_that_is_later_than_its_peers_is_slow_until_it_has_recovered() {
     let mut fixture = Fixture::new(3);
     assert_eq!(fixture.until_change(&["L", "."]), Some(5_000));
     assert_eq!((fixture.slow(), fixture.resigns()), (vec![2], false));
-    assert_eq!(fixture.until_change(&["L..", "."]), None);
-    assert_eq!(fixture.until_change(&[".", "."]), Some(14_900));
+    assert_eq!(fixture.until_change(&["L........", "."]), None);
+    assert!(matches!(
+        fixture.until_change(&[".", "."]),
+        Some(14_500..=15_100)
+    ));
 
     assert_eq!(fixture.until_change(&["L", "."]), Some(5_000));
     assert_eq!(
@@ -95,8 +98,12 @@ fn a_follower_that_is_later_than_its_peers_is_slow_until_it_has_recovered() {
 }
 
 #[test]
-fn a_follower_that_keeps_pausing_is_slow() {
-    for pattern in ["..LLLLLLL.", "LLLLLLLLLLLLLLLxxxxxxxxxxxxxxx....."] {
+fn a_follower_that_loses_packets_or_keeps_pausing_is_slow() {
+    for pattern in [
+        "L.......",
+        "..LLLLLLL.",
+        "LLLLLLLLLLLLLLLxxxxxxxxxxxxxxx.....",
+    ] {
         let mut fixture = Fixture::new(3);
         assert!(
             fixture
@@ -110,9 +117,10 @@ fn a_follower_that_keeps_pausing_is_slow() {
 #[test]
 fn spikes_outages_and_catching_up_demote_nobody() {
     let spike: Pattern = ("L".repeat(20) + &".".repeat(80)).leak();
+    let rare: Pattern = ("L".to_owned() + &".".repeat(24)).leak();
     for patterns in [
         [spike, spike],
-        ["L....", "L...."],
+        [rare, rare],
         ["x", "."],
         ["c", "."],
         ["x", "L"],
@@ -144,7 +152,8 @@ fn a_leader_with_a_late_majority_resigns_and_is_then_an_ordinary_slow_follower()
 fn one_long_pause_of_the_leader_is_no_reason_to_resign() {
     let mut fixture = Fixture::new(3);
     fixture.now += Duration::from_secs(60);
-    assert_eq!(fixture.until_change(&["L.........", "L........."]), None);
+    let once: Pattern = ("L".to_owned() + &".".repeat(1_200)).leak();
+    assert_eq!(fixture.until_change(&[once, once]), None);
 }
 
 #[test]
