@@ -320,10 +320,13 @@ impl ClusterView {
             .copied()
     }
 
-    /// Like [`Self::transferee`], for a transfer that is pointless unless the target is fit.
+    /// Like [`Self::transferee`], for a transfer that is pointless unless the target is fit and
+    /// has caught up.
     pub(crate) fn fit_transferee(&self) -> Option<NodeId> {
-        self.transferee(None)
-            .filter(|id| !self.member_view(*id).unfit)
+        self.transferee(None).filter(|id| {
+            let member = self.member_view(*id);
+            !member.unfit && member.lag.is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES_MAX)
+        })
     }
 
     fn member_view(&self, id: NodeId) -> MemberView {
