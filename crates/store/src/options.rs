@@ -127,7 +127,7 @@ impl Default for LogOptions {
             tail_bytes: 32 * 1024 * 1024,
             queue_bytes: 256 * 1024 * 1024,
             batch_bytes: 16 * 1024 * 1024,
-            read_bytes: 128 * 1024,
+            read_bytes: 32 * 1024,
             write_timeout: Duration::from_secs(300),
             segment_bytes: 16 * 1024 * 1024,
             spare_bytes: 512 * 1024 * 1024,

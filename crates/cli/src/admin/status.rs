@@ -215,7 +215,13 @@ fn format_cluster_warnings(status: &Value) -> String {
         let (number, reason) = (&group["group"], format_scalar(&group["reason"]));
         format!("shard {number} is unreachable: {reason} (see `trellis group list`)\n")
     });
-    fork.into_iter().chain(groups).collect()
+    let wait = status["commit_wait_ms"].as_u64().map(|ms| ms / 1_000);
+    let stall = wait.filter(|seconds| *seconds >= 2).map(|seconds| {
+        format!(
+            "commits have stalled: entries have waited {seconds} s for a majority to sync them\n"
+        )
+    });
+    fork.into_iter().chain(stall).chain(groups).collect()
 }
 
 /// One line per unreachable or slow member, with the reason.
@@ -303,6 +309,14 @@ mod tests {
              a     -     -        1        true   -       true     -            0\n\
              b     -     b:1      -        true   -       false    -            -\n"
         );
+        let members = [json!({ "name": "c", "address": "c:1", "slow": "it is late" })];
+        let stalled = json!({ "ready": true, "commit_wait_ms": 8_899, "members": members });
+        for line in [
+            "\nc at c:1 is slow: it is late\n",
+            "\ncommits have stalled: entries have waited 8 s",
+        ] {
+            assert!(format_status(&stalled).contains(line), "{line}");
+        }
         let not_ready =
             json!({ "ready": false, "not_ready": ["no leader", "closed"], "stage": "running" });
         assert_eq!(

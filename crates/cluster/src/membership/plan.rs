@@ -22,7 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_consensus::{Member, Membership};
-use trellis_types::NodeId;
+use trellis_types::{NodeId, limits::CAUGHT_UP_ENTRIES_MAX};
 
 /// The number of entries that a learner may lack when it is promoted. A busy cluster commits this
 /// many in a fraction of a second, so the new voter hardly delays commits.

@@ -30,7 +30,8 @@ const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct LivenessTracker {
     incarnations: BTreeMap<IncarnationId, Liveness>,
     last_check: Instant,
-    /// Whether an age counts from the arrival of a reply instead of from its ping.
+    /// Whether an age counts from the arrival of a reply instead of from its ping, and a node that
+    /// replies has half of the node lease to apply an entry.
     pub(crate) tolerates_delay: bool,
 }
 
@@ -43,6 +44,8 @@ struct Liveness {
     /// Whether the node has replied since the last reset. A low age alone does not prove that it is
     /// live.
     answered: bool,
+    /// When the latest reply arrived, valid or not.
+    heard_at: Option<Instant>,
     /// How long the latest valid reply took.
     round_trip: Duration,
     applied: u64,
@@ -83,6 +86,7 @@ impl LivenessTracker {
         let Some(liveness) = self.incarnations.get_mut(&incarnation) else {
             return false;
         };
+        liveness.heard_at = Some(now);
         if applied > liveness.applied {
             (liveness.applied, liveness.advanced_at) = (applied, Some(now));
         }
@@ -167,12 +171,17 @@ impl LivenessTracker {
                 round_trip: Duration::ZERO,
                 applied: 0,
                 advanced_at: None,
+                heard_at: None,
                 last_proposal: None,
             });
             let elapsed = now.saturating_duration_since(liveness.since);
+            // Behind a narrow link, one request of entries can take seconds.
+            let may_be_receiving = self.tolerates_delay
+                && elapsed <= node_lease / 2
+                && liveness.heard_at.is_some_and(|at| now <= at + LIVE_AGE_MAX);
             let command = if elapsed > node_lease {
                 LeaderCommand::ExpireIncarnation(incarnation)
-            } else if elapsed > LIVE_AGE_MAX && !suspended {
+            } else if elapsed > LIVE_AGE_MAX && !suspended && (revoked || !may_be_receiving) {
                 LeaderCommand::SuspendIncarnation(incarnation)
             } else if elapsed <= LIVE_AGE_MAX && liveness.answered && (suspended || revoked) {
                 LeaderCommand::ResumeIncarnation(incarnation)
@@ -312,6 +321,18 @@ mod tests {
             assert_eq!(fixture.advance_to(second * 1_000), []);
             fixture.pong(second * 100, 0, 0);
         }
+    }
+
+    #[test]
+    fn a_node_that_replies_may_wait_for_entries_from_level_5() {
+        let mut fixture = Fixture::new();
+        fixture.liveness.tolerates_delay = true;
+        for second in 1..=5 {
+            assert_eq!(fixture.advance_to(second * 1_000), []);
+            fixture.pong(second * 1_000, 9, 0);
+        }
+        let suspend = LeaderCommand::SuspendIncarnation(incarnation());
+        assert_eq!(fixture.advance_to(5_100), [suspend]);
     }
 
     #[test]
