@@ -198,7 +198,8 @@ pub(super) fn format_readiness(report: &Value, reasons: &str) -> String {
     }
 }
 
-/// One line for a split brain and for each unreachable shard. A node is ready despite these.
+/// One line for a split brain, for stalled commits and for each unreachable shard. A node is ready
+/// despite these.
 fn format_cluster_warnings(status: &Value) -> String {
     let fork = status["forked"].as_str();
     let fork = fork.map(|_| {
