@@ -46,7 +46,7 @@ pub(super) async fn watch_stalls(
         last_stall = activity.map(|_| time::now()).or(last_stall);
         let is_stalled = last_stall.is_some_and(|at| time::since(at) <= STALL_MEMORY);
         context.stalled.store(is_stalled, Ordering::Relaxed);
-        // If nothing commits either, the other disks are no better, and an election would need them.
+        // If nothing commits either, the other disks are no better, and an election needs them.
         if let Some(activity) = activity
             && *context.commit_wait.lock() < STALL_TIMEOUT / 2
             && transfer.is_terminated()

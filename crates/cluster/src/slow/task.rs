@@ -194,8 +194,8 @@ impl Watcher<'_> {
         commands
     }
 
-    /// Returns the follower's latest reply in this term. Until there is one, the follower is as late
-    /// as the term is old.
+    /// Returns the follower's latest reply in this term. Until there is one, the follower is as
+    /// late as the term is old.
     fn last_heartbeat(&self, node: NodeId) -> HeartbeatReply {
         let reply = self.consensus.last_heartbeat(node);
         let reply = reply.filter(|reply| reply.sent_at >= self.term_started_at);

@@ -41,6 +41,13 @@ pub fn trellis_binary() -> io::Result<PathBuf> {
     })
 }
 
+/// Returns the variable that keeps `binary` from taking a busy test machine for a slow node.
+/// Earlier releases do not know it, and the long suites test the default.
+pub(super) fn tolerance_for(binary: &Path) -> Option<(&'static str, &'static str)> {
+    let is_current = trellis_binary().is_ok_and(|current| current == binary);
+    (is_current && env::var_os("NEXTEST").is_some()).then_some(("TRELLIS_SLOW_NODE_MS", "2000"))
+}
+
 /// The options of a [`Cluster`]. The default is one node of the binary under test, which is not
 /// restarted if it exits.
 #[derive(Clone, Debug)]
@@ -107,7 +114,7 @@ impl ClusterBuilder {
             .append(true)
             .open(dir.join("log"))?;
         let mut local = super::clean_command(&binary);
-        local.envs(super::tolerance_for(&binary));
+        local.envs(tolerance_for(&binary));
         local.envs(self.settings.iter().cloned());
         local.args(["local", "--nodes", &self.nodes_per_group.to_string()]);
         if self.groups > 1 {

@@ -34,14 +34,6 @@ pub fn clean_command(program: &std::path::Path) -> std::process::Command {
     command
 }
 
-/// Returns the variable that keeps `binary` from taking a busy test machine for a slow node. Earlier
-/// releases do not know it, and the long suites test the default.
-fn tolerance_for(binary: &std::path::Path) -> Option<(&'static str, &'static str)> {
-    let is_current = trellis_binary().is_ok_and(|current| current == binary);
-    (is_current && std::env::var_os("NEXTEST").is_some())
-        .then_some(("TRELLIS_SLOW_NODE_MS", "2000"))
-}
-
 /// Creates a directory that is removed when the returned value is dropped.
 pub fn temporary_dir() -> std::io::Result<tempfile::TempDir> {
     tempfile::TempDir::with_prefix("trellis-test-")

@@ -11,7 +11,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::clean_command;
+use super::{clean_command, cluster::tolerance_for};
 use crate::poll_until;
 
 /// How long a process may take to exit after SIGKILL.
@@ -53,7 +53,7 @@ impl LaunchConfig {
         let wrapper = self.wrapper.iter().map(Path::new);
         let mut argv = wrapper.chain([&*self.binary]);
         let mut command = clean_command(argv.next().unwrap_or(&self.binary));
-        command.envs(super::tolerance_for(&self.binary));
+        command.envs(tolerance_for(&self.binary));
         command.args(argv).envs(self.variables.iter().cloned());
         command
     }

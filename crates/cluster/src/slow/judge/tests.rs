@@ -42,8 +42,8 @@ impl Fixture {
         self.verdicts.resigning_term = None;
     }
 
-    /// Runs the followers' `patterns`, in the order of their IDs, until the slow nodes change or the
-    /// leader resigns. Returns the milliseconds until then, or `None` after two minutes.
+    /// Runs the followers' `patterns`, in the order of their IDs, until the slow nodes change or
+    /// the leader resigns. Returns the milliseconds until then, or `None` after two minutes.
     fn until_change(&mut self, patterns: &[Pattern]) -> Option<usize> {
         let mut followers = self.membership.all_voters();
         followers.remove(&self.judge.leader);
