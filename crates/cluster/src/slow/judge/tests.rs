@@ -86,7 +86,7 @@ fn a_follower_that_is_later_than_its_peers_is_slow_until_it_has_recovered() {
     assert_eq!(fixture.until_change(&["L........", "."]), None);
     assert!(matches!(
         fixture.until_change(&[".", "."]),
-        Some(14_500..=15_100)
+        Some(15_000..=15_500)
     ));
 
     assert_eq!(fixture.until_change(&["L", "."]), Some(5_000));
