@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use rand::rngs::StdRng;
 use trellis_testkit::network::{Filter, Hook};
 
@@ -128,6 +128,13 @@ impl Nemesis for RemoveMember {
             .into_iter()
             .find(|node| *node != victim && *node != leader)
             .context("no third node")?;
+        // Otherwise the leader would notice the partition during the drain, and refuse the change.
+        cluster.admin_request(victim, "POST", "/v1/drain?wait=5", "{}", CHANGE_TIMEOUT)?;
+        wait_until(CHANGE_TIMEOUT, "the node is drained", || {
+            let status = cluster.status(victim)?;
+            ensure!(status["drain"] == "drained", "{status}");
+            Ok(())
+        })?;
         let filter = {
             let rules: Vec<Vec<String>> = cluster
                 .peer_ips(third)

@@ -13,19 +13,25 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use trellis_consensus::{Member, time};
 use trellis_rpc::pb;
 use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 
 use crate::{
-    ClusterHandle, Status, health::checks, lifecycle::Stage, peer_client,
-    timeouts::LOAD_BALANCER_DELAY,
+    ClusterHandle, Status,
+    health::checks,
+    lifecycle::Stage,
+    peer_client,
+    timeouts::{DRAIN_WAIT, LOAD_BALANCER_DELAY},
 };
 
 /// How often a draining node checks the other voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a request of the leader checks whether the drain is complete.
+const DRAINED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long another voter may take to respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,9 +51,7 @@ impl ClusterHandle {
         let hand_off = async {
             loop {
                 self.give_up_leadership().await;
-                self.set_drain_step(
-                    "disconnecting clients as they finish their reserved jobs".to_owned(),
-                );
+                self.set_drain_step(DISCONNECTING.to_owned());
                 if self.stays_unneeded(time_left).await {
                     break;
                 }
@@ -60,6 +64,28 @@ impl ClusterHandle {
         self.wait_while_needed(time_left).await;
         self.drain().await;
         context.drain_progress.lock().step = Some(DRAINED.to_owned());
+    }
+
+    /// Drains the node as `SIGTERM` does, unless a graceful drain has started. Returns whether the
+    /// drain is complete, after waiting up to [`DRAIN_WAIT`] for that.
+    pub(crate) async fn drain_for_removal(&self) -> bool {
+        if self.0.drain_progress.lock().try_start() {
+            info!("the leader is about to remove this node");
+            self.0.drain_progress.lock().is_needed = false;
+            self.set_drain_step(DISCONNECTING.to_owned());
+            let handle = self.clone();
+            tokio::spawn(async move {
+                handle.finish_work(handle.0.drain_timeout).await;
+                handle.drain().await;
+                handle.0.drain_progress.lock().step = Some(DRAINED.to_owned());
+            });
+        }
+        let drained = async {
+            while self.0.drain_progress.lock().step.as_deref() != Some(DRAINED) {
+                sleep(DRAINED_POLL_INTERVAL).await;
+            }
+        };
+        timeout(DRAIN_WAIT, drained).await.is_ok()
     }
 
     /// Gives clients up to `limit` to finish their requests and jobs before a [`Self::drain`].
@@ -175,6 +201,8 @@ impl ClusterHandle {
         }
     }
 }
+
+const DISCONNECTING: &str = "disconnecting clients as they finish their reserved jobs";
 
 /// The final step of a drain in the status. The CLI waits for this value.
 pub const DRAINED: &str = "drained";

@@ -15,7 +15,10 @@ use crate::{
     AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Status,
     health::{checks, status},
     lifecycle::Stage,
-    membership::{admin, plan::find_member},
+    membership::{
+        admin,
+        plan::{MembershipError, find_member},
+    },
 };
 
 /// The maximum number of attempts at a membership change. Only a retryable error, such as a change
@@ -74,7 +77,7 @@ impl ClusterHandle {
         self.submit_change(Change::Add(address.to_owned())).await
     }
 
-    /// Permanently removes the member with this name or ID.
+    /// Permanently removes the member with this name or ID. A reachable member is drained first.
     ///
     /// # Errors
     ///
@@ -84,13 +87,17 @@ impl ClusterHandle {
         // Send the ID if it is known, because by the time of a retry the name may refer to the
         // member's replacement.
         let membership = self.0.membership();
-        let member = find_member(&membership, name_or_id);
-        let member = member.map_or_else(|| name_or_id.to_owned(), |member| member.id.to_string());
-        self.submit_change(Change::Remove(pb::change_request::Removal {
-            member,
-            force,
-        }))
-        .await
+        let known = find_member(&membership, name_or_id);
+        let member = known.map_or_else(|| name_or_id.to_owned(), |member| member.id.to_string());
+        let is_gone = AdminError::from(MembershipError::UnknownMember(member.clone()));
+        let removal = Change::Remove(pb::change_request::Removal { member, force });
+        match (self.submit_change(removal).await, known) {
+            // A concurrent request, or an attempt whose response was lost, has removed it.
+            (Err(error), Some(known)) if error == is_gone => {
+                Ok(format!("removed {} ({})", known.name, known.id))
+            }
+            (result, _) => result,
+        }
     }
 
     /// Transfers leadership to the member with this name or ID or, without one, to the reachable
@@ -104,39 +111,33 @@ impl ClusterHandle {
 
     /// Executes the change or forwards it to the leader, with up to [`CHANGE_ATTEMPTS`] attempts.
     async fn submit_change(&self, change: Change) -> Result<String, AdminError> {
-        let mut last_error = AdminError {
-            reason: "not attempted".to_owned(),
-            retryable: true,
-        };
-        for attempt in 0..CHANGE_ATTEMPTS {
-            if attempt > 0 {
-                tokio::time::sleep(CHANGE_RETRY_DELAY).await;
-            }
+        let mut failures = 0;
+        loop {
             let request = pb::ChangeRequest {
                 change: Some(change.clone()),
                 hops_left: HOPS_MAX,
             };
-            last_error = match admin::execute_or_forward(&self.0, request).await {
-                Ok(pb::ChangeReply {
-                    error: None,
-                    summary: message,
-                    ..
-                }) => return Ok(message),
-                Ok(pb::ChangeReply {
-                    error: Some(reason),
-                    retryable,
-                    ..
-                }) => AdminError { reason, retryable },
-                Err(status) => AdminError {
-                    reason: status.message().to_owned(),
-                    retryable: true,
+            let error = match admin::execute_or_forward(&self.0, request).await {
+                // The leader has waited before it replied, and the drain has its own time limit.
+                Ok(reply) if reply.in_progress => {
+                    failures = 0;
+                    continue;
+                }
+                Ok(reply) => match reply.error {
+                    None => return Ok(reply.summary),
+                    Some(reason) => AdminError {
+                        reason,
+                        retryable: reply.retryable,
+                    },
                 },
+                Err(status) => AdminError::retryable(status.message()),
             };
-            if !last_error.retryable {
-                break;
+            failures += 1;
+            if !error.retryable || failures == CHANGE_ATTEMPTS {
+                return Err(error);
             }
+            tokio::time::sleep(CHANGE_RETRY_DELAY).await;
         }
-        Err(last_error)
     }
 
     /// Clears this node's binding to a cluster, so that it can bootstrap or join another one.

@@ -12,7 +12,7 @@ use trellis_rpc::{BootId, pb};
 use trellis_types::{Epoch, NodeId};
 
 use crate::{
-    ClusterContext,
+    ClusterContext, ClusterHandle,
     bootstrap::replacement,
     context::format_cluster_id,
     convert, fast_election,
@@ -231,6 +231,13 @@ impl MembershipService {
         admin::execute_or_forward(&self.context, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    /// Starts to drain this node because the leader is about to remove it.
+    pub async fn drain(&self) -> pb::DrainReply {
+        let handle = ClusterHandle(self.context.clone());
+        let is_drained = handle.drain_for_removal().await;
+        pb::DrainReply { is_drained }
     }
 
     /// Responds to the poll of a fast election.

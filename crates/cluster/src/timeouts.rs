@@ -8,8 +8,8 @@
 //! - A member whose reports are missing is first contacted. Its last report then stops showing that
 //!   it is live, first for promotions and log retention, and later for the status. Its disk space
 //!   remains valid the longest.
-//! - A leadership transfer fits within a membership change, because removing the leader includes
-//!   one.
+//! - A leadership transfer, or one wait for a drain, fits within a membership change, because a
+//!   removal includes them.
 //!
 //! The node lease, after which an unreachable node loses its sessions, is a setting of the data
 //! plane.
@@ -46,8 +46,11 @@ pub(crate) const STATUS_REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 /// takes to receive all reports.
 pub(crate) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// How long the leader waits for a leadership transfer, or for the response to an invitation.
+/// How long the leader waits for a leadership transfer, or for a member's response.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a member that is being removed waits for its drain before it responds to the leader.
+pub(crate) const DRAIN_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a node waits for a change to commit, or for the leader's response to a forwarded
 /// request.
@@ -64,5 +67,5 @@ const _: () = {
     assert!(MISSING_REPORT_AGE.as_millis() < LIVE_REPORT_AGE_MAX.as_millis());
     assert!(LIVE_REPORT_AGE_MAX.as_millis() < STATUS_REPORT_AGE_MAX.as_millis());
     assert!(STATUS_REPORT_AGE_MAX.as_millis() < DISK_REPORT_AGE_MAX.as_millis());
-    assert!(TRANSFER_TIMEOUT.as_millis() < CHANGE_TIMEOUT.as_millis());
+    assert!(DRAIN_WAIT.as_millis() + TRANSFER_TIMEOUT.as_millis() < CHANGE_TIMEOUT.as_millis());
 };

@@ -75,6 +75,13 @@ impl Peer for PeerService {
         self.cluster.change(request).await
     }
 
+    async fn drain(
+        &self,
+        _: Request<pb::DrainRequest>,
+    ) -> Result<Response<pb::DrainReply>, Status> {
+        Ok(Response::new(self.cluster.drain().await))
+    }
+
     async fn gone(
         &self,
         request: Request<pb::GoneRequest>,

@@ -3,15 +3,14 @@
 use std::process::Stdio;
 
 use trellis_testkit::{
-    process::{KillOnDrop, Nodes, clean_command, trellis_binary},
+    process::{KillOnDrop, Nodes},
     wait_until,
 };
 
 /// Starts a drain whose timeout is far longer than the test waits.
 fn start_drain(nodes: &Nodes, node: usize) -> KillOnDrop {
-    let child = clean_command(&trellis_binary().expect("the binary was built"))
-        .args(["drain", "--wait", "600", "--addr"])
-        .arg(nodes.admin_address(node).to_string())
+    let child = nodes
+        .admin_command(node, &["drain", "--wait", "600"])
         .stdout(Stdio::null())
         .spawn();
     KillOnDrop(child.expect("it runs"))

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use rustix::process::Signal;
 use trellis_testkit::{
     Client,
-    process::{Nodes, trellis_binary},
+    process::{KillOnDrop, Nodes, trellis_binary},
     wait_until,
 };
 use trellis_types::JobId;
@@ -28,6 +28,15 @@ fn busy_worker(nodes: &Nodes, node: usize) -> (Client, JobId) {
         Some(job)
     );
     (worker, job)
+}
+
+fn start_with(flags: &[&str]) -> Nodes {
+    let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
+    for node in 0..3 {
+        nodes.launch(node).flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    }
+    nodes.start_all();
+    nodes
 }
 
 fn statistic(client: &mut Client, request: &Request, key: &str) -> String {
@@ -108,15 +117,7 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_are_kept() {
 fn a_change_of_leader_suspends_no_node() {
     let nodes = Nodes::start(3);
     for _ in 0..3 {
-        let address = nodes.admin_address(nodes.leader()).to_string();
-        let mut command = trellis_testkit::process::clean_command(
-            &trellis_binary().expect("the binary was built"),
-        );
-        let output = command
-            .args(["member", "transfer-leader", "--addr", &address])
-            .output()
-            .expect("it runs");
-        assert!(output.status.success(), "{output:?}");
+        nodes.admin(nodes.leader(), &["member", "transfer-leader"]);
         for node in 0..3 {
             connect(nodes.address(node))
                 .put("after a transfer", 0)
@@ -134,13 +135,7 @@ fn a_change_of_leader_suspends_no_node() {
 
 #[test]
 fn keep_reservations_ttr_outlasts_the_node_lease() {
-    let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
-    for node in 0..3 {
-        nodes.launch(node).flags = ["--set=keep_reservations=ttr", "--set=node_lease_ms=3000"]
-            .map(String::from)
-            .into();
-    }
-    nodes.start_all();
+    let mut nodes = start_with(&["--set=keep_reservations=ttr", "--set=node_lease_ms=3000"]);
     let leader = nodes.leader();
     let (_worker, job) = busy_worker(&nodes, (leader + 1) % 3);
     nodes.kill((leader + 1) % 3);
@@ -181,14 +176,76 @@ fn sigterm_waits_for_running_jobs_and_a_second_signal_leaves_them_reserved() {
 
 #[test]
 fn stopping_all_nodes_does_not_wait_for_workers() {
-    let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
-    for node in 0..3 {
-        nodes.launch(node).flags = vec!["--set=drain_timeout_s=600".to_owned()];
-    }
-    nodes.start_all();
+    let mut nodes = start_with(&["--set=drain_timeout_s=600"]);
     let _workers = [0, 1, 2].map(|node| busy_worker(&nodes, node));
     (0..3).for_each(|node| nodes.signal(node, Signal::TERM));
     for node in 0..3 {
         assert!(nodes.wait_for_exit(node).success());
     }
+}
+
+#[test]
+fn a_removal_waits_for_running_jobs() {
+    let nodes = start_with(&["--set=drain_timeout_s=600"]);
+    let victim = nodes.leader();
+    let (name, other) = (format!("trellis-{victim}"), (victim + 1) % 3);
+    let (mut worker, job) = busy_worker(&nodes, victim);
+    let refused = nodes
+        .admin_command(other, &["member", "remove", &name])
+        .output();
+    assert!(!refused.expect("it runs").status.success());
+    assert_eq!(nodes.status(victim)["draining"], false);
+
+    // Both requests succeed, although only one of them removes the member.
+    let removals = [(); 2].map(|()| {
+        let mut command = nodes.admin_command(other, &["member", "remove", "--force", &name]);
+        KillOnDrop(command.spawn().expect("it runs"))
+    });
+    wait_until_draining(&nodes, victim);
+    assert_eq!(
+        connect(nodes.address(other)).reserve(6).expect("a reply"),
+        None
+    );
+    worker
+        .expect_reply(&Request::Delete(job), &Reply::Deleted)
+        .expect("the connection stays");
+    for mut removal in removals {
+        assert!(removal.0.wait().expect("it exits").success());
+    }
+    assert_eq!(
+        nodes.status(other)["members"].as_array().map(Vec::len),
+        Some(2)
+    );
+}
+
+/// Removes a follower after `disturb`, and asserts that its worker can still finish its job.
+fn assert_job_outlasts_removal(disturb: impl FnOnce(&Nodes, usize)) {
+    let nodes = start_with(&[
+        "--set=keep_reservations=ttr",
+        "--set=drain_timeout_s=1",
+        "--set=node_lease_ms=60000",
+    ]);
+    let leader = nodes.leader();
+    let victim = (leader + 1) % 3;
+    let (_worker, job) = busy_worker(&nodes, victim);
+    disturb(&nodes, victim);
+    nodes.admin(
+        leader,
+        &["member", "remove", "--force", &format!("trellis-{victim}")],
+    );
+    let mut retry = connect(nodes.address(leader));
+    assert_eq!(retry.reserve(0).expect("a reply"), None);
+    retry
+        .expect_reply(&Request::Touch(job), &Reply::Touched)
+        .expect("a takeover");
+}
+
+#[test]
+fn a_job_that_outlasts_the_drain_of_a_removal_stays_reserved() {
+    assert_job_outlasts_removal(|_, _| {});
+}
+
+#[test]
+fn the_jobs_of_an_unreachable_member_outlast_its_removal() {
+    assert_job_outlasts_removal(|nodes, victim| nodes.signal(victim, Signal::STOP));
 }

@@ -67,6 +67,11 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
                 return Ok(());
             }
             Step::Remove(name) => {
+                if step != previous {
+                    notice(&format!(
+                        "removing {name} when its workers have finished their jobs"
+                    ));
+                }
                 // The cluster refuses to shrink to two voters without `force`, but reaching one
                 // requires that step.
                 let path = format!("/v1/members/{name}?force={}", to == 1);

@@ -25,6 +25,7 @@ async fn new_context() -> Arc<ClusterContext> {
         jobs_max: 1,
         default_messages_max: 0,
         slow_node_delay: Duration::ZERO,
+        drain_timeout: Duration::ZERO,
     };
     let identity = Arc::new(MemoryIdentity::new(NodeId(1)));
     let disk = Arc::new(MemoryDisk::new(1 << 30));

@@ -7,18 +7,20 @@
 use std::sync::Arc;
 
 use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Code, Status};
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member};
 use trellis_queue::LeaderCommand;
-use trellis_rpc::pb;
+use trellis_rpc::pb::{self, peer_client::PeerClient};
 use trellis_types::NodeId;
 
 use super::{plan::MembershipError, probe::no_leader_reason, view::cluster_view};
 use crate::{
     AdminError, ClusterContext, convert,
-    peer_client::{self, CallError, ForwardError, describe_rpc_error, forward_to_leader},
-    timeouts::{CHANGE_TIMEOUT, TRANSFER_TIMEOUT},
+    peer_client::{
+        self, CallError, ForwardError, NO_RESPONSE, describe_rpc_error, forward_to_leader,
+    },
+    timeouts::{CHANGE_TIMEOUT, DRAIN_WAIT, TRANSFER_TIMEOUT},
 };
 
 /// The result of an administrative request. On success it holds a message for the operator.
@@ -44,13 +46,12 @@ pub fn change_reply(result: AdminResult) -> pb::ChangeReply {
     match result {
         Ok(message) => pb::ChangeReply {
             summary: message,
-            error: None,
-            retryable: false,
+            ..pb::ChangeReply::default()
         },
         Err(AdminError { reason, retryable }) => pb::ChangeReply {
-            summary: String::new(),
             error: Some(reason),
             retryable,
+            ..pb::ChangeReply::default()
         },
     }
 }
@@ -70,7 +71,8 @@ pub(crate) async fn execute_or_forward(
         return Ok(change_reply(match request.change {
             Some(Change::Add(address)) => invite(context, &address).await,
             Some(Change::Remove(pb::change_request::Removal { member, force })) => {
-                remove(context, &member, force).await
+                let reply = remove(context, &member, force).await;
+                return Ok(reply.unwrap_or_else(|error| change_reply(Err(error))));
             }
             Some(Change::TransferLeader(to)) => transfer_leadership(context, &to).await,
             None => Err(AdminError::permanent(
@@ -172,10 +174,15 @@ async fn invite(context: &Arc<ClusterContext>, address: &str) -> AdminResult {
     }
 }
 
-async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) -> AdminResult {
+/// Takes the next step of a removal: drains the member if it is reachable, and then removes it. The
+/// caller repeats the request while the reply is in progress.
+async fn remove(
+    context: &Arc<ClusterContext>,
+    name_or_id: &str,
+    force: bool,
+) -> Result<pb::ChangeReply, AdminError> {
     let consensus = require_consensus(context)?;
-    let member = {
-        let _guard = context.change_lock.lock().await;
+    let check = || {
         let cluster_view = cluster_view(context, consensus);
         let member = cluster_view.find_member(name_or_id)?;
         cluster_view.check_remove(&member, force)?;
@@ -184,23 +191,60 @@ async fn remove(context: &Arc<ClusterContext>, name_or_id: &str, force: bool) ->
                 "another membership change is in progress",
             ));
         }
-        if member.id != context.id() {
-            await_commit(consensus.remove(member.id)).await?;
-            info!(id = %member.id, name = member.name, "member removed");
-            let commands = vec![LeaderCommand::RetireNode(member.id)];
-            // If this proposal is lost, the `reconcile` task retires the ID.
-            if let Err(error) = propose(context, commands).await {
-                warn!(id = %member.id, error, "the removed member's ID is not recorded as retired yet");
-            }
-            return Ok(format!("removed {} ({})", member.name, member.id));
-        }
-        member
+        Ok(member)
     };
-    // A leader does not remove itself. It transfers leadership, and the retried request reaches the
-    // new leader.
-    transfer_leadership(context, "").await?;
+    let member = {
+        let _guard = context.change_lock.lock().await;
+        check()?
+    };
+    let Member { id, name, .. } = &member;
+    if *id == context.id() {
+        // A leader does not remove itself. It transfers leadership, and the retried request reaches
+        // the new leader.
+        transfer_leadership(context, "").await?;
+        return Err(AdminError::retryable(format!(
+            "{name} was the leader and has transferred leadership; repeat the request to remove it"
+        )));
+    }
+    // The drain does not hold the lock, because it can take minutes.
+    if !drain(context, consensus, &member).await? {
+        let reason = format!("{name} is waiting for its workers to finish their jobs");
+        return Ok(pb::ChangeReply {
+            in_progress: true,
+            ..change_reply(Err(AdminError::retryable(reason)))
+        });
+    }
+    let _guard = context.change_lock.lock().await;
+    check()?;
+    await_commit(consensus.remove(*id)).await?;
+    info!(%id, name, "member removed");
+    // If this proposal is lost, the `reconcile` task retires the ID.
+    if let Err(error) = propose(context, vec![LeaderCommand::RetireNode(*id)]).await {
+        warn!(%id, error, "the removed member's ID is not recorded as retired yet");
+    }
+    Ok(change_reply(Ok(format!("removed {name} ({id})"))))
+}
+
+/// Asks a member to drain, and returns whether it can be removed now.
+async fn drain(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    member: &Member,
+) -> Result<bool, AdminError> {
+    let send = |mut peer: PeerClient<_>| async move { peer.drain(pb::DrainRequest {}).await };
+    let limit = DRAIN_WAIT + TRANSFER_TIMEOUT;
+    let cause = match peer_client::call(&context.peers, member.id, &member.address, limit, send)
+        .await
+    {
+        Ok(reply) => return Ok(reply.is_drained),
+        // An older release cannot drain on request, so it is treated like an unreachable member.
+        Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => return Ok(true),
+        Err(_) if !cluster_view(context, consensus).is_live(member.id) => return Ok(true),
+        Err(CallError::Failed(status)) => describe_rpc_error(&status),
+        Err(CallError::TimedOut) => NO_RESPONSE.to_owned(),
+    };
     Err(AdminError::retryable(format!(
-        "{} was the leader and has transferred leadership; repeat the request to remove it",
+        "cannot drain {}: {cause}; stop it, and repeat the request",
         member.name
     )))
 }

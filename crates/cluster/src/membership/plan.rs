@@ -346,7 +346,7 @@ impl ClusterView {
         })
     }
 
-    fn is_live(&self, id: NodeId) -> bool {
+    pub(crate) fn is_live(&self, id: NodeId) -> bool {
         id == self.leader || self.member_view(id).live
     }
 

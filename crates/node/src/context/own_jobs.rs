@@ -5,7 +5,7 @@
 //! only in three ways:
 //! - Its TTR expires. The deadline must therefore be more than a safety margin ahead.
 //! - A claim takes it over after the node was suspended. The delivery lease must therefore be
-//!   running.
+//!   running. The reply can miss an earlier suspension, which a rejecting firewall causes.
 //! - An operator purges or deletes it. The reply can miss this if it has only just happened.
 
 use parking_lot::Mutex;

@@ -75,8 +75,8 @@ impl DeliveryState {
         required.term <= self.lease.term && required.expiry <= self.lease.expiry
     }
 
-    /// Returns whether the lease is still running at the cluster time `now`. The leader cannot have
-    /// suspended the node before it ends.
+    /// Returns whether the lease is still running at the cluster time `now`. Before it ends, the
+    /// leader suspends the node only if its connections to the node are refused.
     pub(super) fn is_running(&self, now: Timestamp) -> bool {
         now < self.lease.expiry
     }

@@ -47,7 +47,14 @@ pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
                 ));
             }
             let path = format!("/v1/members/{member}?force={force}");
-            print_result(admin.connect()?.delete(&path)?)
+            let cluster = admin.connect()?;
+            loop {
+                let response = cluster.delete(&path)?;
+                // The member's drain can outlast a request.
+                if response.status != 504 {
+                    return print_result(response);
+                }
+            }
         }
         MemberCommand::TransferLeader { member, admin } => {
             let body = json!({ "to": member });

@@ -88,5 +88,6 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
         jobs_max: memory::jobs_max(settings.memory_bytes_max),
         default_messages_max: settings.default_max_messages,
         slow_node_delay: settings.slow_node_delay,
+        drain_timeout: settings.drain_timeout,
     }
 }

@@ -1,4 +1,4 @@
-//! HAProxy with the beanstalkd sections of `deploy/compose/haproxy.cfg`. Only the addresses, name
+//! HAProxy with the beanstalkd sections of `deploy/compose/haproxy.cfg`. Only the servers, name
 //! resolution and the `global` section are changed.
 
 use std::{
@@ -33,7 +33,12 @@ impl Balancer {
         let mut config = format!("global\n    maxconn 400\n{}\n", &SHIPPED_CONFIG[start..end])
             .replace(" resolvers names init-addr last,libc,none", "")
             .replace("bind :11300", &format!("bind {address}"));
-        for node in 0..3 {
+        for node in 3..nodes.nodes.len() {
+            let first = "    server trellis-0 ";
+            let line = format!("    server trellis-{node} trellis-{node}:11300\n{first}");
+            config = config.replace(first, &line);
+        }
+        for node in 0..nodes.nodes.len() {
             let server = format!(
                 "{} port {}",
                 nodes.address(node),

@@ -7,6 +7,7 @@ mod programs;
 mod report;
 
 use std::{
+    fs,
     net::SocketAddr,
     thread,
     time::{Duration, Instant},
@@ -36,9 +37,26 @@ const IN_TRANSIT_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Event {
     RollingRestart,
+    /// `trellis scale` takes five nodes to three.
+    ScaleDown,
+    /// The leader is stopped, and a node with an empty data directory takes its place.
+    Replacement,
     KilledFollower,
     KilledLeader,
     FrozenFollower,
+}
+
+impl Event {
+    fn start_nodes(self) -> Nodes {
+        Nodes::start(if self == Self::ScaleDown { 5 } else { 3 })
+    }
+
+    fn is_planned(self) -> bool {
+        matches!(
+            self,
+            Self::RollingRestart | Self::ScaleDown | Self::Replacement
+        )
+    }
 }
 
 /// How long a node stays frozen or cut off. This exceeds the node lease.
@@ -58,6 +76,18 @@ fn cause(event: Event, nodes: &mut Nodes, programs: &Programs) -> Report {
                 // The pause lets some workers connect to the restarted node.
                 programs.wait_for_runs(1);
             }
+            Report::default()
+        }
+        Event::ScaleDown => {
+            nodes.admin(0, &["member", "transfer-leader", "trellis-4"]);
+            nodes.admin(0, &["scale", "--to", "3"]);
+            nodes.nodes.truncate(3);
+            Report::default()
+        }
+        Event::Replacement => {
+            assert!(nodes.stop(leader).success(), "{}", nodes.log(leader));
+            fs::remove_dir_all(nodes.data_dir(leader)).expect("a data directory");
+            nodes.start_node(leader);
             Report::default()
         }
         Event::KilledFollower | Event::KilledLeader => {
@@ -115,7 +145,7 @@ fn finish(programs: &Programs, address: SocketAddr, workers: usize, title: &str)
 /// only a pause.
 fn check_with_proxy(
     title: &str,
-    nodes: [SocketAddr; 3],
+    nodes: impl IntoIterator<Item = SocketAddr>,
     (workers, job_seconds): (usize, u64),
     disturb: impl FnOnce(&Programs),
 ) {
@@ -138,8 +168,8 @@ fn check_with_proxy(
 }
 
 fn check_event_with_proxy(event: Event, load: (usize, u64)) {
-    let mut nodes = Nodes::start(3);
-    let addresses = [0, 1, 2].map(|node| nodes.address(node));
+    let mut nodes = event.start_nodes();
+    let addresses: Vec<_> = nodes.nodes.iter().map(|node| node.launch.clients).collect();
     check_with_proxy(&format!("{event:?}"), addresses, load, |programs| {
         drop(cause(event, &mut nodes, programs))
     });
@@ -148,7 +178,7 @@ fn check_event_with_proxy(event: Event, load: (usize, u64)) {
 /// Runs all applications behind HAProxy through `event`, and asserts that no job is lost or stuck.
 /// Repeated and failed jobs are allowed only where the event explains them.
 fn check(event: Event, workers: usize, job_seconds: u64) {
-    let mut nodes = Nodes::start(3);
+    let mut nodes = event.start_nodes();
     let balancer = Balancer::start(&nodes);
     let programs = Programs::start(balancer.address, workers, job_seconds);
     programs.wait_for_runs(workers);
@@ -158,7 +188,7 @@ fn check(event: Event, workers: usize, job_seconds: u64) {
     for application in &APPLICATIONS {
         let (name, counts) = (application.name, &report.0[application.name]);
         assert_eq!(counts.lost(), [""; 0], "{name} lost jobs");
-        if event == Event::RollingRestart || application.repeats_commands {
+        if event.is_planned() || application.repeats_commands {
             assert_eq!(counts.repeated(), [""; 0], "{name} ran jobs twice\n{log}");
         }
         let is_in_transit = |key: &String| {
@@ -203,6 +233,16 @@ mod full {
     }
 
     #[test]
+    fn scale_down() {
+        check(Event::ScaleDown, WORKERS, JOB_SECONDS);
+    }
+
+    #[test]
+    fn replacement() {
+        check(Event::Replacement, WORKERS, JOB_SECONDS);
+    }
+
+    #[test]
     fn killed_follower() {
         check(Event::KilledFollower, WORKERS, JOB_SECONDS);
     }
@@ -220,6 +260,16 @@ mod full {
     #[test]
     fn proxy_and_rolling_restart() {
         check_event_with_proxy(Event::RollingRestart, (WORKERS, JOB_SECONDS));
+    }
+
+    #[test]
+    fn proxy_and_scale_down() {
+        check_event_with_proxy(Event::ScaleDown, (WORKERS, JOB_SECONDS));
+    }
+
+    #[test]
+    fn proxy_and_replacement() {
+        check_event_with_proxy(Event::Replacement, (WORKERS, JOB_SECONDS));
     }
 
     #[test]

@@ -3,14 +3,17 @@
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::{Path, PathBuf},
-    process::ExitStatus,
+    process::{Command, ExitStatus},
 };
 
 use serde_json::Value;
 use tempfile::TempDir;
 use trellis_types::TubeName;
 
-use super::{LaunchConfig, NodeProcess, copy_dir, free_base_port, temporary_dir, trellis_binary};
+use super::{
+    LaunchConfig, NodeProcess, clean_command, copy_dir, port::free_base_port_for, temporary_dir,
+    trellis_binary,
+};
 use crate::{Client, admin::status, wait_until};
 
 /// The `trellis serve` processes of one cluster, each with its own configuration.
@@ -28,7 +31,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Starts `count` nodes (at most 3) and waits until they are ready. Panics after 30 s.
+    /// Starts `count` nodes and waits until they are ready. Panics after 30 s.
     pub fn start(count: u16) -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let mut nodes = Self::prepare(count, &binary);
@@ -36,9 +39,9 @@ impl Nodes {
         nodes
     }
 
-    /// Assigns ports and data directories to `count` nodes (at most 3), without starting them.
+    /// Assigns ports and data directories to `count` nodes, without starting them.
     pub fn prepare(count: u16, program: &Path) -> Self {
-        let base = free_base_port().expect("ports");
+        let base = free_base_port_for(count).expect("ports");
         let dir = temporary_dir().expect("a temporary directory");
         let node = |node| {
             let name = format!("trellis-{node}");
@@ -123,6 +126,20 @@ impl Nodes {
     pub fn wait_for_exit(&mut self, node: usize) -> ExitStatus {
         let status = self.nodes[node].wait_for_exit(std::time::Duration::from_secs(30));
         status.expect("the node exits in time")
+    }
+
+    /// Returns a command of the CLI that goes to the node's admin port.
+    pub fn admin_command(&self, node: usize, words: &[&str]) -> Command {
+        let mut command = clean_command(&self.nodes[node].launch.binary);
+        command.args(words).arg("--addr");
+        command.arg(self.admin_address(node).to_string());
+        command
+    }
+
+    /// Runs [`Self::admin_command`], and asserts that it succeeds.
+    pub fn admin(&self, node: usize, words: &[&str]) {
+        let output = self.admin_command(node, words).output().expect("it runs");
+        assert!(output.status.success(), "{words:?}: {output:?}");
     }
 
     /// Returns the node's data directory.

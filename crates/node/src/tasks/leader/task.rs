@@ -61,10 +61,11 @@ enum ProposalKind {
         is_fault: bool,
         confirms: bool,
     },
-    Commands(Option<oneshot::Sender<Result<u64, String>>>),
-    /// Changes the states of incarnations. Lists those that it resumes, each with its revocation
-    /// counter.
-    Incarnations(Vec<(IncarnationId, u64)>),
+    Commands {
+        /// The incarnations that the commands resume, each with its revocation counter.
+        resumed: Vec<(IncarnationId, u64)>,
+        done: Option<oneshot::Sender<Result<u64, String>>>,
+    },
 }
 
 struct NodeStream {
@@ -197,8 +198,7 @@ impl LeaderTask {
         let level = self.consensus.with_machine(Machine::feature_level);
         if level == 0 && initial > 0 {
             let commands = vec![LeaderCommand::Set(Setting::FeatureLevel(initial))];
-            self.propose(Vec::new(), commands, ProposalKind::Commands(None))
-                .await;
+            self.propose_commands(commands, None).await;
         }
     }
 
@@ -279,8 +279,7 @@ impl LeaderTask {
             if self.context.disk_quota.is_exhausted_by(bytes as u64) {
                 warn!("a majority of nodes is low on disk space; refusing puts");
                 let refuse = vec![LeaderCommand::Set(Setting::PutsRefused(true))];
-                self.propose(Vec::new(), refuse, ProposalKind::Commands(None))
-                    .await;
+                self.propose_commands(refuse, None).await;
             }
             self.propose(
                 entry.batches,
@@ -360,19 +359,16 @@ impl LeaderTask {
                         now + (took * TICK_THROTTLE_FACTOR).min(TICK_THROTTLE_MAX);
                 }
             }
-            ProposalKind::Incarnations(resumed) => match result {
-                Ok(index) => {
-                    for (incarnation, revocations) in resumed {
-                        self.leases
-                            .on_resume_applied(incarnation, revocations, index);
+            ProposalKind::Commands { resumed, done } => {
+                match &result {
+                    Ok(index) => {
+                        for (incarnation, revocations) in resumed {
+                            self.leases
+                                .on_resume_applied(incarnation, revocations, *index);
+                        }
                     }
-                }
-                // The next check proposes the commands again.
-                Err(error) => debug!(error, "cannot update the state of incarnations"),
-            },
-            ProposalKind::Commands(done) => {
-                if let Err(error) = &result {
-                    debug!(error, "leader command failed");
+                    // The caller or the next check proposes the commands again.
+                    Err(error) => debug!(error, "leader command failed"),
                 }
                 if let Some(done) = done {
                     // The caller may have stopped waiting.
@@ -437,7 +433,7 @@ impl LeaderTask {
         *self.state.delays.lock() = self.liveness.delays(now, CHECK_INTERVAL * CHECKS_PER_PING);
         if !commands.is_empty() {
             log_liveness_changes(&commands, &self.consensus.membership());
-            self.propose_incarnation_changes(commands).await;
+            self.propose_commands(commands, None).await;
         }
         self.open_proposed_at
             .retain(|incarnation, _| connected.contains(incarnation));

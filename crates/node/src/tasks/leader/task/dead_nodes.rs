@@ -51,7 +51,7 @@ impl LeaderTask {
             .map(LeaderCommand::SuspendIncarnation)
             .collect();
         log_liveness_changes(&commands, &self.consensus.membership());
-        self.propose_incarnation_changes(commands).await;
+        self.propose_commands(commands, None).await;
     }
 }
 

@@ -1,7 +1,8 @@
-//! Proposes the commands that open, suspend, resume and expire incarnations.
+//! Proposes leader commands, with those that must precede a change of an incarnation.
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use trellis_consensus::time;
 use trellis_queue::{Feature, LeaderCommand};
 use trellis_types::IncarnationId;
@@ -11,13 +12,18 @@ use super::{LeaderTask, ProposalKind};
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 impl LeaderTask {
-    /// Proposes `commands` in one entry. Before an incarnation is suspended, expired or replaced,
-    /// the entry revokes the reservations that none of its clients can have received.
+    /// Proposes `commands` in one entry. Before an incarnation is suspended or ended, the entry
+    /// revokes the reservations that none of its clients can have received, and before it is ended,
+    /// it orphans the others. `done` receives the result.
     #[deny(
         clippy::wildcard_enum_match_arm,
         clippy::match_wildcard_for_single_variants
     )]
-    pub(super) async fn propose_incarnation_changes(&mut self, commands: Vec<LeaderCommand>) {
+    pub(super) async fn propose_commands(
+        &mut self,
+        commands: Vec<LeaderCommand>,
+        done: Option<oneshot::Sender<Result<u64, String>>>,
+    ) {
         let mut expanded = Vec::with_capacity(commands.len());
         let mut resumed = Vec::new();
         for command in commands {
@@ -29,7 +35,8 @@ impl LeaderTask {
                     self.revoke_reservations(incarnation, &mut expanded);
                     self.orphan_reservations(incarnation, &mut expanded);
                 }
-                LeaderCommand::OpenIncarnation(IncarnationId { node, .. }) => {
+                LeaderCommand::OpenIncarnation(IncarnationId { node, .. })
+                | LeaderCommand::RetireNode(node) => {
                     let previous = self
                         .consensus
                         .with_machine(|machine| machine.incarnation(node));
@@ -46,7 +53,6 @@ impl LeaderTask {
                 | LeaderCommand::SetLag { .. }
                 | LeaderCommand::Tick
                 | LeaderCommand::Set(_)
-                | LeaderCommand::RetireNode(_)
                 | LeaderCommand::JoinGroups(_)
                 | LeaderCommand::SetRouting(_)
                 | LeaderCommand::RecordFault
@@ -59,8 +65,12 @@ impl LeaderTask {
                 expanded.push(command);
             }
         }
-        self.propose(Vec::new(), expanded, ProposalKind::Incarnations(resumed))
-            .await;
+        self.propose(
+            Vec::new(),
+            expanded,
+            ProposalKind::Commands { resumed, done },
+        )
+        .await;
     }
 
     fn revoke_reservations(
@@ -124,7 +134,7 @@ impl LeaderTask {
             .is_none_or(|at| now.saturating_duration_since(*at) >= OPEN_RETRY_INTERVAL)
         {
             self.open_proposed_at.insert(incarnation, now);
-            self.propose_incarnation_changes(vec![LeaderCommand::OpenIncarnation(incarnation)])
+            self.propose_commands(vec![LeaderCommand::OpenIncarnation(incarnation)], None)
                 .await;
         }
     }

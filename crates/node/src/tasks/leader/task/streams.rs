@@ -7,7 +7,7 @@ use tracing::debug;
 use trellis_consensus::time;
 use trellis_rpc::pb::{self, forward_downstream::FromLeader, forward_end::Reason};
 
-use super::{LeaderTask, NodeStream, ProposalKind, SentPing};
+use super::{LeaderTask, NodeStream, SentPing};
 use crate::leader::LeaderEvent;
 
 /// The number of unanswered pings kept per stream, which covers one minute.
@@ -102,8 +102,7 @@ impl LeaderTask {
                 }
             }
             LeaderEvent::Propose { commands, done } => {
-                self.propose(Vec::new(), commands, ProposalKind::Commands(Some(done)))
-                    .await;
+                self.propose_commands(commands, Some(done)).await;
             }
         }
     }
