@@ -128,6 +128,7 @@ pub fn run_scenario(
             (run.log)(&format!("  {count} {label}"));
         }
     }
+    (run.log)(&format!("  {}", verdict.coverage.excused_shares()));
     let mut result = RunResult {
         balanced: scenario.load_balanced,
         groups: scenario.setup().sharded,

@@ -36,7 +36,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use trellis_chaos_disk::Mount;
-use trellis_checker::history::NodeEvent;
+use trellis_checker::history::{BALANCER, NodeEvent};
 use trellis_testkit::{
     network::Network,
     process::NodeProcess,
@@ -55,8 +55,7 @@ use balancer::Balancer;
 use fake_clock::FakeClock;
 use links::Links;
 use topology::{
-    BALANCER_HOST, BALANCER_NAME, HOSTS_PER_GROUP, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET,
-    initial_members,
+    BALANCER_HOST, HOSTS_PER_GROUP, PROXY_LISTEN_OFFSET, PROXY_SOURCE_OFFSET, initial_members,
 };
 use volume::Volume;
 
@@ -179,7 +178,7 @@ impl Cluster {
             .collect();
         if self.balancer.is_some() {
             addresses.push(NodeAddress {
-                name: BALANCER_NAME.to_owned(),
+                name: BALANCER.to_owned(),
                 clients: SocketAddr::from((self.ip(BALANCER_HOST), 11_300)),
                 admin: None,
             });

@@ -17,9 +17,6 @@ pub(super) const PROXY_LISTEN_OFFSET: u8 = 100;
 /// connects on that node's behalf.
 pub(super) const PROXY_SOURCE_OFFSET: u8 = 150;
 
-/// The load balancer's name in the history.
-pub(super) const BALANCER_NAME: &str = "haproxy";
-
 /// Returns the name that the node has in the cluster and in the history.
 pub(crate) fn node_name(node: usize) -> String {
     format!("node-{node}")

@@ -108,6 +108,8 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(64, "all disks are slow, and the leader is killed", &[]),
     fault(65, "nodes restart at each other's addresses", &[]),
     fault(66, "a link that is narrow or lossy only for what one node sends", &[]),
+    fault(67, "a transfer of leadership", &["a_change_of_leader_suspends_no_node"]),
+    fault(68, "the removal of a member that has clients", &["a_removal_waits_for_running_jobs", "the_jobs_of_an_unreachable_member_outlast_its_removal"]),
 ];
 
 #[cfg(test)]
@@ -143,7 +145,7 @@ mod tests {
         // unused.
         let retired = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
-        let expected = (1..=66).filter(|number| !retired.contains(number));
+        let expected = (1..=68).filter(|number| !retired.contains(number));
         assert_eq!(numbers, expected.collect::<Vec<_>>());
         // Only the chaos, simulation or disk scenarios cover these faults.
         let without_named_test = [14, 17, 36, 54, 56, 57, 60, 61, 62, 63, 64, 65, 66];

@@ -27,6 +27,7 @@ pub enum Invariant {
     I21,
     I22,
     I23,
+    I24,
     G4,
     G5,
     G7,
@@ -65,7 +66,7 @@ impl Invariant {
     pub const PROGRESS: [Self; 2] = [Self::I22, Self::I23];
 
     /// The invariants that are checked in every history.
-    pub const CORE: [Self; 16] = [
+    pub const CORE: [Self; 17] = [
         Self::I1,
         Self::I2,
         Self::I3,
@@ -82,6 +83,7 @@ impl Invariant {
         Self::I19,
         Self::I20,
         Self::I21,
+        Self::I24,
     ];
 
     /// States the invariant in one sentence.
@@ -108,6 +110,9 @@ impl Invariant {
             Self::I22 => "a healthy majority serves its clients for as long as a fault lasts",
             Self::I23 => {
                 "during a lasting fault, a slow node is unready and healthy ones are ready"
+            }
+            Self::I24 => {
+                "a failed node's reservations last for the node lease, and can be taken over"
             }
             Self::G4 => "no node acknowledges an operation for a group without a majority",
             Self::G5 => "a worker waiting in several groups gets ready jobs from any of them",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use trellis_types::GroupId;
 
-use crate::history::{Call, ClosedBy, Nanos, Reply};
+use crate::history::{BALANCER, Call, ClosedBy, Nanos, PROXY, Reply};
 
 /// A client request and its outcome.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +18,10 @@ pub struct Operation {
     pub completed_at: Nanos,
     pub call: Call,
     pub outcome: Outcome,
+    /// Whether the connection has reserved a job that it has not settled yet.
+    pub(crate) has_jobs: bool,
+    /// Whether the operation needs the reservation of a job that is not one of those (ADR 0021).
+    pub(crate) is_claim: bool,
 }
 
 impl Operation {
@@ -65,6 +69,38 @@ pub struct Connection {
     pub opened_at: Nanos,
     /// When and by whom the connection was closed, if it was.
     pub closed: Option<(Nanos, ClosedBy)>,
-    /// For each group, the time before which the connection's session there cannot have ended.
-    pub alive_until: BTreeMap<GroupId, Nanos>,
+    /// The earliest end of its session in each group.
+    pub(crate) ends: BTreeMap<GroupId, SessionEnd>,
+}
+
+impl Connection {
+    /// Returns the connection's node, unless a proxy or load balancer hides it.
+    pub(crate) fn direct_node(&self) -> Option<&str> {
+        Some(self.node.as_str()).filter(|node| ![PROXY, BALANCER].contains(node))
+    }
+}
+
+/// The earliest times at which the end of a session can affect its reservations. `Nanos::MAX` means
+/// never.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SessionEnd {
+    /// When the cluster may have ended the session.
+    pub(crate) orphaned_at: Nanos,
+    /// When its jobs may be ready again, because their time as orphans is over or the client has
+    /// closed the connection.
+    pub(crate) released_at: Nanos,
+}
+
+impl SessionEnd {
+    pub(crate) fn earliest(self, other: Self) -> Self {
+        Self {
+            orphaned_at: self.orphaned_at.min(other.orphaned_at),
+            released_at: self.released_at.min(other.released_at),
+        }
+    }
+
+    /// When the session may have ended in either way.
+    pub(crate) fn ended_at(self) -> Nanos {
+        self.orphaned_at.min(self.released_at)
+    }
 }

@@ -16,7 +16,7 @@ use trellis_types::{JobId, TubeName};
 use crate::{
     Operation, Run,
     history::{Body, Call, JobStats, Nanos, Reply, SECOND},
-    model::{Head, JobParams, ModelOp},
+    model::{Head, JobParams, ModelOp, UNKNOWN_SESSION, UnseenReserves},
     search::Step,
 };
 
@@ -40,8 +40,10 @@ pub(crate) struct TubeHistory {
     /// The indexes of the tube's kicks, pauses, peeks at its lists, `stats-tube` requests and
     /// reserves that timed out.
     pub(crate) ops: Vec<usize>,
-    /// The invocation times of the unseen reserves that watched this tube, in ascending order.
-    pub(crate) unseen_reserves: Vec<Nanos>,
+    /// The unseen reserves that watched this tube.
+    pub(crate) unseen_reserves: UnseenReserves,
+    /// The longest TTR of the tube's jobs.
+    ttr_max: Nanos,
     /// The invocation times of the unseen puts into this tube, in ascending order.
     pub(crate) unseen_puts: Vec<Nanos>,
 }
@@ -82,10 +84,6 @@ impl Partition {
                 partition.jobs[*job].ops.push(index);
             }
             partition.add_to_tubes(run, index);
-        }
-        for tube in partition.tubes.values_mut() {
-            tube.unseen_reserves.sort_unstable();
-            tube.unseen_puts.sort_unstable();
         }
         partition
     }
@@ -128,16 +126,12 @@ impl Partition {
             if self.by_id.insert(id.0, job_index).is_some() {
                 continue;
             }
-            self.tubes
-                .entry(tube.clone())
-                .or_default()
-                .jobs
-                .push(job_index);
+            let ttr = Nanos::from(ttr.0.max(1)) * SECOND;
+            let tube_history = self.tubes.entry(tube.clone()).or_default();
+            tube_history.jobs.push(job_index);
+            tube_history.ttr_max = tube_history.ttr_max.max(ttr);
             self.jobs.push(JobHistory {
-                params: JobParams {
-                    id: id.0,
-                    ttr: Nanos::from(ttr.0.max(1)) * SECOND,
-                },
+                params: JobParams { id: id.0, ttr },
                 tube: tube.clone(),
                 put: index,
                 ops: vec![index],
@@ -158,13 +152,11 @@ impl Partition {
             Call::Reserve { tubes, .. } => {
                 for tube in tubes {
                     let tube_history = self.tubes.entry(tube.clone()).or_default();
-                    if op.reply().is_some() && may_have_been_revoked(run, op) {
-                        tube_history.unseen_reserves.push(op.invoked_at);
+                    if let Some(until) = unseen_until(run, op, tube, tube_history.ttr_max) {
+                        tube_history.unseen_reserves.push(op.invoked_at, until);
                     }
-                    match op.reply() {
-                        None => tube_history.unseen_reserves.push(op.invoked_at),
-                        Some(Reply::TimedOut) => tube_history.ops.push(index),
-                        Some(_) => {}
+                    if op.reply() == Some(&Reply::TimedOut) {
+                        tube_history.ops.push(index);
                     }
                 }
             }
@@ -264,17 +256,25 @@ impl Partition {
     }
 }
 
-/// Whether a completed reserve may have held a job that its client never saw.
+/// Returns until when the reserve may hold a job of `tube` that its client never saw, or `None` if
+/// it cannot have had one.
 ///
-/// A node that loses contact with the leader withholds new reservations. The cluster revokes them,
-/// and the reserve is retried (design 7.9). That takes a fault and some time. If the reserve was
-/// forwarded to another group, the loss of the node that served it there can cause the same at
-/// once.
-fn may_have_been_revoked(run: &Run, op: &Operation) -> bool {
-    /// A loss of contact that is shorter than this does not end a delivery lease.
-    const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
-    let is_long = op.latest_effect().saturating_sub(op.invoked_at) >= REVOCATION_DELAY_MIN;
-    (is_long || !run.is_group_local(op)) && !run.is_fault_free(op.invoked_at, op.latest_effect())
+/// A reserve with an unknown outcome may take effect for as long as its session may last. A
+/// completed one had such a job only if its reservation was revoked and it was retried (design
+/// 7.9).
+fn unseen_until(run: &Run, op: &Operation, tube: &TubeName, ttr_max: Nanos) -> Option<Nanos> {
+    if op.reply().is_none() {
+        let ended_at = run
+            .exposed_until(op.connection, op.completed_at)
+            .saturating_add(run.node_lease());
+        let stalls = run.stalls_of(run.groups.owners(tube));
+        return Some(
+            stalls
+                .postpone(ended_at.saturating_add(ttr_max))
+                .saturating_add(run.late()),
+        );
+    }
+    run.may_be_revoked(op).then_some(op.completed_at)
 }
 
 /// Returns the job that a `RESERVED` or `FOUND` reply contains.
@@ -310,6 +310,7 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
     if response.is_some_and(Reply::is_refusal) {
         return None;
     }
+    let must_take_over = run.must_take_over(op);
     let model_op = match (&op.call, response) {
         (
             Call::Put {
@@ -328,17 +329,26 @@ fn job_step(run: &Run, index: usize, job: usize) -> Option<Step> {
         },
         (Call::ReserveJob { .. }, Some(Reply::Reserved { .. }) | None) => ModelOp::Reserve {
             job,
-            session,
+            // A reservation that no client has received can be revoked at any time.
+            session: response.map_or(UNKNOWN_SESSION, |_| session),
             in_order: false,
         },
-        (Call::ReserveJob { .. }, Some(_)) => ModelOp::ReserveJobNotFound { job },
-        (Call::Delete { .. }, response) => ModelOp::Delete {
+        (Call::ReserveJob { .. }, Some(_)) => ModelOp::ReserveJobNotFound {
+            job,
+            must_take_over,
+        },
+        (Call::Delete { .. }, Some(Reply::Deleted) | None) => ModelOp::Delete { job, session },
+        (Call::Delete { .. }, Some(_)) => ModelOp::DeleteNotFound {
             job,
             session,
-            succeeded: response.is_none_or(|reply| *reply == Reply::Deleted),
+            must_take_over,
         },
         (Call::Release { .. } | Call::Bury { .. } | Call::Touch { .. }, Some(Reply::NotFound)) => {
-            ModelOp::SettleNotFound { job, session }
+            ModelOp::SettleNotFound {
+                job,
+                session,
+                must_take_over,
+            }
         }
         (
             Call::Release {
@@ -426,13 +436,10 @@ fn tube_step(run: &Run, index: usize, index_of: impl Fn(JobId) -> Option<usize>)
             bound: *bound,
             count: None,
         },
-        (Call::PauseTube { delay, .. }, Some(Reply::Paused) | None) => {
-            let pause_end = op.invoked_at.saturating_add(Nanos::from(delay.0) * SECOND);
-            ModelOp::Pause {
-                delay: delay.0,
-                is_certain: op.reply().is_some() && run.is_fault_free(op.invoked_at, pause_end),
-            }
-        }
+        (Call::PauseTube { delay, .. }, Some(Reply::Paused) | None) => ModelOp::Pause {
+            delay: delay.0,
+            is_certain: run.keeps_pause(op),
+        },
         (Call::PeekReady { .. }, Some(_)) => head(Head::Ready)?,
         (Call::PeekDelayed { .. }, Some(_)) => head(Head::Delayed)?,
         (Call::PeekBuried { .. }, Some(_)) => head(Head::Buried)?,
@@ -441,7 +448,7 @@ fn tube_step(run: &Run, index: usize, index_of: impl Fn(JobId) -> Option<usize>)
                 stats: stats.clone(),
             }
         }
-        (Call::Reserve { .. }, Some(Reply::TimedOut)) if run.timeout_proves_empty(op) => {
+        (Call::Reserve { .. }, Some(Reply::TimedOut)) if !run.may_be_refused(op) => {
             ModelOp::TimedOut
         }
         _ => return None,

@@ -47,9 +47,27 @@ pub struct Coverage {
     /// Statistics of the managed workload and its checks, by label.
     #[serde(default)]
     pub managed: BTreeMap<String, u64>,
+    /// For each exemption, the number of operations for which it skipped or relaxed a check.
+    #[serde(default)]
+    pub excused: BTreeMap<String, u64>,
 }
 
 impl Coverage {
+    /// Counts an operation for the exemption `label` if `is_excused`. Either way, it is listed.
+    pub(crate) fn excuse(&mut self, label: &str, is_excused: bool) {
+        *self.excused.entry(label.to_owned()).or_default() += u64::from(is_excused);
+    }
+
+    /// Lists the share of the operations that each exemption has excused.
+    pub fn excused_shares(&self) -> String {
+        let share = |(label, count): (&String, &u64)| {
+            let percent = *count as f64 * 100.0 / self.operations.max(1) as f64;
+            format!("{percent:.2}% {label}")
+        };
+        let shares: Vec<_> = self.excused.iter().map(share).collect();
+        format!("excused: {}", shares.join(", "))
+    }
+
     /// Adds `number` to the entry `label` of [`Self::managed`].
     pub(crate) fn add_managed(&mut self, label: &str, number: usize) {
         *self.managed.entry(label.to_owned()).or_default() += number as u64;
@@ -147,6 +165,7 @@ impl fmt::Display for Verdict {
                 .collect();
             writeln!(f, "managed queues: {}", counts.join(", "))?;
         }
+        writeln!(f, "{}", coverage.excused_shares())?;
         let verdict = if self.passed() {
             "PASSED"
         } else if self.findings.is_empty() {

@@ -125,13 +125,14 @@ fn check_upgrade_from(release: Release) {
         faults: 5,
         finals: 3,
     };
-    let header = Header {
+    let mut header = Header {
         managed: Some(ManagedLoad {
             concurrency: 12,
             all_faults_known: false,
         }),
         ..Header::for_processes("mixed-versions", seed, "timers", requirements)
     };
+    header.bounds.releases_at_once = release.level < Release::V0_3.level;
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("history.jsonl");
     let mut recording =

@@ -106,8 +106,7 @@ fn was_down(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> bool {
 
 /// Checks that the age in each `stats-job` reply matches the real time since the job's put.
 fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Option<Finding> {
-    let early = run.header.bounds.early_ms.saturating_mul(MILLI);
-    let late = run.header.bounds.late_ms.saturating_mul(MILLI);
+    let (early, late) = (run.early(), run.late());
     let mut ages_checked = 0;
     for job in &partition.jobs {
         let put = &run.ops[job.put];
@@ -167,7 +166,7 @@ fn seconds(time: Nanos) -> f64 {
 
 /// Checks that no reserve times out early, and that one without a timeout does not time out at all.
 fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
-    let early = run.header.bounds.early_ms.saturating_mul(MILLI);
+    let early = run.early();
     run.ops.iter().enumerate().find_map(|(index, op)| {
         let Call::Reserve { timeout, .. } = &op.call else {
             return None;
@@ -178,9 +177,7 @@ fn check_reserve_timeouts(run: &Run) -> Option<Finding> {
         let waited = op.completed_at - op.invoked_at;
         let description = match timeout {
             None => "a reserve without a timeout timed out".to_owned(),
-            // A draining node ends the reserve of a client that holds a job within a second, so
-            // that the client can settle the job (docs/reference/beanstalkd-compatibility.md).
-            Some(_) if run.is_during_node_drain(op) => return None,
+            Some(_) if run.may_be_refused(op) => return None,
             Some(timeout) if waited.saturating_add(early) < timeout.as_ms() * MILLI => {
                 format!(
                     "a reserve with a timeout of {} s timed out after {:.3} s",

@@ -12,7 +12,7 @@ use trellis_types::{GroupId, JobId, TubeName};
 use crate::{
     Coverage, Finding, Run, display,
     history::Nanos,
-    model::{JobParams, ModelContext, ModelOp, Rule, Rules, Tube},
+    model::{JobParams, ModelContext, ModelOp, Rule, Rules, Tube, UnseenReserves},
     partition::{Partition, TubeHistory},
     search::{DeadEnd, SearchResult, Step, search},
 };
@@ -145,7 +145,7 @@ struct SearchScope<'a> {
     run: &'a Run,
     jobs: Vec<usize>,
     params: Vec<JobParams>,
-    unseen_reserves: &'a [Nanos],
+    unseen_reserves: &'a UnseenReserves,
     unseen_puts: &'a [Nanos],
     is_single_job: bool,
     /// The number of jobs in the whole tube, or 1 in a single-job search.
@@ -160,10 +160,7 @@ impl<'a> SearchScope<'a> {
             run,
             jobs: vec![job],
             params: vec![job_history.params.clone()],
-            unseen_reserves: partition
-                .tubes
-                .get(&job_history.tube)
-                .map_or(&[], |tube| &tube.unseen_reserves),
+            unseen_reserves: &partition.tubes[&job_history.tube].unseen_reserves,
             unseen_puts: &[],
             is_single_job: true,
             tube_job_count: 1,

@@ -3,6 +3,7 @@
 
 mod clock;
 mod disk;
+mod exemptions;
 mod groups;
 mod ids;
 mod linearizability;
@@ -60,6 +61,7 @@ fn check_run(run: &Run) -> Verdict {
             &mut coverage,
         ));
     }
+    exemptions::count(run, &partition, &mut coverage);
     findings.sort_by_key(|finding| finding.at);
     let omitted_findings = findings.len().saturating_sub(FINDINGS_MAX) as u64;
     findings.truncate(FINDINGS_MAX);

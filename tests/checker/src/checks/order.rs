@@ -73,10 +73,17 @@ fn completed_reserves(
     for op in &tube.ops {
         let operation = &run.ops[*op];
         let is_reserve = matches!(operation.call, Call::Reserve { .. });
-        if is_reserve && run.timeout_proves_empty(operation) {
+        if is_reserve && !run.may_be_refused(operation) {
             reserves.push((*op, None));
         }
     }
+    // An unseen reserve may have had any job at the time.
+    reserves.retain(|(op, _)| {
+        let op = &run.ops[*op];
+        tube.unseen_reserves
+            .held_until(op.completed_at, op.invoked_at)
+            < op.invoked_at
+    });
     reserves.sort_unstable();
     reserves
 }
@@ -115,9 +122,6 @@ fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<
                 .map(|other| other.invoked_at)
                 .min()
                 .unwrap_or(Nanos::MAX);
-            // It also ends at the tube's first unseen reserve, which may have taken the job.
-            let first_unseen_reserve = tube.unseen_reserves.first().copied().unwrap_or(Nanos::MAX);
-            let to = to.min(first_unseen_reserve);
             if to > op.completed_at {
                 intervals.push(ReadyInterval {
                     from: op.completed_at,
@@ -135,7 +139,6 @@ fn ready_intervals(run: &Run, partition: &Partition, tube: &TubeHistory) -> Vec<
 
 /// Returns the intervals in which the tube may have been paused.
 fn pause_intervals(run: &Run, tube: &TubeHistory) -> Vec<(Nanos, Nanos)> {
-    let late = run.header.bounds.late_ms.saturating_mul(1_000_000);
     let interval = |op: &usize| {
         let operation = &run.ops[*op];
         let Call::PauseTube { tube, delay } = &operation.call else {
@@ -145,7 +148,7 @@ fn pause_intervals(run: &Run, tube: &TubeHistory) -> Vec<(Nanos, Nanos)> {
         let pause_end = run
             .stalls_of(run.groups.owners(tube))
             .postpone(operation.latest_effect().saturating_add(pause));
-        (delay.0 > 0).then(|| (operation.invoked_at, pause_end.saturating_add(late)))
+        (delay.0 > 0).then(|| (operation.invoked_at, pause_end.saturating_add(run.late())))
     };
     tube.ops.iter().filter_map(interval).collect()
 }

@@ -58,7 +58,6 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         }
     }
 
-    let mut excused = 0;
     for (id, connection) in run.connections.iter().filter(|(id, _)| is_proxied(id)) {
         let Some((closed_at, ClosedBy::Server | ClosedBy::Timeout)) = connection.closed else {
             continue;
@@ -68,7 +67,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         if has_outage(&commits, working_at, closed_at)
             || run.had_fault(&[RESTORE_FAULT], connection.opened_at, closed_at)
         {
-            excused += 1;
+            coverage.excuse("proxied connection lost in an outage", true);
             continue;
         }
         let last_op = run.ops.iter().rposition(|op| op.connection == *id);
@@ -89,9 +88,6 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         coverage
             .conditions
             .insert("replies through the proxy".to_owned(), replies);
-        coverage
-            .conditions
-            .insert("proxied connections lost in outages".to_owned(), excused);
     }
     findings
 }

@@ -92,6 +92,12 @@ impl Call {
         }
     }
 
+    /// Returns the job of a request that can take over a reservation.
+    pub(crate) fn claimed_job(&self) -> Option<JobId> {
+        self.job()
+            .filter(|_| !self.is_read() && !matches!(self, Self::KickJob { .. }))
+    }
+
     /// Returns the tube of a request on a single tube. A reserve returns `None`.
     pub fn tube(&self) -> Option<&TubeName> {
         match self {

@@ -20,8 +20,8 @@ pub use body::Body;
 pub use call::Call;
 pub use reader::{ReadError, read, read_file};
 pub use record::{
-    ClosedBy, FaultStage, FinalJob, FinalState, FinalTube, GroupLayout, Header, NodeEvent, PROXY,
-    ProbeTubes, Progress, Record, Requirements, TimeBounds, VERSION,
+    BALANCER, ClosedBy, FaultStage, FinalJob, FinalState, FinalTube, GroupLayout, Header,
+    NodeEvent, PROXY, ProbeTubes, Progress, Record, Requirements, TimeBounds, VERSION,
 };
 pub use recorder::Recorder;
 pub use reply::{JobState, JobStats, Reply, TubeStats};

@@ -14,6 +14,9 @@ pub const VERSION: u32 = 1;
 /// Takes the place of the node's name for a connection to `trellis proxy`.
 pub const PROXY: &str = "proxy";
 
+/// Takes the place of the node's name for a connection to a load balancer.
+pub const BALANCER: &str = "haproxy";
+
 /// One line of a history. The field `t` is the time of the event on the recording clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "record")]
@@ -27,7 +30,7 @@ pub enum Record {
         connection: u64,
         /// The number of the workload client.
         client: u32,
-        /// The name of the node that the client connected to, or [`PROXY`].
+        /// The name of the node that the client connected to, [`PROXY`] or [`BALANCER`].
         node: String,
     },
     /// A connection was closed.
@@ -93,6 +96,9 @@ pub enum Record {
         /// Whether the node passed its readiness probe.
         #[serde(default)]
         ready: Option<bool>,
+        /// Whether the node considered itself the leader.
+        #[serde(default)]
+        leads: Option<bool>,
     },
     /// The drain phase: after the faults have ended, the clients process all remaining jobs.
     Liveness {
@@ -208,11 +214,9 @@ pub struct TimeBounds {
     pub late_ms: u64,
     /// The node lease: how long an unreachable node keeps its sessions.
     pub lease_ms: u64,
-    /// Whether the checker takes the timeout of a blocked reserve, in the absence of faults, as
-    /// proof that no job was ready. It does not affect reserves with a zero timeout, or those
-    /// across groups.
-    #[serde(default, rename = "firm_waits")]
-    pub strict_reserve_timeouts: bool,
+    /// Whether the cluster may be below feature level 4, at which it orphans no reservations.
+    #[serde(default)]
+    pub releases_at_once: bool,
 }
 
 /// The minimum activity of a run. A run that falls short cannot pass.
@@ -329,7 +333,7 @@ impl Default for TimeBounds {
             early_ms: 150,
             late_ms: 5_000,
             lease_ms: 10_000,
-            strict_reserve_timeouts: false,
+            releases_at_once: false,
         }
     }
 }

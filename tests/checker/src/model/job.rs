@@ -1,12 +1,13 @@
 //! The model of one job: its states, its counters, and the changes that timers and unseen reserves
 //! can cause.
 
-use trellis_types::GroupId;
+use trellis_types::{GroupId, JobId};
 
 use super::{Rule, Rules};
 use crate::{
     Run,
-    history::{JobState, JobStats, MILLI, Nanos, SECOND},
+    history::{JobState, JobStats, Nanos, SECOND},
+    operation::SessionEnd,
     stalls::GroupStalls,
 };
 
@@ -105,12 +106,8 @@ pub(crate) struct PossibleState {
 /// The rules and the facts about the run that stay the same during one search.
 #[derive(Clone, Debug)]
 pub(crate) struct ModelContext<'a> {
-    run: &'a Run,
+    pub(super) run: &'a Run,
     pub(crate) rules: Rules,
-    /// How early a timer may fire.
-    pub(crate) early: Nanos,
-    /// How late a timer may fire, in addition to stalls of the log.
-    late: Nanos,
     stalls: GroupStalls<'a>,
     /// The groups of the jobs in the search.
     groups: Vec<GroupId>,
@@ -122,20 +119,17 @@ pub(crate) struct ModelContext<'a> {
 
 impl<'a> ModelContext<'a> {
     pub(crate) fn new(rules: Rules, run: &'a Run, groups: Vec<GroupId>, exact: bool) -> Self {
-        let bounds = run.header.bounds;
         Self {
             run,
             rules,
-            early: bounds.early_ms.saturating_mul(MILLI),
-            late: bounds.late_ms.saturating_mul(MILLI),
             stalls: run.stalls_of(&groups),
             groups,
             exact,
         }
     }
 
-    fn earliest_end(&self, session: u64) -> Nanos {
-        self.run.earliest_end(session, &self.groups)
+    fn end_of(&self, session: u64) -> SessionEnd {
+        self.run.end_of(session, &self.groups)
     }
 
     /// Returns the earliest and the latest expiry of a timer that was started within `window` and
@@ -146,13 +140,17 @@ impl<'a> ModelContext<'a> {
         } else {
             window.op_interval
         };
-        let from = from.saturating_add(duration).saturating_sub(self.early);
+        let from = from
+            .saturating_add(duration)
+            .saturating_sub(self.run.early());
         (from, self.latest_expiry(to.saturating_add(duration)))
     }
 
     /// Returns the time by which a timer with this deadline has certainly fired.
     pub(super) fn latest_expiry(&self, deadline: Nanos) -> Nanos {
-        self.stalls.postpone(deadline).saturating_add(self.late)
+        self.stalls
+            .postpone(deadline)
+            .saturating_add(self.run.late())
     }
 }
 
@@ -196,13 +194,13 @@ impl Job {
     /// Returns the states that the job can be in during `window`, with the more likely ones first.
     ///
     /// A delay or reservation may have expired, the holder's session may have ended, or an unseen
-    /// reserve may have taken the job. The session `requester` is sending the current operation, so
-    /// it has not ended.
+    /// reserve may have taken the job, and keep it until `unseen_until`. The session `requester` is
+    /// sending the current operation, so it has not ended.
     pub(crate) fn possible_states(
         &self,
         params: &JobParams,
         window: TimeWindow,
-        has_unseen_reserve: bool,
+        unseen_until: Option<Nanos>,
         requester: Option<u64>,
         context: &ModelContext<'_>,
     ) -> Vec<PossibleState> {
@@ -243,14 +241,22 @@ impl Job {
                     (false, true) => from.saturating_sub(params.ttr / 2),
                     (_, false) => 0,
                 };
-                let session_end = if requester == Some(holder) {
-                    Nanos::MAX
+                let (ended_at, released_at) = if requester == Some(holder) {
+                    (Nanos::MAX, Nanos::MAX)
                 } else {
-                    context.earliest_end(holder)
+                    let end = context.end_of(holder);
+                    let has_grace = context.rules.contains(Rule::OrphanLasts);
+                    (
+                        end.ended_at(),
+                        if has_grace {
+                            end.released_at
+                        } else {
+                            end.ended_at()
+                        },
+                    )
                 };
-                let (may_have_expired, may_have_ended) =
-                    (window.to >= from, window.to >= session_end);
-                if may_have_expired || may_have_ended {
+                let (may_have_expired, may_have_ended) = (window.to >= from, window.to >= ended_at);
+                if may_have_expired || window.to >= released_at {
                     let mut job = self.clone();
                     job.phase = Phase::Ready;
                     let may_be_moving =
@@ -261,14 +267,7 @@ impl Job {
                         !may_have_ended && !may_be_moving && context.exact,
                         may_have_expired && context.exact,
                     );
-                    candidate(
-                        job,
-                        if may_have_ended {
-                            session_end.min(from)
-                        } else {
-                            from
-                        },
-                    );
+                    candidate(job, released_at.min(from));
                 }
             }
             _ => candidate(self.clone(), window.from),
@@ -287,7 +286,7 @@ impl Job {
             };
             candidate(job, window.from);
         }
-        if has_unseen_reserve
+        if let Some(unseen_until) = unseen_until
             && let Some(ready) = states
                 .iter()
                 .find(|candidate| candidate.job.phase == Phase::Ready)
@@ -300,6 +299,9 @@ impl Job {
             };
             let mut job = ready.job.clone();
             job.reserve(UNKNOWN_SESSION, params, reserve_window, context);
+            if let Phase::Reserved { until, .. } = &mut job.phase {
+                *until = unseen_until.min(*until);
+            }
             let from = ready.from;
             states.push(PossibleState {
                 job,
@@ -308,6 +310,10 @@ impl Job {
             });
         }
         states
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        matches!(self.phase, Phase::Absent | Phase::Deleted)
     }
 
     /// Whether the job is ready at `now`, or has a delay or reservation that has certainly expired.
@@ -343,7 +349,7 @@ impl Job {
         {
             let may_be_moving = context.run.may_be_moving(holder, from, until);
             job.timeouts.increment(
-                until < context.earliest_end(holder) && !may_be_moving && context.exact,
+                until < context.end_of(holder).ended_at() && !may_be_moving && context.exact,
                 context.exact,
             );
         }
@@ -381,6 +387,28 @@ impl Job {
     ) -> bool {
         matches!(self.phase, Phase::Reserved { holder, .. }
             if holder != session && context.run.may_take_over(holder, session, &context.groups, window.from, window.to))
+    }
+
+    /// Whether an operation that needs the reservation may get `NOT_FOUND` because another session
+    /// has it. `session` is the operation's own, if it could be the holder. If `must_take_over` is
+    /// set, a holder that has ended is no reason.
+    pub(crate) fn is_reserved_by_other(
+        &self,
+        session: Option<u64>,
+        must_take_over: bool,
+        params: &JobParams,
+        window: TimeWindow,
+        context: &ModelContext<'_>,
+    ) -> bool {
+        let Phase::Reserved { holder, .. } = self.phase else {
+            return false;
+        };
+        let is_claimable = must_take_over
+            && context.rules.contains(Rule::OrphanClaimable)
+            && context
+                .run
+                .has_ended(holder, JobId(params.id), window.op_interval.0);
+        Some(holder) != session && !is_claimable
     }
 
     /// Whether `session` may release, bury or touch the job, or delete it while it is reserved.
@@ -487,19 +515,28 @@ impl Job {
                 holder,
                 from,
                 until,
-            } => (
-                JobState::Reserved,
+            } => {
+                // An unseen reservation shows its whole TTR until it is revoked.
+                let until = match holder {
+                    UNKNOWN_SESSION => window.to.saturating_add(Nanos::from(stats.ttr.0) * SECOND),
+                    _ => until,
+                };
                 // An orphaned reservation ends with its grace period.
-                if context
-                    .run
-                    .may_be_orphaned(holder, &context.groups, window.from, window.to)
-                {
+                let end = context.end_of(holder);
+                let from = if context.run.may_be_moving(holder, window.from, window.to) {
                     0
+                } else if end.orphaned_at <= window.to {
+                    let has_grace = rules.contains(Rule::OrphanLasts);
+                    from.min(if has_grace { end.released_at } else { 0 })
                 } else {
-                    from.saturating_sub(window.to)
-                },
-                until.saturating_sub(window.from),
-            ),
+                    from
+                };
+                (
+                    JobState::Reserved,
+                    from.saturating_sub(window.to),
+                    until.saturating_sub(window.from),
+                )
+            }
         };
         if state != stats.state || self.priority != stats.priority.0 || self.delay != stats.delay.0
         {

@@ -11,8 +11,10 @@ mod op;
 mod reads;
 mod rules;
 mod tube;
+mod unseen;
 
-pub(crate) use job::{Job, JobParams, ModelContext, Phase, TimeWindow};
+pub(crate) use job::{Job, JobParams, ModelContext, Phase, TimeWindow, UNKNOWN_SESSION};
 pub(crate) use op::{Head, ModelOp};
 pub(crate) use rules::{Rule, Rules};
 pub(crate) use tube::{Tube, Undo};
+pub(crate) use unseen::UnseenReserves;

@@ -3,7 +3,8 @@
 use crate::history::{JobStats, TubeStats};
 
 /// A request combined with its reply, in the form that the model checks. A `job` is an index into
-/// the model's jobs, and a `session` is a connection ID.
+/// the model's jobs, and a `session` is a connection ID. For `must_take_over`, see
+/// [`Run::must_take_over`](crate::Run::must_take_over).
 #[derive(Clone, Debug)]
 pub(crate) enum ModelOp {
     Put {
@@ -21,11 +22,16 @@ pub(crate) enum ModelOp {
     /// A `reserve-job` that did not get the job.
     ReserveJobNotFound {
         job: usize,
+        must_take_over: bool,
     },
     Delete {
         job: usize,
         session: u64,
-        succeeded: bool,
+    },
+    DeleteNotFound {
+        job: usize,
+        session: u64,
+        must_take_over: bool,
     },
     Release {
         job: usize,
@@ -46,6 +52,7 @@ pub(crate) enum ModelOp {
     SettleNotFound {
         job: usize,
         session: u64,
+        must_take_over: bool,
     },
     KickJob {
         job: usize,
@@ -100,7 +107,8 @@ impl ModelOp {
         match self {
             Self::Put { job, .. }
             | Self::Reserve { job, .. }
-            | Self::ReserveJobNotFound { job }
+            | Self::ReserveJobNotFound { job, .. }
+            | Self::DeleteNotFound { job, .. }
             | Self::Delete { job, .. }
             | Self::Release { job, .. }
             | Self::Bury { job, .. }
@@ -156,10 +164,7 @@ impl ModelOp {
             self,
             Self::ReserveJobNotFound { .. }
                 | Self::SettleNotFound { .. }
-                | Self::Delete {
-                    succeeded: false,
-                    ..
-                }
+                | Self::DeleteNotFound { .. }
                 | Self::KickJob {
                     succeeded: false,
                     ..

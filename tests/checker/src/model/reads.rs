@@ -88,7 +88,7 @@ impl Tube<'_> {
         if self.is_single_job || !self.context.rules.contains(Rule::TubeCounters) {
             return unchanged;
         }
-        let unseen_reserves = u64::from(self.spare_unseen_reserves(window));
+        let unseen_reserves = u64::from(self.active_unseen_reserves(window));
         let mut ready = (self.ready.len() as u64, self.ready.len() as u64);
         let (mut delayed, mut reserved) = ((0, 0), (0, 0));
         for index in self.delayed.iter().chain(&self.reserved) {

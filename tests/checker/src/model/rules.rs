@@ -24,6 +24,10 @@ pub(crate) enum Rule {
     SingleReservation,
     /// A reservation has a minimum duration. Without this rule, it may end at any time.
     ReservationLasts,
+    /// A reservation whose session the cluster has ended lasts for the rest of the node lease.
+    OrphanLasts,
+    /// A claim takes over the reservation of a session that has ended.
+    OrphanClaimable,
     /// A `NOT_FOUND` reply to a write reflects the current state.
     FreshNotFound,
     /// A deleted job does not reappear.
@@ -46,8 +50,10 @@ pub(crate) enum Rule {
 impl Rule {
     /// The rules to disable, one at a time and in this order, to diagnose a job that is not
     /// linearizable.
-    pub(crate) const JOB_RULES: [Self; 12] = [
+    pub(crate) const JOB_RULES: [Self; 14] = [
         Self::JobCounters,
+        Self::OrphanLasts,
+        Self::OrphanClaimable,
         Self::DelayNotEarly,
         Self::DelayNotLate,
         Self::TtrNotEarly,
@@ -79,6 +85,7 @@ impl Rule {
             }
             Self::JobCounters | Self::TubeCounters => Invariant::I10,
             Self::HolderOnly => Invariant::I4,
+            Self::OrphanLasts | Self::OrphanClaimable => Invariant::I24,
             Self::TtrNotEarly | Self::TtrNotLate | Self::ReservationLasts => Invariant::I5,
             Self::DelayNotEarly | Self::DelayNotLate => Invariant::I9,
             Self::SingleReservation => Invariant::I3,
@@ -100,6 +107,12 @@ impl Rule {
             Self::DelayNotLate => "it was still delayed after its delay expired",
             Self::ReservationLasts => {
                 "its reservation ended although its holder was alive and the TTR had not expired"
+            }
+            Self::OrphanLasts => {
+                "its holder's node failed, and the reservation did not last for the node lease"
+            }
+            Self::OrphanClaimable => {
+                "its holder's session had ended, but another could not take over"
             }
             Self::FreshNotFound => "a command was refused although the job's state allows it",
             Self::SingleReservation => "two clients held it at the same time",

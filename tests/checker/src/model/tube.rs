@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    Job, JobParams, ModelOp, Phase, Rule, TimeWindow,
+    Job, JobParams, ModelOp, Phase, Rule, TimeWindow, UnseenReserves,
     job::{ModelContext, PossibleState},
 };
 use crate::history::{Nanos, SECOND};
@@ -61,9 +61,7 @@ pub(crate) struct Undo(Change);
 pub(crate) struct Tube<'a> {
     pub(super) context: ModelContext<'a>,
     pub(super) params: &'a [JobParams],
-    /// The invocation times, in ascending order, of the reserves that may have taken a job without
-    /// their client learning of it.
-    pub(super) unseen_reserves: &'a [Nanos],
+    pub(super) unseen_reserves: &'a UnseenReserves,
     /// The invocation times, in ascending order, of the puts that may have created a job that no
     /// client saw.
     pub(super) unseen_puts: &'a [Nanos],
@@ -99,7 +97,7 @@ impl<'a> Tube<'a> {
     pub(crate) fn new(
         context: ModelContext<'a>,
         params: &'a [JobParams],
-        unseen_reserves: &'a [Nanos],
+        unseen_reserves: &'a UnseenReserves,
         unseen_puts: &'a [Nanos],
         is_single_job: bool,
         tube_job_count: usize,
@@ -243,34 +241,32 @@ impl<'a> Tube<'a> {
                 session,
                 in_order,
             } => self.reserve(*job, *session, *in_order, window),
-            ModelOp::ReserveJobNotFound { job } => self.map_states(*job, window, |job| {
-                matches!(
-                    job.phase,
-                    Phase::Reserved { .. } | Phase::Absent | Phase::Deleted
-                )
-                .then_some(0)
-            }),
-            ModelOp::Delete {
+            ModelOp::ReserveJobNotFound {
+                job,
+                must_take_over,
+            } => self.not_found(*job, None, *must_take_over, window, Job::is_missing),
+            ModelOp::Delete { job, session } => {
+                self.map_states_for(*job, Some(*session), window, |job, _| {
+                    let free = !matches!(
+                        job.phase,
+                        Phase::Reserved { .. } | Phase::Absent | Phase::Deleted
+                    );
+                    let is_allowed = free || job.may_be_settled_by(*session, window, &self.context);
+                    job.phase = Phase::Deleted;
+                    is_allowed.then_some(0)
+                })
+            }
+            ModelOp::DeleteNotFound {
                 job,
                 session,
-                succeeded: true,
-            } => self.map_states_for(*job, Some(*session), window, |job, _| {
-                let free = !matches!(
-                    job.phase,
-                    Phase::Reserved { .. } | Phase::Absent | Phase::Deleted
-                );
-                let is_allowed = free || job.may_be_settled_by(*session, window, &self.context);
-                job.phase = Phase::Deleted;
-                is_allowed.then_some(0)
-            }),
-            ModelOp::Delete {
-                job,
-                session,
-                succeeded: false,
-            } => self.map_states_for(*job, Some(*session), window, |job, _| {
-                let is_missing = matches!(job.phase, Phase::Absent | Phase::Deleted);
-                (is_missing || Self::is_reserved_by_other(job, *session)).then_some(0)
-            }),
+                must_take_over,
+            } => self.not_found(
+                *job,
+                Some(*session),
+                *must_take_over,
+                window,
+                Job::is_missing,
+            ),
             ModelOp::Release {
                 job,
                 session,
@@ -292,13 +288,13 @@ impl<'a> Tube<'a> {
                     job.touch(*session, params, window, &self.context);
                 })
             }
-            ModelOp::SettleNotFound { job, session } => {
-                self.map_states_for(*job, Some(*session), window, |job, _| {
-                    (!matches!(job.phase, Phase::Reserved { .. })
-                        || Self::is_reserved_by_other(job, *session))
-                    .then_some(0)
-                })
-            }
+            ModelOp::SettleNotFound {
+                job,
+                session,
+                must_take_over,
+            } => self.not_found(*job, Some(*session), *must_take_over, window, |job| {
+                !matches!(job.phase, Phase::Reserved { .. })
+            }),
             ModelOp::KickJob {
                 job,
                 succeeded: true,
@@ -315,14 +311,12 @@ impl<'a> Tube<'a> {
             }),
             ModelOp::Kick { bound, count } => self.kick(*bound, *count, window),
             ModelOp::Peek { job, found } => self.map_states(*job, window, |job| {
-                (matches!(job.phase, Phase::Absent | Phase::Deleted) != *found).then_some(0)
+                (job.is_missing() != *found).then_some(0)
             }),
             ModelOp::PeekHead { head, job } => self.peek_head(*head, *job, window),
             ModelOp::StatsJob {
                 job, stats: None, ..
-            } => self.map_states(*job, window, |job| {
-                matches!(job.phase, Phase::Absent | Phase::Deleted).then_some(0)
-            }),
+            } => self.map_states(*job, window, |job| job.is_missing().then_some(0)),
             ModelOp::StatsJob {
                 job,
                 stats: Some(stats),
@@ -346,7 +340,7 @@ impl<'a> Tube<'a> {
                 let (invoked_at, completed_at) = window.op_interval;
                 let earliest_end = invoked_at
                     .saturating_add(pause)
-                    .saturating_sub(self.context.early);
+                    .saturating_sub(self.context.run.early());
                 let latest_end = self
                     .context
                     .latest_expiry(completed_at.saturating_add(pause));
@@ -367,8 +361,22 @@ impl<'a> Tube<'a> {
         }
     }
 
-    fn is_reserved_by_other(job: &Job, session: u64) -> bool {
-        matches!(job.phase, Phase::Reserved { holder, .. } if holder != session)
+    /// Checks a `NOT_FOUND` reply, which the job's state explains if `is_unavailable`, or if another
+    /// session has reserved it.
+    fn not_found(
+        &self,
+        index: usize,
+        session: Option<u64>,
+        must_take_over: bool,
+        window: TimeWindow,
+        is_unavailable: impl Fn(&Job) -> bool,
+    ) -> Outcomes {
+        self.map_states_for(index, session, window, |job, _| {
+            let params = &self.params[index];
+            (is_unavailable(job)
+                || job.is_reserved_by_other(session, must_take_over, params, window, &self.context))
+            .then_some(0)
+        })
     }
 
     pub(super) fn unchanged(&self) -> Change {
@@ -391,12 +399,17 @@ impl<'a> Tube<'a> {
     /// Returns how many unseen reserves were invoked by the end of `window` and have not been used
     /// yet.
     pub(super) fn spare_unseen_reserves(&self, window: TimeWindow) -> u32 {
-        let invoked = self
+        let invoked = self.unseen_reserves.invoked_by(window.to);
+        invoked.saturating_sub(self.unseen_reserves_used)
+    }
+
+    /// Returns how many of the spare unseen reserves may hold a job during `window`.
+    pub(super) fn active_unseen_reserves(&self, window: TimeWindow) -> u32 {
+        let is_active = self
             .unseen_reserves
-            .partition_point(|from| *from <= window.to);
-        u32::try_from(invoked)
-            .unwrap_or(u32::MAX)
-            .saturating_sub(self.unseen_reserves_used)
+            .held_until(window.to, window.op_interval.0)
+            >= window.from;
+        self.spare_unseen_reserves(window) * u32::from(is_active)
     }
 
     pub(super) fn possible_states(
@@ -405,11 +418,14 @@ impl<'a> Tube<'a> {
         window: TimeWindow,
         requester: Option<u64>,
     ) -> Vec<PossibleState> {
-        let has_unseen_reserve = self.spare_unseen_reserves(window) > 0;
+        let unseen_until = (self.active_unseen_reserves(window) > 0).then(|| {
+            self.unseen_reserves
+                .held_until(window.to, window.op_interval.0)
+        });
         self.jobs[index].possible_states(
             &self.params[index],
             window,
-            has_unseen_reserve,
+            unseen_until,
             requester,
             &self.context,
         )
@@ -535,9 +551,9 @@ impl<'a> Tube<'a> {
             })
             .map(|(_, _, index)| *index)
             .filter(|index| !exempt.contains(index))
-            .take(1 + self.spare_unseen_reserves(window) as usize)
+            .take(1 + self.active_unseen_reserves(window) as usize)
             .collect();
-        if better.len() > self.spare_unseen_reserves(window) as usize {
+        if better.len() > self.active_unseen_reserves(window) as usize {
             return Err(better);
         }
         let mut change = self.unchanged();

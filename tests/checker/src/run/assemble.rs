@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{DrainPhase, Fault, Run, Sample, is_fault_free};
+use super::{DrainPhase, Fault, Run, Sample};
 use crate::{
     groups::GroupMap,
-    history::{ClosedBy, FaultStage, Nanos, NodeEvent, Record, VERSION},
+    history::{FaultStage, Nanos, NodeEvent, Record, VERSION},
     operation::{Connection, Operation, Outcome},
     stalls::LogStalls,
 };
@@ -52,6 +52,7 @@ impl Run {
             ops: Vec::new(),
             connections: HashMap::new(),
             faults: Vec::new(),
+            exposures: Vec::new(),
             node_events: Vec::new(),
             samples: Vec::new(),
             drain_phase: None,
@@ -78,7 +79,7 @@ impl Run {
                         node,
                         opened_at: t,
                         closed: None,
-                        alive_until: BTreeMap::new(),
+                        ends: BTreeMap::new(),
                     };
                     run.connections.insert(connection, opened);
                 }
@@ -105,6 +106,8 @@ impl Run {
                         invoked_at: t,
                         completed_at: Nanos::MAX,
                         call,
+                        has_jobs: false,
+                        is_claim: false,
                         outcome: Outcome::Unknown("the history ends".to_owned()),
                     });
                 }
@@ -156,6 +159,7 @@ impl Run {
                     digest,
                     digest_at,
                     ready,
+                    leads,
                 } => run.samples.push(Sample {
                     time: t,
                     node,
@@ -164,6 +168,7 @@ impl Run {
                     digest,
                     digest_index: digest_at,
                     ready,
+                    leads,
                 }),
                 Record::Liveness {
                     t,
@@ -188,12 +193,18 @@ impl Run {
             run.add_fault(fault, from, Nanos::MAX, &nodes);
         }
         for (node, from) in down_since {
-            run.add_fault(0, from, Nanos::MAX, &[node]);
+            // A duplicate, or a node that has joined and left, is not missed.
+            let progress = run.header.progress.as_ref();
+            if progress.is_none_or(|progress| progress.members.contains(&node)) {
+                run.add_fault(0, from, Nanos::MAX, &[node]);
+            }
         }
         run.ops.sort_by_key(|op| (op.invoked_at, op.id));
         run.node_events.sort_by_key(|(t, _, _)| *t);
         run.samples.sort_by_key(|sample| sample.time);
-        run.compute_session_lifetimes();
+        run.exposures = run.find_exposures();
+        run.track_held_jobs();
+        run.find_session_ends();
         let groups = run.groups.all().iter().map(|group| {
             let stalls = LogStalls::new(&run.ops, &run.connections, *group, &run.groups);
             (*group, stalls)
@@ -230,45 +241,5 @@ impl Run {
         operation.completed_at = time;
         operation.outcome = outcome;
         Ok(())
-    }
-
-    /// Sets [`Connection::alive_until`].
-    ///
-    /// A session lasts at least until the invocation of its last acknowledged command that went
-    /// through the log. If its whole lifetime was free of faults and the connection was not lost,
-    /// it lasts until the client closes it.
-    ///
-    /// A fault can end the session in one group alone. Until the node notices that and closes the
-    /// connection, other groups still execute its commands. During a fault, a command therefore
-    /// proves nothing about other groups.
-    fn compute_session_lifetimes(&mut self) {
-        let lease = self.node_lease();
-        for op in &self.ops {
-            if op.is_acknowledged()
-                && !op.call.may_bypass_log()
-                && let Some(connection) = self.connections.get_mut(&op.connection)
-            {
-                let faults = self.faults.iter();
-                let groups = if is_fault_free(faults, lease, op.invoked_at, op.completed_at) {
-                    self.groups.all().to_vec()
-                } else {
-                    Vec::from_iter(self.groups.committed_by(op))
-                };
-                // The operations are in order of invocation.
-                let lifetimes = groups.into_iter().map(|group| (group, op.invoked_at));
-                connection.alive_until.extend(lifetimes);
-            }
-        }
-        for connection in self.connections.values_mut() {
-            let open_until = match connection.closed {
-                Some((closed, ClosedBy::Client)) => closed,
-                Some(_) => continue,
-                None => Nanos::MAX,
-            };
-            if is_fault_free(self.faults.iter(), lease, connection.opened_at, open_until) {
-                let groups = self.groups.all().iter();
-                connection.alive_until = groups.map(|group| (*group, open_until)).collect();
-            }
-        }
     }
 }

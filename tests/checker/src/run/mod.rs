@@ -1,23 +1,29 @@
 //! A [`Run`] is an assembled history. It answers the checks' questions about faults and sessions.
 
 mod assemble;
+mod exposure;
 mod periods;
+mod sessions;
 
 use std::collections::{BTreeMap, HashMap};
 
-use trellis_types::{GroupId, Seconds};
+use trellis_types::GroupId;
 
 use crate::groups::GroupMap;
-use crate::history::{Call, FinalState, Header, Nanos, NodeEvent, PROXY, SECOND, managed::Event};
+use crate::history::{Call, FinalState, Header, MILLI, Nanos, NodeEvent, SECOND, managed::Event};
 use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
 
 pub use assemble::HistoryError;
+use exposure::Exposure;
 pub(crate) use periods::Period;
 
-/// The numbers of the faults that stop a node with `SIGTERM`: a single drain and a rolling restart.
-/// The simulation also records a leadership transfer as number 8.
-const DRAIN_FAULTS: [u32; 2] = [8, 43];
+/// The numbers of the faults that drain their nodes: `SIGTERM`, a change of members, a rolling
+/// restart, an upgrade and a removal.
+const DRAIN_FAULTS: [u32; 5] = [8, 40, 43, 44, 68];
+
+/// A step of a wall clock. Not even a managed queue may notice it.
+const CLOCK_STEP: u32 = 23;
 
 /// A complete history, with each request joined to its outcome.
 #[derive(Debug)]
@@ -29,6 +35,7 @@ pub struct Run {
     pub connections: HashMap<u64, Connection>,
     /// The intervals in which an injected fault was active or a node was down.
     faults: Vec<Fault>,
+    exposures: Vec<Exposure>,
     /// Process starts, kills and disk failures with the node's name, in order of time.
     pub node_events: Vec<(Nanos, String, NodeEvent)>,
     /// The status samples of all nodes, in order of time.
@@ -56,6 +63,7 @@ pub struct Sample {
     pub digest: Option<String>,
     pub digest_index: Option<u64>,
     pub ready: Option<bool>,
+    pub leads: Option<bool>,
 }
 
 /// The last phase of a run, in which the faults are over and all remaining jobs must be processed.
@@ -81,13 +89,29 @@ struct Fault {
     groups: Vec<GroupId>,
 }
 
+impl Fault {
+    fn overlaps(&self, from: Nanos, to: Nanos) -> bool {
+        self.from <= to && from <= self.to
+    }
+}
+
 impl Run {
-    fn node_lease(&self) -> Nanos {
-        self.header.bounds.lease_ms.saturating_mul(1_000_000)
+    pub(crate) fn node_lease(&self) -> Nanos {
+        self.header.bounds.lease_ms.saturating_mul(MILLI)
+    }
+
+    /// How early a timer may fire.
+    pub(crate) fn early(&self) -> Nanos {
+        self.header.bounds.early_ms.saturating_mul(MILLI)
+    }
+
+    /// How late a timer may fire, in addition to stalls of the log.
+    pub(crate) fn late(&self) -> Nanos {
+        self.header.bounds.late_ms.saturating_mul(MILLI)
     }
 
     /// Whether no fault was active in this period, and the cluster had had time to recover from
-    /// earlier ones.
+    /// earlier ones. This is for the rules that concern the whole cluster, such as ADR 0015.
     pub fn is_fault_free(&self, from: Nanos, to: Nanos) -> bool {
         is_fault_free(self.faults.iter(), self.node_lease(), from, to)
     }
@@ -103,62 +127,7 @@ impl Run {
     pub(crate) fn had_fault(&self, numbers: &[u32], from: Nanos, to: Nanos) -> bool {
         self.faults
             .iter()
-            .any(|fault| numbers.contains(&fault.number) && fault.from <= to && from <= fault.to)
-    }
-
-    /// Returns the earliest time at which this session may have ended in one of `groups`.
-    pub(crate) fn earliest_end(&self, session: u64, groups: &[GroupId]) -> Nanos {
-        let Some(connection) = self.connections.get(&session) else {
-            return 0;
-        };
-        let end_in = |group| connection.alive_until.get(group).copied().unwrap_or(0);
-        groups.iter().map(end_in).min().unwrap_or(0)
-    }
-
-    /// Whether one of `groups` may have ended this session by `to`, so that its reservations are
-    /// orphaned.
-    pub(crate) fn may_be_orphaned(
-        &self,
-        session: u64,
-        groups: &[GroupId],
-        from: Nanos,
-        to: Nanos,
-    ) -> bool {
-        self.earliest_end(session, groups) <= to && !self.is_fault_free(from, to)
-    }
-
-    /// Whether the proxy may have been moving this session to another node in this period. Its
-    /// reservations are orphaned meanwhile, so a TTR that expires is not counted as a timeout.
-    pub(crate) fn may_be_moving(&self, session: u64, from: Nanos, to: Nanos) -> bool {
-        let connection = self.connections.get(&session);
-        connection.is_some_and(|connection| connection.node == PROXY)
-            && !self.is_fault_free(from, to)
-    }
-
-    /// Whether the session `taker` may take over a reservation of `holder` in this period
-    /// (design 7.10).
-    ///
-    /// If the holder's session is still alive, its node must have been suspended. That takes a
-    /// fault and, without sharding, rules out a takeover by a session of the same node. Two clients
-    /// of the proxy may be on different nodes.
-    pub(crate) fn may_take_over(
-        &self,
-        holder: u64,
-        taker: u64,
-        groups: &[GroupId],
-        from: Nanos,
-        to: Nanos,
-    ) -> bool {
-        let node_of = |session| {
-            self.connections
-                .get(&session)
-                .map(|connection| &connection.node)
-        };
-        let may_be_on_other_node = node_of(holder) != node_of(taker)
-            || node_of(holder).is_some_and(|node| node == PROXY)
-            || self.groups.is_sharded();
-        self.may_be_orphaned(holder, groups, from, to)
-            || (may_be_on_other_node && !is_fault_free(self.faults.iter(), 0, from, to))
+            .any(|fault| numbers.contains(&fault.number) && fault.overlaps(from, to))
     }
 
     /// Returns the log stalls of `groups`.
@@ -167,36 +136,15 @@ impl Run {
         GroupStalls(stalls.collect())
     }
 
-    /// Whether the checker takes a `TIMED_OUT` reply to this reserve as proof that no job was
-    /// ready.
-    ///
-    /// It does for a poll (a timeout of zero), and for a reserve across groups, which polls again
-    /// before it times out. Any other reserve counts only with `strict_reserve_timeouts` and in the
-    /// absence of faults. That is more lenient than the cluster, which postpones the timeout of a
-    /// suspended node's reserve while a job is ready (ADR 0004). During a drain the reply proves
-    /// nothing, because a draining node delivers no jobs.
-    pub fn timeout_proves_empty(&self, op: &Operation) -> bool {
-        if self.is_during_node_drain(op) {
+    /// Whether the tube certainly exists for the whole pause that `op` requests. A client of each
+    /// node watches it, and an empty tube without references is removed with its pause.
+    pub(crate) fn keeps_pause(&self, op: &Operation) -> bool {
+        let Call::PauseTube { tube, delay } = &op.call else {
             return false;
-        }
-        let is_poll = matches!(
-            op.call,
-            Call::Reserve {
-                timeout: Some(Seconds(0)),
-                ..
-            }
-        );
-        let spans_groups =
-            matches!(&op.call, Call::Reserve { tubes, .. } if self.groups.spans_groups(tubes));
-        is_poll
-            || spans_groups
-            || (self.header.bounds.strict_reserve_timeouts
-                && self.is_fault_free(op.invoked_at, op.completed_at))
-    }
-
-    /// Whether one of the [`DRAIN_FAULTS`] was active on any node during this operation.
-    pub(crate) fn is_during_node_drain(&self, op: &Operation) -> bool {
-        self.had_fault(&DRAIN_FAULTS, op.invoked_at, op.completed_at)
+        };
+        let end = op.invoked_at.saturating_add(Nanos::from(delay.0) * SECOND);
+        op.reply().is_some()
+            && self.has_unexposed_node(self.groups.owners(tube), op.invoked_at, end)
     }
 
     /// Whether `op` involved only the group of the node that received it.
@@ -245,5 +193,7 @@ fn is_fault_free<'a>(
     // After a fault ends, the node lease may still have to expire, and a leader may have to be
     // elected.
     let recovery_time = lease.saturating_add(5 * SECOND);
-    faults.all(|fault| fault.to.saturating_add(recovery_time) < from || fault.from > to)
+    faults.all(|fault| {
+        fault.number == CLOCK_STEP || !fault.overlaps(from.saturating_sub(recovery_time), to)
+    })
 }

@@ -2,12 +2,12 @@
 
 use trellis_types::GroupId;
 
-use super::{DRAIN_FAULTS, Fault, Run};
+use super::{Fault, Run};
 use crate::history::Nanos;
 
-/// The faults whose nodes still vote, although they may serve no clients: drains, and cuts of the
-/// clients' network.
-const VOTING_FAULTS: [u32; 4] = [DRAIN_FAULTS[0], DRAIN_FAULTS[1], 16, 19];
+/// The faults whose nodes still vote, although they may serve no clients: drains, transfers of leadership, and
+/// cuts of the clients' network.
+const VOTING_FAULTS: [u32; 5] = [8, 43, 67, 16, 19];
 
 /// Two nodes cannot reach each other. Either one can be part of a connected majority.
 const BRIDGE: u32 = 14;
@@ -97,7 +97,7 @@ impl Run {
     }
 
     /// Returns when `node` first reported being ready after `time`, or `Nanos::MAX`.
-    fn next_ready(&self, node: &str, time: Nanos) -> Nanos {
+    pub(super) fn next_ready(&self, node: &str, time: Nanos) -> Nanos {
         let later = &self.samples[self.samples.partition_point(|sample| sample.time <= time)..];
         let mut ready = later.iter().filter(|sample| sample.ready == Some(true));
         let first = ready.find(|sample| sample.node == node);

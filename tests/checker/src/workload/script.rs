@@ -75,12 +75,15 @@ impl Script {
     }
 
     /// Records that the connection was lost. Like a real worker, an ordinary client goes on to
-    /// settle its jobs on the next connection.
+    /// settle its jobs on the next connection, unless it has died with its node.
     pub fn on_connection_lost(&mut self) {
         if let Some(probe_client) = &mut self.probe_client {
             probe_client.on_connection_lost();
         }
         self.pending_call = None;
+        if self.with_probability(400) {
+            self.reserved.clear();
+        }
     }
 
     fn on_reply(&mut self, call: &Call, reply: &Reply) {

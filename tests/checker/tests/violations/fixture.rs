@@ -144,7 +144,7 @@ impl Fixture {
                 early_ms: 50,
                 late_ms: 500,
                 lease_ms: 2_000,
-                strict_reserve_timeouts: true,
+                releases_at_once: false,
             },
             requirements,
             local_reads: false,
@@ -316,11 +316,26 @@ impl Fixture {
             digest: Some(digest.to_owned()),
             digest_at: Some(applied),
             ready: None,
+            leads: None,
         });
         self
     }
 
     pub(crate) fn readiness(&mut self, node: &str, at: u64, is_ready: bool) -> &mut Self {
+        self.status(node, at, Some(is_ready), None)
+    }
+
+    pub(crate) fn role(&mut self, node: &str, at: u64, leads: bool) -> &mut Self {
+        self.status(node, at, None, Some(leads))
+    }
+
+    fn status(
+        &mut self,
+        node: &str,
+        at: u64,
+        ready: Option<bool>,
+        leads: Option<bool>,
+    ) -> &mut Self {
         self.records.push(Record::Sample {
             t: at * MILLI,
             node: node.to_owned(),
@@ -328,7 +343,8 @@ impl Fixture {
             now: None,
             digest: None,
             digest_at: None,
-            ready: Some(is_ready),
+            ready,
+            leads,
         });
         self
     }

@@ -21,9 +21,6 @@ fn two_groups() -> Fixture {
     let mut fixture = Fixture::new();
     let header = fixture.header();
     header.groups = vec![group(&["n1"], "t"), group(&["n2", "n3"], "u")];
-    // Use the setting of tests with real processes, under which the checker ignores the timeout of
-    // a blocked reserve whose tubes are all in one group.
-    header.bounds.strict_reserve_timeouts = false;
     fixture
 }
 
@@ -110,9 +107,7 @@ fn a_timeout_across_groups_requires_all_tubes_to_be_empty() {
     };
     timed_out(&["t"]).assert_passes();
     timed_out(&["t", "u"]).assert_violates(I17);
-    // Without `strict_reserve_timeouts`, the checker ignores the timeout of a blocked reserve
-    // within one group.
-    timed_out(&["u"]).assert_passes();
+    timed_out(&["u"]).assert_violates(I17);
 }
 
 #[test]
@@ -159,15 +154,17 @@ fn a_fault_can_end_a_session_in_one_group_before_the_others() {
         fixture
             .op(1, 10, 20, put_in("u", "a", 1), inserted(job))
             .op(1, 30, 40, reserve_from(&["u"], 0), reserved(job, "a"))
-            .op(2, 60, 70, reserve_from(&["u"], 0), reserved(job, "a"))
-            .op(1, 80, 90, put_in(tube, "b", 1), inserted(new_job))
-            .reconnected(1, 100, 3, 110);
+            .op(2, 2_100, 2_110, reserve_from(&["u"], 0), reserved(job, "a"))
+            .op(1, 2_180, 2_190, put_in(tube, "b", 1), inserted(new_job))
+            .reconnected(1, 2_200, 3, 2_210);
         fixture
     };
-    redelivered("t", 1).fault(45, 55).assert_passes();
+    redelivered("t", 1).fault(45, 2_000).assert_passes();
     redelivered("t", 1).assert_violates(I3);
+    // The reservation outlasts the session by the node lease.
+    redelivered("t", 1).fault(1_000, 2_000).assert_violates(I24);
     redelivered("u", GROUP_1_FIRST_ID + 1)
-        .fault(45, 55)
+        .fault(45, 2_000)
         .assert_violates(I3);
 }
 

@@ -275,7 +275,7 @@ fn only_a_fault_excuses_an_uncounted_timeout_behind_the_proxy() {
         counters.timeouts = timeouts;
         fixture
             .proxied(4)
-            .fault(fault_at, fault_at + 500)
+            .fault_of(1, &["n1"], fault_at, fault_at + 500)
             .op(1, 10, 20, put("a", 1, 0, 10), inserted(1))
             .op(holder, 100, 110, reserve(0), reserved(1, "a"))
             .op(3, taken_at, taken_at + 10, reserve(0), reserved(1, "a"))
@@ -338,7 +338,7 @@ fn a_fault_may_end_a_session_early() {
     let reserved_twice = |has_fault: bool| {
         let mut fixture = Fixture::new();
         if has_fault {
-            fixture.fault(50, 400);
+            fixture.fault(50, 4_000);
         }
         fixture
             .op(3, 10, 20, put("a", 1, 0, 60), inserted(1))

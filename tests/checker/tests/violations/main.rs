@@ -7,5 +7,6 @@ mod groups;
 mod jobs;
 mod managed;
 mod progress;
+mod sessions;
 mod stalls;
 mod tubes;

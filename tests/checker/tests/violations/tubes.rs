@@ -149,7 +149,7 @@ fn an_empty_poll_despite_a_ready_job_is_detected() {
 }
 
 #[test]
-fn a_timeout_despite_a_ready_job_requires_a_fault() {
+fn a_blocked_reserve_does_not_time_out_beside_a_ready_job() {
     let waited = |has_fault: bool| {
         let mut fixture = Fixture::new();
         if has_fault {
@@ -165,8 +165,7 @@ fn a_timeout_despite_a_ready_job_requires_a_fault() {
         fixture
     };
     waited(false).assert_violates(I17);
-    // During a fault, the checker ignores the timeout of a blocked reserve.
-    waited(true).assert_passes();
+    waited(true).assert_violates(I17);
 }
 
 #[test]
@@ -227,7 +226,7 @@ fn an_unseen_reservation_requires_a_fault() {
     let waiting = |has_fault: bool| {
         let mut fixture = Fixture::new();
         if has_fault {
-            fixture.fault(100, 1_500);
+            fixture.fault_of(7, &["n2"], 100, 1_500);
         }
         fixture
             .op(2, 50, 2_060, reserve(2), Reply::TimedOut)
@@ -252,7 +251,7 @@ fn an_unseen_reservation_is_counted_only_while_it_lasts() {
     let reserved_once = || Reply::JobStats(stats(1, JobState::Reserved, 0, 9, 1));
     let mut fixture = Fixture::new();
     fixture
-        .fault(100, 1_500)
+        .fault_of(7, &["n2"], 100, 1_500)
         .op(2, 50, 2_060, reserve(2), Reply::TimedOut)
         .op(1, 490, 500, put("a", 1, 0, 10), inserted(1))
         .op(3, 600, 610, stats_job(1), reserved_once())

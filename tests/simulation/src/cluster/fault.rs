@@ -51,6 +51,9 @@ pub(super) enum Fault {
     AddNode,
     /// The extra node is removed from the cluster, after which its process may stop.
     RemoveNode,
+    /// An initial member is removed while it has clients, or just after it was killed. It returns
+    /// with an empty disk.
+    RemoveMember,
     /// A node restarts from an older copy of its disk. If it detects this and stops, it returns
     /// with an empty disk.
     StaleDisk,
@@ -63,7 +66,7 @@ pub(super) enum Fault {
 
 /// Each fault with its relative weight, its number in `docs/internals/fault-report.md`, and its
 /// name.
-const FAULTS: [(Fault, u32, u32, &str); 25] = [
+const FAULTS: [(Fault, u32, u32, &str); 26] = [
     (Fault::Kill, 10, 1, "kill"),
     (Fault::KillTwo, 2, 5, "kill two"),
     (Fault::PowerCut, 6, 32, "power cut"),
@@ -81,13 +84,12 @@ const FAULTS: [(Fault, u32, u32, &str); 25] = [
     (Fault::LowMemory, 4, 58, "low memory"),
     (Fault::WallStep, 4, 23, "wall clock step"),
     (Fault::FrequentSnapshots, 7, 45, "snapshots"),
-    // The report lists leadership transfers under the drain, which starts with one. `Drain` also
-    // restarts the node, so it counts as a rolling restart.
-    (Fault::TransferLeader, 4, 8, "transfer"),
+    (Fault::TransferLeader, 4, 67, "transfer"),
     (Fault::Drain, 4, 43, "drain and restart"),
     (Fault::Wipe, 4, 42, "wipe"),
     (Fault::AddNode, 3, 40, "a node joins"),
     (Fault::RemoveNode, 4, 41, "the node is removed"),
+    (Fault::RemoveMember, 12, 68, "a member is removed"),
     (Fault::StaleDisk, 4, 37, "stale disk"),
     (Fault::CopiedDisk, 15, 53, "copied disk"),
     (Fault::Restore, 5, 47, "restore"),

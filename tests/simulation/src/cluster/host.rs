@@ -216,6 +216,8 @@ impl Host {
                 jobs_max: self.jobs_max,
                 default_messages_max: 0,
                 slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
+                // Shorter than the time for which some workers keep a job.
+                drain_timeout: Duration::from_secs(2),
             },
             version: "0.0.0-sim".to_owned(),
         }

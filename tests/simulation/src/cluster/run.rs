@@ -137,6 +137,11 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let seed = config.seed;
     let node_count = if seed.is_multiple_of(6) { 5 } else { 3 };
     let profile = workload_profile(seed)?;
+    // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed
+    // queues.
+    let earlier_level = (2..FEATURE_LEVEL)
+        .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
+        .filter(|_| seed % 5 == 4);
     let header = Header {
         version: VERSION,
         suite: "sim".to_owned(),
@@ -148,10 +153,9 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             // After a cold start, cluster time comes from the nodes' wall clocks, whose readings
             // arrive with a delay.
             early_ms: 400,
-            // Faults can prevent a majority for much longer than an election. Entries proposed
-            // before such a period are applied after it, with their old timestamps.
-            late_ms: 30_000,
-            ..TimeBounds::default()
+            late_ms: 1_000,
+            releases_at_once: earlier_level
+                .is_some_and(|level| !Feature::OrphanedReservations.is_enabled_at(level)),
         },
         requirements: Requirements {
             acknowledged: acknowledged_min(config),
@@ -172,11 +176,6 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             latency_ms: 100,
         }),
     };
-    // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed
-    // queues.
-    let earlier_level = (2..FEATURE_LEVEL)
-        .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
-        .filter(|_| seed % 5 == 4);
     let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);

@@ -13,6 +13,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use trellis_checker::Coverage;
 
 use super::Outcome;
 
@@ -22,9 +23,6 @@ const SEED_CPU_MAX: Duration = Duration::from_secs(300);
 
 /// The elapsed time after which a seed is considered to be blocked.
 const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
-
-/// A progress line is printed each time this many more seeds have passed.
-const PROGRESS_INTERVAL: u64 = 25;
 
 /// The parameters for running a range of seeds.
 #[derive(Clone, Debug)]
@@ -50,8 +48,8 @@ struct Totals {
     passed: u64,
     inconclusive: Vec<u64>,
     failed: Vec<u64>,
-    acknowledged: u64,
-    unknown: u64,
+    /// The counts of operations. The other fields are unused.
+    coverage: Coverage,
     simulated_ms: u64,
     /// The sum over all runs of the simulated time multiplied by the number of hosts.
     node_ms: u64,
@@ -106,8 +104,13 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
         return false;
     };
     if let Some(verdict) = &outcome.verdict {
-        totals.acknowledged += verdict.coverage.acknowledged;
-        totals.unknown += verdict.coverage.unknown;
+        let (total, run) = (&mut totals.coverage, &verdict.coverage);
+        total.operations += run.operations;
+        total.acknowledged += run.acknowledged;
+        total.unknown += run.unknown;
+        for (label, count) in &run.excused {
+            *total.excused.entry(label.clone()).or_default() += count;
+        }
     }
     totals.simulated_ms += outcome.simulated_ms;
     totals.node_ms += outcome.simulated_ms * outcome.nodes as u64;
@@ -121,9 +124,10 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     }
     if outcome.passed() {
         totals.passed += 1;
-        if totals.passed.is_multiple_of(PROGRESS_INTERVAL) {
-            println!("{} passed, {label}", totals.passed);
-        }
+        let shares = outcome
+            .verdict
+            .map(|verdict| verdict.coverage.excused_shares());
+        println!("{label}: passed; {}", shares.unwrap_or_default());
         return true;
     }
     println!("{output}");
@@ -233,9 +237,10 @@ fn print_totals(totals: &Totals, elapsed: Duration) {
         totals.inconclusive,
         totals.failed.len(),
         totals.failed,
-        totals.acknowledged,
-        totals.unknown,
+        totals.coverage.acknowledged,
+        totals.coverage.unknown,
     );
+    println!("{}", totals.coverage.excused_shares());
     let real_seconds = elapsed.as_secs_f64();
     println!(
         "{:.0} simulated seconds in {real_seconds:.0} s: {:.1} cluster seconds, {:.1} node seconds per second",

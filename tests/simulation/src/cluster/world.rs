@@ -47,6 +47,8 @@ pub(super) struct World {
     pub(super) violations: Vec<String>,
     /// The hosts whose processes may stop by themselves because of an injected fault.
     pub(super) may_stop: BTreeSet<HostId>,
+    /// The hosts that rejoin with an empty disk when they find that they were removed.
+    pub(super) may_be_removed: BTreeSet<HostId>,
     pub(super) random: StdRng,
     client_runtime: Runtime,
     client_clock_start: Instant,
@@ -79,6 +81,7 @@ impl World {
             now: 0,
             violations: Vec::new(),
             may_stop: BTreeSet::new(),
+            may_be_removed: BTreeSet::new(),
             random: StdRng::seed_from_u64(seed ^ 0x776f_726c_6400),
             client_runtime,
             client_clock_start,
@@ -306,12 +309,18 @@ impl World {
                 self.violations.push(message);
             }
             if status.stage == "stopped" {
-                if !self.may_stop.contains(&host.id) {
-                    let reason = status.waits_for.unwrap_or_default();
+                let reason = status.waits_for.unwrap_or_default();
+                let rejoins =
+                    self.may_be_removed.contains(&host.id) && reason.contains("was removed");
+                if !rejoins && !self.may_stop.contains(&host.id) {
                     self.violations
                         .push(format!("{} stops: {reason}", status.name));
                 }
                 self.kill(index, true, 0);
+                if rejoins {
+                    self.wipe(index);
+                    self.start(index);
+                }
                 continue;
             }
             if host.copy_of.is_some() {
@@ -327,6 +336,7 @@ impl World {
                 digest: digest.as_ref().map(|digest| digest.value.clone()),
                 digest_at: digest.map(|digest| digest.index),
                 ready: Some(is_ready),
+                leads: Some(status.role == "leader"),
             });
             if status.digest_mismatches > 0 {
                 let message = format!(

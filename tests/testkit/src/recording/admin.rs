@@ -24,6 +24,7 @@ pub(super) struct NodeStatus {
     /// The log index at which `digest` was computed.
     pub(super) digest_at: Option<u64>,
     pub(super) ready: Option<bool>,
+    pub(super) leads: Option<bool>,
 }
 
 /// Requests `/v1/status` once.
@@ -36,6 +37,7 @@ pub(super) fn read_status(address: SocketAddr) -> io::Result<NodeStatus> {
         digest: status["digest"]["value"].as_str().map(str::to_owned),
         digest_at: status["digest"]["index"].as_u64(),
         ready: status["ready"].as_bool(),
+        leads: status["role"].as_str().map(|role| role == "leader"),
     })
 }
 
@@ -69,6 +71,7 @@ pub(super) fn sample_status(shared: &RunContext<RealEnvironment>, node: usize) {
                 digest: status.digest,
                 digest_at: status.digest_at,
                 ready: status.ready,
+                leads: status.leads,
             });
         }
         thread::sleep(POLL_INTERVAL);

@@ -1,7 +1,10 @@
-//! The faults that replace a node's disk: a restore from a backup, a stale copy, and a duplicate on
-//! another host.
+//! The faults that replace a node's disk: a restore from a backup, a removal, a stale copy, and a
+//! duplicate on another host.
+
+use std::time::Duration;
 
 use rand::RngExt;
+use tokio::time::timeout;
 
 use trellis_cluster::Identity as _;
 
@@ -21,7 +24,46 @@ const REJOIN_MS: u64 = 3_000;
 /// How long a planned restore waits for other faults to end and the nodes to become ready.
 const RESTORE_WAIT_MS: u64 = 6_000;
 
+/// How long an operator tries to remove a member. The fault ends a second later.
+const REMOVAL_TIME_MS: u64 = 5_000;
+
 impl Nemesis {
+    /// Asks another node to remove the member, which is sometimes killed first.
+    pub(super) fn remove_member(&mut self, world: &mut World, victim: usize) {
+        if !self.may_lose_disk(world) {
+            return;
+        }
+        self.lost_disks += 1;
+        world.may_be_removed.insert(world.hosts[victim].id);
+        let ends_at_ms = world.now + REMOVAL_TIME_MS + 1_000;
+        if self.random.random_bool(0.4) {
+            world.kill(victim, true, 0);
+            self.add_active_fault(
+                world,
+                Fault::Kill,
+                "kill",
+                vec![victim],
+                ends_at_ms,
+                Undo::Start,
+            );
+        }
+        let name = world.hosts[victim].name.clone();
+        let other = (victim + 1) % world.clients.nodes.len();
+        world.hosts[other].spawn(|node| async move {
+            let removal = node.cluster().remove_member(&name, true);
+            drop(timeout(Duration::from_millis(REMOVAL_TIME_MS), removal).await);
+        });
+        let fault = Fault::RemoveMember;
+        self.add_active_fault(
+            world,
+            fault,
+            fault.name(),
+            vec![victim],
+            ends_at_ms,
+            Undo::Nothing,
+        );
+    }
+
     /// Plans a restore, which postpones further faults until it has happened or timed out.
     pub(super) fn plan_restore(&mut self, world: &World) {
         // The first node of a restored cluster starts alone, so no other clock could outvote its

@@ -84,8 +84,14 @@ impl Nemesis {
                         world.kill(*index, true, 0);
                     }
                 }
-                if fault == Fault::Drain {
-                    for index in &hosts {
+                for index in &hosts {
+                    // A removal that did not complete can leave the node drained.
+                    let is_drained = || {
+                        world.hosts[*index]
+                            .status()
+                            .is_some_and(|status| status.draining)
+                    };
+                    if fault == Fault::Drain || (fault == Fault::RemoveMember && is_drained()) {
                         world.kill(*index, true, 0);
                         world.start(*index);
                     }

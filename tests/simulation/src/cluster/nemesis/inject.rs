@@ -272,6 +272,7 @@ impl Nemesis {
                 // The node has this long to stop by itself. If it does, its disk is then wiped.
                 (vec![index], 8_000, Undo::Start)
             }
+            Fault::RemoveMember => return self.remove_member(world, victim),
             Fault::Restore => return self.plan_restore(world),
             Fault::CopiedDisk => {
                 // A copy of a node that has not joined yet may join first, and then the original

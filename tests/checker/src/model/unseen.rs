@@ -1,0 +1,56 @@
+//! The reserves of one tube that may have taken a job without their client learning of it.
+
+use crate::history::Nanos;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct UnseenReserve {
+    invoked_at: Nanos,
+    /// The latest time at which it may hold a job.
+    held_until: Nanos,
+}
+
+/// For each unseen reserve in order of invocation: its invocation time, and the two reserves up to
+/// it that may hold a job the longest.
+#[derive(Debug, Default)]
+pub(crate) struct UnseenReserves(Vec<(Nanos, [UnseenReserve; 2])>);
+
+impl UnseenReserves {
+    /// Adds a reserve that was not invoked before any of the others.
+    pub(crate) fn push(&mut self, invoked_at: Nanos, held_until: Nanos) {
+        let [first, second] = self.longest(invoked_at);
+        let mut longest = [
+            first,
+            second,
+            UnseenReserve {
+                invoked_at,
+                held_until,
+            },
+        ];
+        longest.sort_by_key(|reserve| std::cmp::Reverse(reserve.held_until));
+        self.0.push((invoked_at, [longest[0], longest[1]]));
+    }
+
+    pub(crate) fn invoked_by(&self, time: Nanos) -> u32 {
+        let count = self
+            .0
+            .partition_point(|(invoked_at, _)| *invoked_at <= time);
+        u32::try_from(count).unwrap_or(u32::MAX)
+    }
+
+    fn longest(&self, time: Nanos) -> [UnseenReserve; 2] {
+        let invoked = &self.0[..self.invoked_by(time) as usize];
+        invoked
+            .last()
+            .map(|(_, longest)| *longest)
+            .unwrap_or_default()
+    }
+
+    /// Returns until when a reserve that was invoked by `time` may hide a job from the operation
+    /// that was invoked at `observer`, or 0. A reserve hides no job from itself, because it is
+    /// retried after a revocation.
+    pub(crate) fn held_until(&self, time: Nanos, observer: Nanos) -> Nanos {
+        let mut longest = self.longest(time).into_iter();
+        let other = longest.find(|reserve| reserve.invoked_at != observer);
+        other.map_or(0, |reserve| reserve.held_until)
+    }
+}

@@ -1,0 +1,299 @@
+//! Answers what may have happened to a session and its reservations, given the
+//! [exposures](super::exposure) of its node. A session is named by its connection.
+
+use std::collections::{BTreeSet, HashMap};
+
+use trellis_types::{GroupId, JobId, limits::RESUMABLE_GRACE_MS};
+
+use super::{
+    DRAIN_FAULTS, Run,
+    exposure::{Effect, Exposure},
+};
+use crate::{
+    Connection, Operation,
+    history::{BALANCER, Call, ClosedBy, MILLI, Nanos, NodeEvent, PROXY, Reply, SECOND},
+    operation::SessionEnd,
+};
+
+/// The node lease counts from the node's last reply to a ping, which may precede a fault by this.
+const LAST_CONTACT_AGE_MAX: Nanos = SECOND / 2;
+
+/// A loss of contact that is shorter than this does not end a delivery lease.
+const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
+
+/// A claim gets `NOT_FOUND` after `commit_timeout_ms` (5 s), whether or not the holder is alive.
+const CLAIM_TIMEOUT: Nanos = 4_500 * MILLI;
+
+impl Run {
+    /// Sets [`Operation::has_jobs`] and [`Operation::is_claim`].
+    pub(super) fn track_held_jobs(&mut self) {
+        let mut held: HashMap<u64, BTreeSet<JobId>> = HashMap::new();
+        for op in &mut self.ops {
+            let jobs = held.entry(op.connection).or_default();
+            op.has_jobs = !jobs.is_empty();
+            op.is_claim = op
+                .call
+                .claimed_job()
+                .is_some_and(|job| !jobs.contains(&job));
+            match (&op.call, op.call.claimed_job(), op.reply()) {
+                (_, _, Some(&Reply::Reserved { job, .. }))
+                | (_, Some(job), Some(Reply::Touched)) => {
+                    jobs.insert(job);
+                }
+                (Call::ReserveJob { .. }, ..) => {}
+                (_, Some(job), _) if op.is_acknowledged() => drop(jobs.remove(&job)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Sets [`Connection::ends`].
+    ///
+    /// A session lasts at least until the invocation of its last acknowledged command that went
+    /// through the log. A fault can end it in one group alone, and other groups still execute its
+    /// commands until its node notices that. A command of an exposed session therefore proves
+    /// nothing about other groups.
+    pub(super) fn find_session_ends(&mut self) {
+        let mut alive_at = HashMap::new();
+        // The operations are in order of invocation.
+        for op in &self.ops {
+            if op.is_acknowledged() && !op.call.may_bypass_log() {
+                let groups = if self.is_exposed(op.connection, op.invoked_at, op.completed_at) {
+                    Vec::from_iter(self.groups.committed_by(op))
+                } else {
+                    self.groups.all().to_vec()
+                };
+                let groups = groups.into_iter();
+                alive_at.extend(groups.map(|group| ((op.connection, group), op.invoked_at)));
+            }
+        }
+        let mut connections = std::mem::take(&mut self.connections);
+        for (id, connection) in &mut connections {
+            let end_in = |group: &GroupId| {
+                let alive_at = alive_at.get(&(*id, *group)).copied();
+                let alive_at = alive_at.unwrap_or(connection.opened_at);
+                (*group, self.session_end(connection, alive_at))
+            };
+            connection.ends = self.groups.all().iter().map(end_in).collect();
+        }
+        self.connections = connections;
+    }
+
+    fn session_end(&self, connection: &Connection, alive_at: Nanos) -> SessionEnd {
+        let (closed_at, closed_by) = connection.closed.unwrap_or((Nanos::MAX, ClosedBy::Client));
+        let ended_by = |effect, began_at: Nanos, from: Nanos| {
+            let grace_ms = match (effect, connection.node.as_str()) {
+                _ if self.header.bounds.releases_at_once => 0,
+                // A load balancer disconnects from a failed node, which may be alive to notice.
+                (Effect::Restore, _) | (_, BALANCER) => 0,
+                (_, PROXY) => RESUMABLE_GRACE_MS.min(self.header.bounds.lease_ms),
+                (Effect::Disconnection, _) => 0,
+                _ => self.header.bounds.lease_ms,
+            };
+            let grace_end = began_at.saturating_add(grace_ms.saturating_mul(MILLI));
+            let orphaned_at = from.max(alive_at);
+            let grace_end = grace_end.saturating_sub(LAST_CONTACT_AGE_MAX + self.early());
+            SessionEnd {
+                orphaned_at,
+                released_at: grace_end.max(orphaned_at),
+            }
+        };
+        // A fault can also keep the node from submitting a close.
+        let last = match closed_by {
+            ClosedBy::Server => closed_at,
+            ClosedBy::Client | ClosedBy::Timeout => closed_at.saturating_add(self.late()),
+        };
+        let exposures = self.exposures_of(connection);
+        let exposures = exposures.filter(|exposure| exposure.overlaps(alive_at, last));
+        let ends =
+            exposures.map(|exposure| ended_by(exposure.effect, exposure.began_at, exposure.from));
+        match (ends.reduce(SessionEnd::earliest), closed_by) {
+            (Some(end), ClosedBy::Server) => end,
+            // A node may close a connection for reasons of its own, but must keep its jobs.
+            (None, ClosedBy::Server) => ended_by(Effect::Drain, alive_at, alive_at),
+            (end, ClosedBy::Client | ClosedBy::Timeout) => SessionEnd {
+                orphaned_at: end.map_or(Nanos::MAX, |end| end.orphaned_at),
+                released_at: end.map_or(closed_at, |end| end.released_at.min(closed_at)),
+            },
+        }
+    }
+
+    /// Returns the exposures that can end the connection's session. With several groups, a node
+    /// closes a connection whose session in any of them has ended.
+    fn exposures_of<'a>(
+        &'a self,
+        connection: &'a Connection,
+    ) -> impl Iterator<Item = &'a Exposure> {
+        let node = connection
+            .direct_node()
+            .filter(|_| !self.groups.is_sharded());
+        let exposures = self.exposures.iter();
+        exposures.filter(move |exposure| may_be_same(node, exposure.node.as_deref()))
+    }
+
+    /// Whether a fault may have ended or moved this session in this period.
+    pub(crate) fn is_exposed(&self, session: u64, from: Nanos, to: Nanos) -> bool {
+        let mut exposures = self.exposures_of(&self.connections[&session]);
+        exposures.any(|exposure| exposure.overlaps(from, to))
+    }
+
+    /// Returns the first time from `time` on at which the session is not exposed.
+    pub(crate) fn exposed_until(&self, session: u64, time: Nanos) -> Nanos {
+        let exposures = self.exposures_of(&self.connections[&session]);
+        exposures.fold(time, |time, exposure| {
+            match exposure.began_at.min(exposure.from) <= time {
+                true => time.max(exposure.to),
+                false => time,
+            }
+        })
+    }
+
+    /// Whether some node of each of `groups` certainly kept its sessions throughout this period.
+    pub(crate) fn has_unexposed_node(&self, groups: &[GroupId], from: Nanos, to: Nanos) -> bool {
+        groups.iter().all(|group| {
+            let mut exposures = self
+                .exposures
+                .iter()
+                .filter(|exposure| exposure.group == Some(*group) && exposure.overlaps(from, to));
+            let is_exposed = |node: &&str| {
+                (exposures.clone())
+                    .any(|exposure| may_be_same(Some(node), exposure.node.as_deref()))
+            };
+            !self.members(*group).iter().all(is_exposed) || exposures.next().is_none()
+        })
+    }
+
+    /// Returns the earliest end of this session in any of `groups`. The session of an unseen
+    /// reserve is unknown, and may end at any time.
+    pub(crate) fn end_of(&self, session: u64, groups: &[GroupId]) -> SessionEnd {
+        let connection = self.connections.get(&session);
+        let ends = groups
+            .iter()
+            .filter_map(|group| connection?.ends.get(group).copied());
+        ends.reduce(SessionEnd::earliest).unwrap_or_default()
+    }
+
+    /// Whether the proxy may have been moving this session to another node in this period. Its
+    /// reservations are orphaned meanwhile, so a TTR that expires is not counted as a timeout.
+    pub(crate) fn may_be_moving(&self, session: u64, from: Nanos, to: Nanos) -> bool {
+        let connection = self.connections.get(&session);
+        connection.is_some_and(|connection| connection.node == PROXY)
+            && self.is_exposed(session, from, to)
+    }
+
+    /// Returns the node that has the connection's session in `group`, if that is known.
+    fn node_in<'a>(&self, connection: &'a Connection, group: GroupId) -> Option<&'a str> {
+        let node = connection.direct_node();
+        node.filter(|node| self.groups.group_of(node) == Some(group))
+    }
+
+    /// Whether the session `taker` may take over a reservation of `holder` in this period (design
+    /// 7.10). The reservation must be orphaned, or the holder's node must be suspended and not be
+    /// that of the taker.
+    pub(crate) fn may_take_over(
+        &self,
+        holder: u64,
+        taker: u64,
+        groups: &[GroupId],
+        from: Nanos,
+        to: Nanos,
+    ) -> bool {
+        let Some(connection) = self.connections.get(&holder) else {
+            // An unseen reserve can be on any node.
+            let from = from.saturating_sub(self.node_lease());
+            return self
+                .exposures
+                .iter()
+                .any(|exposure| exposure.overlaps(from, to));
+        };
+        let may_be_suspended_in = |group: &GroupId| {
+            let node = self.node_in(connection, *group);
+            let is_own_node = node.is_some() && node == self.connections[&taker].direct_node();
+            !is_own_node && self.may_be_suspended(node, *group, from, to)
+        };
+        self.end_of(holder, groups).orphaned_at <= to
+            || self.may_be_moving(holder, from, to)
+            || groups.iter().any(may_be_suspended_in)
+    }
+
+    /// Whether a fault may have suspended `node` or, if that is `None`, any node of the group.
+    pub(crate) fn may_be_suspended(
+        &self,
+        node: Option<&str>,
+        group: GroupId,
+        from: Nanos,
+        to: Nanos,
+    ) -> bool {
+        self.exposures.iter().any(|exposure| {
+            exposure.effect.suspends()
+                && exposure.overlaps(from, to)
+                && exposure.group == Some(group)
+                && may_be_same(node, exposure.node.as_deref())
+        })
+    }
+
+    /// Whether the session `holder` had certainly ended before `time`: its node was killed, or had
+    /// closed the connection.
+    ///
+    /// The history does not show that for a session behind a proxy or in another group.
+    pub(crate) fn has_ended(&self, holder: u64, job: JobId, time: Nanos) -> bool {
+        let Some(connection) = self.connections.get(&holder) else {
+            return false;
+        };
+        let Some(node) = self.node_in(connection, job.group()) else {
+            return false;
+        };
+        let was_killed = self.node_events.iter().any(|(at, name, event)| {
+            *event == NodeEvent::Killed && name == node && (connection.opened_at..time).contains(at)
+        });
+        // The clients' network can break a connection without the node's knowledge.
+        let was_closed = connection.closed.is_some_and(|(at, by)| {
+            let mut exposures = self.exposures_of(connection);
+            by == ClosedBy::Server
+                && at < time
+                && !exposures.any(|exposure| {
+                    exposure.effect == Effect::Disconnection && exposure.overlaps(at, at)
+                })
+        });
+        was_killed || was_closed
+    }
+
+    /// Whether `op` must take over the reservation of a session that has ended.
+    pub(crate) fn must_take_over(&self, op: &Operation) -> bool {
+        op.is_claim
+            && !self.header.bounds.releases_at_once
+            && op.completed_at - op.invoked_at < CLAIM_TIMEOUT
+    }
+
+    /// Whether the cluster may have revoked a reservation of this reserve before it completed. That
+    /// takes a suspension and some time, unless the session can move to another node.
+    pub(crate) fn may_be_revoked(&self, op: &Operation) -> bool {
+        let (from, to) = (op.invoked_at, op.completed_at);
+        if !self.is_group_local(op) {
+            return self.is_exposed(op.connection, from, to);
+        }
+        let node = self.connections[&op.connection].direct_node();
+        let may_be_suspended = |group: &GroupId| self.may_be_suspended(node, *group, from, to);
+        to - from >= REVOCATION_DELAY_MIN
+            && (self.may_be_moving(op.connection, from, to)
+                || self.groups.all().iter().any(may_be_suspended))
+    }
+
+    /// Whether a draining node may have refused this reserve. It then replies `TIMED_OUT` within a
+    /// second to a client that holds a job, so that the client can finish it.
+    pub(crate) fn may_be_refused(&self, op: &Operation) -> bool {
+        let node = self.connections[&op.connection].direct_node();
+        let node = node.filter(|_| self.is_group_local(op));
+        op.has_jobs
+            && self.faults.iter().any(|fault| {
+                DRAIN_FAULTS.contains(&fault.number)
+                    && fault.overlaps(op.invoked_at, op.completed_at)
+                    && (fault.nodes.iter()).any(|other| may_be_same(node, Some(other)))
+            })
+    }
+}
+
+/// `None` stands for any node.
+fn may_be_same(one: Option<&str>, other: Option<&str>) -> bool {
+    one.zip(other).is_none_or(|(one, other)| one == other)
+}
