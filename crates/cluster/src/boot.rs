@@ -90,7 +90,6 @@ pub async fn create_context(
         jobs_max: settings.jobs_max,
         default_messages_max: settings.default_messages_max,
         slow_node_delay: settings.slow_node_delay,
-        drain_timeout: settings.drain_timeout,
         verdicts: watch::Sender::default(),
         verdicts_at: Mutex::new(now),
         commit_wait: Mutex::default(),

@@ -78,8 +78,6 @@ pub struct ClusterContext {
     pub(crate) default_messages_max: u64,
     /// See [`MemberSettings::slow_node_delay`](crate::MemberSettings::slow_node_delay).
     pub(crate) slow_node_delay: Duration,
-    /// See [`MemberSettings::drain_timeout`](crate::MemberSettings::drain_timeout).
-    pub(crate) drain_timeout: Duration,
     /// The verdicts that this node last reached or received.
     pub(crate) verdicts: watch::Sender<Verdicts>,
     pub(crate) verdicts_at: Mutex<Instant>,

@@ -64,6 +64,9 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// The longest time without contact with a leader during which this node is still ready.
     fn ready_contact_age_max(&self) -> Duration;
 
+    /// How long running jobs may delay the removal of this node.
+    fn drain_timeout(&self) -> Duration;
+
     /// Closes the listeners and sessions for a planned stop, in bounded time. Submitted commands
     /// complete, and the remaining reservations are orphaned.
     fn close_frontends(&self) -> BoxFuture<'_, ()>;

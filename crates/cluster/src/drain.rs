@@ -75,7 +75,9 @@ impl ClusterHandle {
             self.set_drain_step(DISCONNECTING.to_owned());
             let handle = self.clone();
             tokio::spawn(async move {
-                handle.finish_work(handle.0.drain_timeout).await;
+                let data_plane = handle.0.data_plane.get();
+                let limit = data_plane.map(|data_plane| data_plane.drain_timeout());
+                handle.finish_work(limit.unwrap_or_default()).await;
                 handle.drain().await;
                 handle.0.drain_progress.lock().step = Some(DRAINED.to_owned());
             });

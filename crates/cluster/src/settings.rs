@@ -30,8 +30,6 @@ pub struct MemberSettings {
     /// The delay above which a follower is late (design 18.1), or zero if none ever is. The
     /// leader's value applies.
     pub slow_node_delay: Duration,
-    /// How long this node waits for its clients' jobs before it is removed from the cluster.
-    pub drain_timeout: Duration,
 }
 
 /// Why [`MemberSettings`] are invalid.
@@ -147,7 +145,6 @@ mod tests {
             jobs_max: limits::JOBS_MAX_DEFAULT,
             default_messages_max: 0,
             slow_node_delay: Duration::ZERO,
-            drain_timeout: Duration::ZERO,
         }
     }
 

@@ -17,6 +17,8 @@ pub struct NodeSettings {
     pub keep_reservations: KeepReservations,
     /// How long a command may wait to be applied before its client gets an error (design 9).
     pub commit_timeout: Duration,
+    /// How long running jobs may delay the removal of this node, or its first routing table.
+    pub drain_timeout: Duration,
     /// The consistency of reads (design 8).
     pub reads: ReadConsistency,
     /// The maximum size of a job body. The frontends enforce it; the data plane only reports it in
@@ -62,6 +64,7 @@ impl Default for NodeSettings {
             node_lease: Duration::from_secs(10),
             keep_reservations: KeepReservations::Lease,
             commit_timeout: Duration::from_secs(5),
+            drain_timeout: Duration::from_secs(30),
             reads: ReadConsistency::Linearizable,
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,

@@ -217,7 +217,8 @@ pub(crate) enum Command {
     },
     /// Prepare a node for shutdown.
     ///
-    /// Transfers leadership and closes the node's client connections.
+    /// Transfers leadership and closes the node's client connections. Without --wait, a running job
+    /// may be repeated.
     Drain {
         /// First wait until the other nodes form a majority and clients have finished their
         /// reserved jobs, for at most TIME in total (240 seconds if no value is given).

@@ -249,7 +249,6 @@ impl Cluster {
                 default_messages_max: 0,
                 // The tests share the machine, whose load must not make a node slow.
                 slow_node_delay: Duration::from_secs(2),
-                drain_timeout: Duration::from_secs(30),
             },
             version: "0.0.0-test".to_owned(),
         };

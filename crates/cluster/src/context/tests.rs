@@ -25,7 +25,6 @@ async fn new_context() -> Arc<ClusterContext> {
         jobs_max: 1,
         default_messages_max: 0,
         slow_node_delay: Duration::ZERO,
-        drain_timeout: Duration::ZERO,
     };
     let identity = Arc::new(MemoryIdentity::new(NodeId(1)));
     let disk = Arc::new(MemoryDisk::new(1 << 30));
@@ -85,6 +84,10 @@ impl DataPlaneControl for BlockRecorder {
     fn ready_contact_age_max(&self) -> Duration {
         Duration::ZERO
     }
+    fn drain_timeout(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn close_frontends(&self) -> BoxFuture<'_, ()> {
         ready(()).boxed()
     }

@@ -1,7 +1,7 @@
 //! Opens the session of a beanstalkd connection, with a router if the cluster is sharded, and tells
 //! proxies whether to use this node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 use trellis_consensus::time;
@@ -15,6 +15,10 @@ use crate::{OpenSessionError, ReplySink, Session, groups::client::connect, sessi
 /// A node sends heartbeats to proxies until this long after its delivery lease has ended, which is
 /// before the leader suspends it.
 const HEARTBEAT_GRACE_MS: u64 = 500;
+
+/// A draining node of a sharded cluster needs this long to end the reserves that are blocked in
+/// other groups. If a proxy left earlier, it could miss a job that then counts as an attempt.
+const ROUTED_LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether `trellis proxy` can open or resume a session on this node (ADR 0022).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +72,9 @@ impl DataPlane {
             self.drain_guard().draining().await;
             if self.0.is_single_node() {
                 std::future::pending::<()>().await;
+            }
+            if self.0.sharding.table().is_some() {
+                tokio::time::sleep(ROUTED_LEAVE_DELAY).await;
             }
         };
         tokio::select! {

@@ -98,6 +98,10 @@ impl DataPlaneControl for DataPlane {
         self.0.settings.ready_within()
     }
 
+    fn drain_timeout(&self) -> Duration {
+        self.0.settings.drain_timeout
+    }
+
     fn close_frontends(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.close_sessions(CLOSE_SESSIONS_TIMEOUT))
     }

@@ -208,7 +208,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     let table = commit_table(context, &table, groups, rules(&table)).await?;
     adopt(context, address, number, Some(&table)).await?;
     // Clients that connected before there was a routing table see only their own group. Wait until
-    // they have been disconnected.
+    // those without a running job have been disconnected.
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
         "added shard {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"

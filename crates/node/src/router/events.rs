@@ -275,7 +275,12 @@ impl Router {
             .iter()
             .any(|(tube, _)| self.table.owner(tube) == group)
         {
-            self.reopen_at.insert(group, now + REFERENCE_TIMEOUT);
+            // Until then, an empty tube that only this client uses does not exist.
+            let delay = match end {
+                GroupSessionEnd::Unreachable => REFERENCE_TIMEOUT,
+                _ => RECONNECT_DELAY,
+            };
+            self.reopen_at.insert(group, now + delay);
         }
     }
 

@@ -56,7 +56,7 @@ pub(crate) use messages::{
 };
 
 /// How long `use`, `watch` and `ignore` wait for the tube's group to update the tube reference. It
-/// is also the delay before a lost session with tube references is reopened.
+/// is also the delay before tube references are restored in a group that was unreachable.
 const REFERENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before a command is retried because the routing table is changing or out of date.

@@ -1,5 +1,5 @@
-//! Closes the sessions that were open when this node became slow, each at the first moment at which
-//! it has no job and waits for nothing but a job.
+//! Closes the sessions that were open when this node became slow or sharded, each at the first
+//! moment at which it has no job and waits for nothing but a job.
 
 use std::time::Instant;
 
@@ -49,8 +49,10 @@ impl SessionTable {
 
     /// Only the router of a routed session knows what its client does in the other groups.
     pub(super) fn close_if_dismissed(&mut self, id: ConnectionId, now: Instant) {
-        if self.dismissed_at(id).is_some_and(|at| at <= now)
-            && self.sessions[&id].kind != SessionKind::Routed
+        let kind = || self.sessions.get(&id).map(|session| session.kind);
+        let is_due = self.dismissed_at(id).is_some_and(|at| at <= now);
+        if (is_due && kind() != Some(SessionKind::Routed))
+            || (self.dismisses_unrouted && kind() == Some(SessionKind::Beanstalk))
         {
             self.close_if_idle(id);
         }

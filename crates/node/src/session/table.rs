@@ -65,6 +65,8 @@ pub(crate) struct SessionTable {
     /// Set while the node is slow: the last session that was opened before, and the times at which
     /// the sessions up to it may be closed.
     pub(super) dismissal: Option<(ConnectionId, ClientDrain)>,
+    /// Set while the sessions from before the first routing table are being closed.
+    pub(crate) dismisses_unrouted: bool,
     /// The drain has reached the stage at which new beanstalkd connections and new pulls are
     /// refused.
     pub(crate) refuses_clients: bool,
@@ -117,6 +119,7 @@ impl SessionTable {
             shutting_down: false,
             drain: None,
             dismissal: None,
+            dismisses_unrouted: false,
             refuses_clients: false,
             orphan_ms: 0,
             commit_timeout,
@@ -484,6 +487,12 @@ impl SessionTable {
         let sessions = self.sessions.values();
         let matching = sessions.filter(|session| session.kind == kind);
         matching.map(|session| session.id).collect()
+    }
+
+    pub(crate) fn is_resumable(&self, id: ConnectionId) -> bool {
+        self.sessions
+            .get(&id)
+            .is_some_and(|session| session.is_resumable)
     }
 
     /// Returns the number of sessions and the number of unapplied batches.

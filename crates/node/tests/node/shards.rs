@@ -155,3 +155,28 @@ fn a_node_rejects_a_call_for_another_group() {
         .expect_err("the wrong group");
     assert_eq!(rejection.code(), Code::NotFound);
 }
+
+#[test]
+fn the_first_routing_table_closes_a_worker_only_behind_its_last_job() {
+    let (mut near, mut far) = (Cluster::new(&["home"]), Cluster::new(&["a"]));
+    near.start_all();
+    far.start_all();
+    near.wait_ready(&["home"]);
+    far.wait_ready(&["a"]);
+    let (home, address) = (near.node("home"), far.address("a"));
+    near.block_on("home", async {
+        let (idle, busy) = (
+            Client::connect(home.data_plane()),
+            Client::connect(home.data_plane()),
+        );
+        busy.call(put("x")).await;
+        let job = job_of(&busy.call(RESERVE).await);
+        home.groups()
+            .add_group(&address)
+            .await
+            .expect("a second group");
+        assert_eq!(idle.receive().await, CLOSED);
+        assert_eq!(busy.call(Request::Delete(job)).await, "Deleted");
+        assert_eq!(busy.receive().await, CLOSED);
+    });
+}

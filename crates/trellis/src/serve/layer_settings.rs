@@ -54,6 +54,7 @@ pub(super) fn node_settings(settings: &Settings) -> NodeSettings {
             64,
             trellis_types::limits::NODE_PENDING_BYTES_MAX,
         ),
+        drain_timeout: settings.drain_timeout,
         max_downtime: settings.downtime_max,
         election_timeout_max: settings.election.1,
         ..NodeSettings::default()
@@ -88,6 +89,5 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
         jobs_max: memory::jobs_max(settings.memory_bytes_max),
         default_messages_max: settings.default_max_messages,
         slow_node_delay: settings.slow_node_delay,
-        drain_timeout: settings.drain_timeout,
     }
 }

@@ -203,6 +203,8 @@ impl Host {
             disk: self.dir.disk.clone(),
             settings: NodeSettings {
                 node_lease: self.node_lease,
+                // Shorter than the time for which some workers keep a job.
+                drain_timeout: Duration::from_secs(2),
                 ..NodeSettings::default()
             },
             consensus: ConsensusSettings::default(),
@@ -216,8 +218,6 @@ impl Host {
                 jobs_max: self.jobs_max,
                 default_messages_max: 0,
                 slow_node_delay: trellis_node::cluster::SLOW_NODE_DELAY_DEFAULT,
-                // Shorter than the time for which some workers keep a job.
-                drain_timeout: Duration::from_secs(2),
             },
             version: "0.0.0-sim".to_owned(),
         }

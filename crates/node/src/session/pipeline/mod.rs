@@ -40,7 +40,7 @@ use trellis_wire::beanstalk::Request;
 
 use self::kick_progress::KickProgress;
 use super::{
-    DeliveryLease, Outbound, PendingRead,
+    DeliveryLease, Outbound, PendingRead, SessionKind,
     batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::TubeRefKind,
 };
@@ -287,7 +287,9 @@ impl SessionState {
     /// Returns whether closing the session now would lose no reply, except that of a blocked or
     /// aborted reserve and the requests after it.
     pub(crate) fn can_close(&self) -> bool {
-        self.slots.is_empty() || self.blocked_reserves > 0 || self.is_wait_aborted()
+        // A lease outlives its session, so a blocked pull must be canceled and answered first.
+        let may_abort = self.blocked_reserves > 0 && self.kind != SessionKind::Api;
+        self.slots.is_empty() || may_abort || self.is_wait_aborted()
     }
 
     /// Returns whether the next reply is a `TIMED_OUT` for a blocking reserve in a session that is
