@@ -163,11 +163,15 @@ impl Command {
             Self::Pull(pull) => managed_level([
                 (Feature::PullById, pull.only_message.is_some()),
                 (Feature::ConsecutivePulls, pull.consecutive),
+                (Feature::ProvisionalLeases, pull.provisional_after.is_some()),
             ]),
+            Self::Settle(settle) => {
+                managed_level([(Feature::ProvisionalLeases, settle.is_confirmation())])
+            }
             Self::ReplaceDocument(replace) => {
                 managed_level([(Feature::Sqs, replace.kind == DocumentKind::Task)])
             }
-            Self::Settle(_) | Self::Bulk(_) => Feature::ManagedQueues.level(),
+            Self::Bulk(_) => Feature::ManagedQueues.level(),
             Self::Identify(_) => Feature::WorkerIdentity.level(),
             Self::Claim(_) => Feature::OrphanedReservations.level(),
             Self::KeepPause(_) => Feature::KeptPauses.level(),

@@ -134,6 +134,8 @@ features! {
     ReservedIncarnation = 5,
     /// The waiters of a node that applies entries late get only the jobs that nobody else takes.
     LaggingNodes = 5,
+    /// A lease that may not reach its client ends early unless it is confirmed (ADR 0025).
+    ProvisionalLeases = 5,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

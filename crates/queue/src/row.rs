@@ -242,7 +242,8 @@ pub enum JobState {
     },
     Reserved {
         /// The session that holds the job. It is [`SessionId::ORPHAN`] for an orphaned reservation,
-        /// and the default ID for a message lease, which has no session.
+        /// and the default ID or [`SessionId::PROVISIONAL`] for a message lease, which has no
+        /// session.
         holder: SessionId,
         /// The TTR expires once cluster time is past this deadline.
         deadline: Timestamp,

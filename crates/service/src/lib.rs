@@ -40,6 +40,7 @@ pub use idempotency::hash;
 pub use local::{LocalQueues, StateView};
 pub use messages::{
     bulk::{act_on_selection, purge_queue},
+    confirm::{Confirmation, leases_ended},
     leases::{LeaseGuard, check_consumer, recheck_consumer, settle, settle_receipt_handles},
     pull::{LeasedMessage, PullResult, pull_leases},
     render::read_body,

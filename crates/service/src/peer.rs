@@ -3,7 +3,7 @@
 
 use futures::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
-use trellis_api::{Code, Problem, RawRequest, RawResponse, json_response};
+use trellis_api::{Code, Problem, RawRequest, RawResponse, fields::parse_json, json_response};
 use trellis_node::{
     ForwardedCaller, ForwardedChunk, ForwardedRequest, PeerApi, WorkerDownstream, WorkerUpstream,
 };
@@ -14,6 +14,7 @@ use crate::{
         token_cache::{TokenEntry, parse_entry_path},
         tokens::find_entry,
     },
+    messages::confirm::{CONFIRMATION_PATH, Confirmation},
     pipeline::QueueService,
     routing::link,
     worker::{auth::WorkerAuth, transport::LinkTransport},
@@ -59,6 +60,17 @@ pub async fn serve_forwarded<F: Future<Output = RawResponse>>(
 }
 
 async fn handle(service: QueueService, caller: Caller, raw: RawRequest) -> RawResponse {
+    if raw.path() == CONFIRMATION_PATH {
+        let confirm = async {
+            parse_json::<Confirmation>(&raw.body)?
+                .commit(service.local())
+                .await
+        };
+        return match confirm.await {
+            Ok(is_confirmed) => json_response(&is_confirmed),
+            Err(problem) => problem.into(),
+        };
+    }
     let Some(id) = parse_entry_path(raw.path()) else {
         return service.call_raw(&caller, &raw).await;
     };

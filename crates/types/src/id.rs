@@ -75,6 +75,12 @@ impl SessionId {
         },
         connection: ConnectionId(1),
     };
+
+    /// The holder of a message lease that has not been confirmed yet (ADR 0025).
+    pub const PROVISIONAL: Self = Self {
+        connection: ConnectionId(2),
+        ..Self::ORPHAN
+    };
 }
 
 impl From<u64> for NodeId {

@@ -144,6 +144,10 @@ pub const OPERATION_BYTES: u64 = 64 * 1024;
 /// The longest timeout that a pull or an extension can give a delivery: twelve hours.
 pub const LEASE_SECONDS_MAX: u32 = 12 * 3_600;
 
+/// How long a message lease lasts unless it is confirmed. It outlasts a change of leader. The pulls
+/// of a failed node can be served for six seconds, and their messages must return within fifteen.
+pub const PROVISIONAL_LEASE: crate::Seconds = crate::Seconds(7);
+
 /// The number of low bits of a job ID that hold its sequence number. The group number is stored
 /// above them, and the whole ID stays below 2^53.
 pub const JOB_SEQUENCE_BITS: u32 = 44;

@@ -15,14 +15,14 @@ use trellis_api::{Code, Problem};
 use trellis_node::DeliveredMessage;
 use trellis_push::DeliveryKind;
 use trellis_queue::{
-    Machine, Protocol,
+    Feature, Machine, Protocol,
     managed::{DocumentKind, Phase, PullCommand},
 };
 use trellis_service::{
-    Caller, LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash, read_body,
-    recheck_consumer,
+    Caller, Confirmation, LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash,
+    leases_ended, read_body, recheck_consumer,
 };
-use trellis_types::{JobId, TubeName, limits};
+use trellis_types::{JobId, Timestamp, TubeName, limits};
 use trellis_wire::adf::{Action, BodyEncodingError, Request, Success};
 
 use super::{
@@ -150,12 +150,19 @@ impl AdfState {
             job: delivered.message.job.0,
             attempt: delivered.message.attempt,
         };
+        let confirmation = Confirmation::of(std::slice::from_ref(&delivered), false);
         let body: Result<_, String> = async {
             let bytes = delivered.body.bytes() as usize;
             let permit = self.local.reserve_delivery_memory(&request.queue, bytes);
             let permit = permit.await.map_err(problem)?;
             self.record_pull(request, &record).await?;
-            Ok((read_body(delivered.body).await.map_err(problem)?, permit))
+            let body = read_body(delivered.body).await.map_err(problem)?;
+            if let Some(confirmation) = confirmation
+                && !confirmation.commit(&self.local).await.map_err(problem)?
+            {
+                return Err(problem(leases_ended()));
+            }
+            Ok((body, permit))
         }
         .await;
         let release = [(record.delivery(), disposition_of(Action::LeftCancel))];
@@ -212,6 +219,11 @@ impl AdfState {
             timeout: Some(self.settings.timeout),
             wait: Some(self.settings.wait),
             lease: true,
+            // Always provisional, because the record must be stored before the response.
+            provisional_after: self
+                .local
+                .has(Feature::ProvisionalLeases)
+                .then_some(Timestamp(0)),
             idempotency_key: None,
             only_message: None,
             consecutive: false,

@@ -571,6 +571,7 @@ fn pull_command(caller: &Caller, queue: &TubeName) -> managed::PullCommand {
         wait: None,
         lease: false,
         idempotency_key: None,
+        provisional_after: None,
         only_message: None,
         consecutive: false,
         worker: Some(caller.as_worker(trellis_queue::Protocol::WebSocket)),

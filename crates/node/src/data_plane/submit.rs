@@ -90,6 +90,12 @@ impl DataPlane {
         to_submit_result(event.ok().and_then(Result::ok))
     }
 
+    /// Returns the cluster time at which this node's delivery lease ends, which is shortly after
+    /// the last ping that it received (design 7.9).
+    pub fn delivery_lease_end(&self) -> Timestamp {
+        self.0.sessions.lock().delivery_lease_end()
+    }
+
     /// A read barrier: waits until this node has applied every entry that was committed before the
     /// call. Returns the leader's cluster time, or [`SubmitError::NoMajority`] after
     /// `commit_timeout`.

@@ -86,7 +86,6 @@ impl DeliveryState {
         self.next_sequence
     }
 
-    #[cfg(feature = "model")]
     pub(super) fn lease(&self) -> DeliveryLease {
         self.lease
     }

@@ -421,6 +421,11 @@ impl SessionTable {
         }
     }
 
+    /// Returns the cluster time at which the delivery lease ends.
+    pub(crate) fn delivery_lease_end(&self) -> Timestamp {
+        self.delivery.lease().expiry
+    }
+
     /// Returns the open incarnation if its delivery lease is running at the cluster time `now`.
     pub(crate) fn leased_incarnation(&self, now: Timestamp) -> Option<IncarnationId> {
         match self.phase {

@@ -82,6 +82,7 @@ fn pull(wait: u32, key: Option<u64>) -> Command {
             scoped_hash: None,
             fingerprint: 0,
         }),
+        provisional_after: None,
         only_message: None,
         consecutive: false,
         worker: None,

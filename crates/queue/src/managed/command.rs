@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use trellis_types::{JobId, Priority, Seconds, TubeName};
+use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName};
 
 use super::{DeadLetterReason, DedupMode, DocumentKind, Policy};
 use crate::{Feature, WorkerInfo, level::managed_level};
@@ -185,6 +185,9 @@ pub struct PullCommand {
     /// Whether the messages are leased instead of reserved by the session. A lease survives the
     /// loss of the connection or the node, and lasts until it is settled or times out.
     pub lease: bool,
+    /// Leases that are granted later than this are provisional, as are all for which the pull has
+    /// waited (level 5). They need a [`Disposition::Confirm`] before a client may receive them.
+    pub provisional_after: Option<Timestamp>,
     /// Lets the state machine recognize a retry of this request.
     pub idempotency_key: Option<IdempotencyKey>,
     /// Delivers only this message, ahead of its turn, if the queue's limits and the message's key
@@ -209,6 +212,14 @@ pub struct SettleCommand {
     /// Whether the attempt numbers come from SQS receipt handles, which from feature level 4
     /// outlast their delivery.
     pub receipt_handles: bool,
+}
+
+impl SettleCommand {
+    /// Returns whether the command confirms provisional leases.
+    pub(crate) fn is_confirmation(&self) -> bool {
+        let first = self.items.first();
+        first.is_some_and(|item| item.disposition == Disposition::Confirm)
+    }
 }
 
 /// The outcome that a worker reports for one delivery.
@@ -262,6 +273,10 @@ pub enum Disposition {
         /// The worker's reason for the rejection.
         error: String,
     },
+    /// Gives a provisional lease its full timeout, and leaves any other delivery unchanged (level
+    /// 5). All items of the command must be confirmations. If one of the deliveries has ended, none
+    /// is confirmed.
+    Confirm,
 }
 
 /// Applies one operation to many messages, or to jobs of a plain tube.

@@ -110,10 +110,11 @@ pub struct MessageView {
     pub phase: Phase,
     /// When the message was sent.
     pub created: Timestamp,
-    /// When a delayed message becomes ready, or the deadline of a message in flight.
+    /// When a delayed message becomes ready, or the deadline of a message in flight. For a
+    /// provisional lease, it is the earliest deadline that a confirmation can set.
     pub until: Option<Timestamp>,
-    /// The session that has reserved the message. For a lease, this is the default session ID, and
-    /// for an orphaned reservation, [`SessionId::ORPHAN`].
+    /// The session that has reserved the message. For a lease, this is the default session ID or
+    /// [`SessionId::PROVISIONAL`], and for an orphaned reservation, [`SessionId::ORPHAN`].
     pub holder: Option<SessionId>,
     /// The worker that has the message, if it is known.
     pub worker: Option<Arc<WorkerInfo>>,

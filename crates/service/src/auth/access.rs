@@ -102,6 +102,8 @@ pub struct Caller {
     /// Whether the port's policy grants the caller all permissions without a token.
     is_trusted: bool,
     is_forwarded: bool,
+    /// Whether the node that forwarded the request confirms provisional leases itself.
+    confirms_leases: bool,
     /// False on a connection that is accepted only for one short request.
     may_wait: bool,
     /// The ID of the caller's token, or [`ANONYMOUS`]. It is empty if the ID is unknown, as in a
@@ -167,6 +169,7 @@ impl AccessControl {
             endpoints,
             is_trusted,
             is_forwarded: false,
+            confirms_leases: false,
             may_wait: true,
             identity: token_id(headers).unwrap_or(ANONYMOUS).to_owned(),
             worker_name: headers
@@ -383,6 +386,7 @@ impl Caller {
             address: self.address().to_string(),
             identity: self.identity.clone(),
             worker_name: self.worker_name.clone(),
+            confirms_leases: true,
         }
     }
 
@@ -394,6 +398,7 @@ impl Caller {
             endpoints: Endpoints::remote(IpAddr::from([0; 4])),
             is_trusted: false,
             is_forwarded: false,
+            confirms_leases: false,
             may_wait: true,
             identity: ANONYMOUS.to_owned(),
             worker_name: String::new(),
@@ -407,6 +412,10 @@ impl Caller {
         self.is_forwarded
     }
 
+    pub(crate) fn confirms_leases(&self) -> bool {
+        self.confirms_leases
+    }
+
     /// The inverse of [`Self::to_peer`].
     pub(crate) fn from_peer(caller: ForwardedCaller) -> Option<Self> {
         let permissions = Permissions::parse(&caller.permissions).ok()?;
@@ -415,6 +424,7 @@ impl Caller {
             endpoints: Endpoints::remote(caller.address.parse().ok()?),
             is_trusted: false,
             is_forwarded: true,
+            confirms_leases: caller.confirms_leases,
             may_wait: true,
             identity: caller.identity,
             worker_name: sanitize_worker_text(&caller.worker_name),

@@ -1,6 +1,7 @@
 //! Settling and releasing deliveries, and the check of a queue's consumer. All kinds of workers
 //! share these.
 
+use bytes::Bytes;
 use trellis_api::{Code, Problem, delivery::Lease, fields::LeaseId};
 use trellis_node::DeliveredMessage;
 use trellis_push::{Annotations, DeliveryKind};
@@ -135,7 +136,11 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
 /// The leases that a response grants for the first time, as opposed to replayed ones. It is stored
 /// in the response's `http::Extensions`.
 #[derive(Clone, Debug)]
-pub struct NewLeases(pub(crate) Vec<Lease>);
+pub struct NewLeases {
+    pub(crate) leases: Vec<Lease>,
+    /// The encoded confirmation of all provisional leases, if the forwarding node must send it.
+    pub(crate) confirmation: Option<Bytes>,
+}
 
 /// Reports an incident if a request fails or is canceled between the grant of its leases and its
 /// response. No worker has those leases, so their expiry must not count as a failure (ADR 0015).

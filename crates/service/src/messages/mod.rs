@@ -3,6 +3,7 @@
 pub(crate) mod browse;
 pub(crate) mod bulk;
 pub(crate) mod causes;
+pub(crate) mod confirm;
 pub(crate) mod error_text;
 pub(crate) mod import;
 pub(crate) mod leases;

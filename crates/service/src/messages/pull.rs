@@ -10,12 +10,13 @@ use trellis_api::{
 use trellis_node::DeliveredMessage;
 use trellis_push::DeliveryKind;
 use trellis_queue::{
-    Protocol,
+    Feature, Protocol,
     managed::{self, MessageView, QueueView},
 };
 use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
+    confirm::Confirmation,
     leases::{LeaseGuard, NewLeases, check_consumer, lease_of, recheck_consumer, release},
     render::{self, read_content},
 };
@@ -57,6 +58,7 @@ pub(crate) async fn pull(
         timeout: timeout.map(Seconds),
         wait: Some(Seconds(wait)),
         lease: true,
+        provisional_after: None,
         only_message: None,
         consecutive: false,
         worker: Some(cx.caller.as_worker(Protocol::Http)),
@@ -108,25 +110,39 @@ pub struct LeasedMessage {
     pub trailer: Bytes,
 }
 
-/// Executes a pull that grants leases, and reads the bodies. The caller must have called
-/// [`check_consumer`].
+/// Executes a pull that grants leases, reads the bodies, and confirms the leases if they are
+/// provisional. The caller must have called [`check_consumer`].
 pub async fn pull_leases(
     local: &LocalQueues,
     caller: &Caller,
-    pull: managed::PullCommand,
+    mut pull: managed::PullCommand,
 ) -> Result<PullResult, Problem> {
     let _waiting = (pull.wait != Some(Seconds(0)))
         .then(|| local.reserve_wait(caller))
         .transpose()?;
-    let queue = pull.tube.clone();
+    if local.has(Feature::ProvisionalLeases) {
+        // A later commit is no sign that this node will still see the result.
+        pull.provisional_after = Some(local.node()?.data_plane().delivery_lease_end());
+    }
+    let (queue, is_replayable) = (pull.tube.clone(), pull.idempotency_key.is_some());
     let delivered = local.execute(pull).await?;
     recheck_consumer(local, &queue, &delivered).await?;
     let guard = LeaseGuard::new(local, &queue, !delivered.is_empty());
-    let leased = load_bodies(local, &queue, delivered).await;
-    if leased.is_ok() {
-        guard.disarm();
+    let confirmation = Confirmation::of(&delivered, is_replayable);
+    let mut leased = load_bodies(local, &queue, delivered).await?;
+    if let Some(confirmation) = confirmation {
+        if caller.confirms_leases() {
+            let encoded = serde_json::to_vec(&confirmation).map_err(|_| Problem::unexpected())?;
+            leased.new_leases.confirmation = Some(encoded.into());
+        } else if !confirmation.commit(local).await? {
+            leased.messages.clear();
+            leased.new_leases.leases.clear();
+            leased.replayed = false;
+            return Ok(leased);
+        }
     }
-    leased
+    guard.disarm();
+    Ok(leased)
 }
 
 async fn load_bodies(
@@ -156,11 +172,12 @@ async fn load_bodies(
     };
     let replayed = delivered.iter().any(|item| item.replayed);
     let new_leases = delivered.iter().filter(|item| !item.replayed);
-    let new_leases = NewLeases(
-        new_leases
+    let new_leases = NewLeases {
+        leases: new_leases
             .map(|item| Lease(lease_of(item).to_string()))
             .collect(),
-    );
+        confirmation: None,
+    };
     let mut messages = Vec::with_capacity(delivered.len());
     for DeliveredMessage { message, body, .. } in delivered {
         let (body, trailer) = read_content(body).await?;

@@ -6,11 +6,13 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use http::{Method, StatusCode};
 use tokio::time::sleep;
 use trellis_api::{
     Code, Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
     delivery::{Lease, Release, Settle},
+    parse_response,
     routes::{self, OperationId},
 };
 use trellis_node::{ForwardError, ForwardedResponse, SubmitError};
@@ -20,11 +22,15 @@ use super::link;
 use crate::{
     audit::AuditEntry,
     auth::access::Caller,
+    budget::Permit,
     context::Context,
     dispatch,
     error::{command_problem, forward_problem},
     local::LocalQueues,
-    messages::leases::LeaseGuard,
+    messages::{
+        confirm::{CONFIRMATION_PATH, leases_ended},
+        leases::LeaseGuard,
+    },
 };
 
 /// How long a request is retried while its queue's name is being reassigned to another group.
@@ -194,7 +200,8 @@ impl Forwarding<'_> {
         Ok((response, version))
     }
 
-    /// Receives the response to a pull, or releases its leases if this node has no memory for it.
+    /// Receives the response to a pull and confirms its provisional leases, or releases the leases
+    /// if this node has no memory for it.
     async fn receive_pulled(
         &self,
         group: GroupId,
@@ -208,7 +215,12 @@ impl Forwarding<'_> {
             .await
         {
             Ok(permit) => {
+                let leases = incoming.head().leases.as_ref();
+                let confirmation = leases.and_then(|leases| leases.confirmation.clone());
                 let response = link::receive_response(incoming, permit).await?;
+                if let Some(confirmation) = confirmation {
+                    self.confirm(group, confirmation).await?;
+                }
                 guard.disarm();
                 return Ok(response);
             }
@@ -229,6 +241,22 @@ impl Forwarding<'_> {
             let _ = self.local.node()?.groups().forward(group, release).await;
         }
         Err(overload)
+    }
+
+    /// The other group leaves this to the node that has the client's connection, because it cannot
+    /// tell whether that node has failed during the wait.
+    async fn confirm(&self, group: GroupId, confirmation: Bytes) -> Result<(), Problem> {
+        let request = RawRequest {
+            method: Method::POST,
+            body: confirmation,
+            ..RawRequest::get(CONFIRMATION_PATH.to_owned())
+        };
+        let request = link::encode_request(&Caller::node(), &request);
+        let incoming = self.local.node()?.groups().forward(group, request).await;
+        let incoming = incoming.map_err(|error| forward_problem(group, error))?;
+        let response = link::receive_response(incoming, Permit::default()).await?;
+        let is_confirmed: bool = parse_response(&response)?;
+        is_confirmed.then_some(()).ok_or_else(leases_ended)
     }
 }
 

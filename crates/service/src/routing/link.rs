@@ -47,8 +47,9 @@ pub(crate) fn encode_response(response: RawResponse) -> ForwardedChunk {
         leases: response
             .extensions()
             .get()
-            .map(|NewLeases(leases)| GrantedLeases {
-                ids: leases.iter().map(|lease| lease.0.clone()).collect(),
+            .map(|new: &NewLeases| GrantedLeases {
+                ids: new.leases.iter().map(|lease| lease.0.clone()).collect(),
+                confirmation: new.confirmation.clone(),
             }),
         body: response.into_body(),
         ..ForwardedChunk::default()

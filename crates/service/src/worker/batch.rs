@@ -65,6 +65,7 @@ impl Subscription {
             wait,
             lease: false,
             idempotency_key: None,
+            provisional_after: None,
             only_message: None,
             consecutive: false,
             worker: Some(self.identity.clone()),

@@ -6,5 +6,6 @@ mod fixture;
 mod idempotency;
 mod leases;
 mod pipeline;
+mod provisional;
 mod sqs_settings;
 mod webhooks;

@@ -21,7 +21,7 @@ use trellis_queue::{
 use trellis_service::{
     Calendar, LeaseGuard, LeasedMessage, PullResult, check_consumer, hash, pull_leases, settle,
 };
-use trellis_types::Seconds;
+use trellis_types::{Seconds, limits};
 
 use super::{
     content::{self, AttributeValue, TRACE_HEADER},
@@ -43,8 +43,8 @@ use crate::{
 
 const MESSAGES_MAX: u32 = 10;
 /// The lease for a receive with a visibility timeout of 0. It only has to cover reading the bodies,
-/// and is ended before the response.
-const READ_LEASE: Seconds = Seconds(30);
+/// and is ended before the response, so it must be too short to need a confirmation.
+const READ_LEASE: Seconds = limits::PROVISIONAL_LEASE;
 /// The attribute that marks a body that was encoded because SQS cannot carry it unchanged.
 const ENCODING_ATTRIBUTE: &str = "Trellis.Encoding";
 /// Marks the response to a repeated `ReceiveRequestAttemptId`.
@@ -138,6 +138,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         wait: Some(Seconds(wait.unwrap_or(queue.sqs.wait_s))),
         lease: true,
         idempotency_key: attempt_id.map(|id| request_id(cx, &id)).transpose()?,
+        provisional_after: None,
         only_message: None,
         consecutive: queue.is_fifo(),
         worker: Some(cx.caller.as_worker(Protocol::Sqs)),
@@ -291,7 +292,7 @@ impl Renderer<'_> {
             if self
                 .system_names
                 .iter()
-                .any(|wanted| wanted == name || wanted == "All")
+                .any(|wanted| wanted == name || is_all(wanted))
             {
                 found.extend(value().map(|value| (name, value)));
             }
@@ -327,10 +328,15 @@ impl Renderer<'_> {
     }
 }
 
+/// Celery sends `ALL`.
+fn is_all(name: &str) -> bool {
+    matches!(name, "All" | "ALL")
+}
+
 fn matches(pattern: &str, name: &str) -> bool {
     match pattern.strip_suffix(".*") {
         Some(prefix) => name.starts_with(prefix),
-        None => pattern == name || pattern == "All" || pattern == "*",
+        None => pattern == name || is_all(pattern) || pattern == "*",
     }
 }
 

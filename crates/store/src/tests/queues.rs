@@ -50,6 +50,7 @@ fn pull(messages_max: u32) -> Command {
         wait: Some(Seconds(0)),
         lease: true,
         idempotency_key: None,
+        provisional_after: None,
         only_message: None,
         consecutive: false,
         worker: None,

@@ -407,6 +407,7 @@ impl QueueWorker {
             bytes_max: limits::PULLED_BYTES_MAX,
             timeout: Some(Seconds(config.timeout.0.saturating_add(SETTLE_MARGIN.0))),
             wait: None,
+            provisional_after: None,
             only_message: None,
             consecutive: false,
             lease: false,

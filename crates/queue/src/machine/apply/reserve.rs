@@ -1,6 +1,6 @@
 //! The commands `reserve` and `reserve-job`, and the start of a reservation.
 
-use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
+use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName, limits};
 
 use crate::{CommandReply, CommandStatus, Feature, JobState, machine::Machine};
 
@@ -99,7 +99,10 @@ impl Machine {
         let job = self.jobs.get(id).filter(|_| !self.is_expired(id))?;
         let (tube, body_bytes) = (job.tube, job.body_bytes);
         let attempt = job.reserves.saturating_add(1);
-        let deadline = self.meta.now.after(ttr);
+        let deadline = self.meta.now.after(match holder {
+            SessionId::PROVISIONAL => limits::PROVISIONAL_LEASE,
+            _ => ttr,
+        });
         let sequence = self.allocate_sequence();
         let state = JobState::Reserved {
             holder,

@@ -143,13 +143,18 @@ impl Machine {
     }
 
     /// Moves a reservation's deadline to `ttr` from now. Its holder and sequence number stay the
-    /// same.
+    /// same, except that a lease is no longer provisional.
     pub(super) fn extend_reservation(&mut self, id: JobId, ttr: Seconds) {
         let Some(reservation) = self.reservations.get(&id).copied() else {
             return;
         };
         let deadline = self.meta.now.after(ttr);
+        let holder = match reservation.holder {
+            SessionId::PROVISIONAL => SessionId::default(),
+            holder => holder,
+        };
         let state = Reservation {
+            holder,
             deadline,
             ..reservation
         }

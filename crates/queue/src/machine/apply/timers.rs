@@ -64,6 +64,7 @@ impl Machine {
             Timer::Ttr(job) if self.is_message_of_lost_proxy(job) => {
                 self.abandon(job, AbandonReason::Disconnected, |_| {}, out);
             }
+            Timer::Ttr(job) if self.is_provisional(job) => self.make_ready_undelivered(job, out),
             Timer::Ttr(job) if self.is_orphaned(job) => {
                 self.record_attempt(job, AttemptOutcome::Interrupted);
                 self.make_ready(job, out);

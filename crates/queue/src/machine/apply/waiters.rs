@@ -273,7 +273,7 @@ impl Machine {
         let reply = match pull {
             None => self.start_reservation(job, session),
             Some(options) => {
-                let pulled = self.deliver(tube, session, &options);
+                let pulled = self.deliver(tube, session, &options, true);
                 Some(CommandReply::Managed(Box::new(ManagedReply::Pulled(
                     pulled,
                 ))))

@@ -3,7 +3,7 @@
 
 use std::ops::Bound;
 
-use trellis_types::{JobId, Priority, Timestamp, TubeName};
+use trellis_types::{JobId, Priority, SessionId, Timestamp, TubeName};
 
 use crate::{
     MessageCursor, MessageViewPage, TubeId,
@@ -32,7 +32,12 @@ impl Machine {
             PackedState::Delayed(until) => (Phase::Delayed, Some(until)),
             PackedState::Reserved => (
                 Phase::InFlight,
-                reservation.map(|reservation| reservation.deadline),
+                reservation.map(|reservation| match reservation.holder {
+                    SessionId::PROVISIONAL => {
+                        reservation.reserved_at.after(reservation.initial_ttr)
+                    }
+                    _ => reservation.deadline,
+                }),
             ),
             PackedState::Buried(_) => (Phase::Dead, None),
         };

@@ -87,5 +87,5 @@ impl BlockedReserve {
 
 /// Returns whether a reservation with this holder is a message lease, which belongs to no session.
 pub(crate) fn is_lease(holder: SessionId) -> bool {
-    holder == SessionId::default()
+    holder == SessionId::default() || holder == SessionId::PROVISIONAL
 }

@@ -10,6 +10,7 @@ mod level_4;
 mod limits;
 mod memory;
 mod ordering;
+mod provisional;
 mod pulling;
 mod random;
 mod receipt_handles;
@@ -86,6 +87,7 @@ fn pull(queue: &str, messages_max: u32) -> PullCommand {
         wait: Some(Seconds(0)),
         lease: true,
         idempotency_key: None,
+        provisional_after: None,
         only_message: None,
         consecutive: false,
         worker: None,

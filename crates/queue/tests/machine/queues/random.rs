@@ -168,6 +168,7 @@ fn disposition() -> impl Strategy<Value = Disposition> {
     let error = || "why".to_owned();
     prop_oneof![
         Just(Disposition::Ack),
+        Just(Disposition::Confirm),
         (0..2_000_u64).prop_map(move |delay_ms| Disposition::Fail {
             delay_ms,
             error: error()
@@ -215,7 +216,9 @@ fn command() -> impl Strategy<Value = Command> {
                 tube,
                 messages_max,
                 bytes_max: 12,
-                timeout: Some(Seconds(3)),
+                // Only the longer lease can be provisional.
+                timeout: Some(Seconds(if messages_max == 2 { 9 } else { 3 })),
+                provisional_after: consecutive.then_some(Timestamp(0)),
                 wait: wait.map(Seconds),
                 lease,
                 idempotency_key,

@@ -5,7 +5,7 @@ use trellis_queue::managed::{
     ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, ReplaceDocument,
     SendCommand, SetQueue, SettleCommand, Settlement, WebhookResponse,
 };
-use trellis_types::{JobId, Priority, Seconds};
+use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
 use super::{
     decode_dedup_mode, decode_document_kind, decode_hash, decode_labels, decode_policy,
@@ -195,6 +195,7 @@ impl From<&PullCommand> for pb::PullCommand {
             timeout: pull.timeout.map(|timeout| timeout.0),
             wait: pull.wait.map(|wait| wait.0),
             lease: pull.lease,
+            provisional_after: pull.provisional_after.map(|at| at.0),
             consecutive: pull.consecutive,
             idempotency_key: pull.idempotency_key.map(Into::into),
             only_message: pull.only_message.map(|job| job.0),
@@ -211,6 +212,7 @@ pub(in super::super) fn decode_pull(pull: pb::PullCommand) -> Option<PullCommand
         timeout: pull.timeout.map(Seconds),
         wait: pull.wait.map(Seconds),
         lease: pull.lease,
+        provisional_after: pull.provisional_after.map(Timestamp),
         consecutive: pull.consecutive,
         idempotency_key: decode_idempotency_key(pull.idempotency_key),
         only_message: pull.only_message.map(JobId),
@@ -242,10 +244,11 @@ impl From<&SettleCommand> for pb::SettleCommand {
 
 fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settlement::Disposition {
     use pb::settle_command::{
-        Ack, Extend, Fail, Reject, Release, settlement::Disposition as Proto,
+        Ack, Confirm, Extend, Fail, Reject, Release, settlement::Disposition as Proto,
     };
     match disposition {
         Disposition::Ack => Proto::Ack(Ack {}),
+        Disposition::Confirm => Proto::Confirm(Confirm {}),
         Disposition::Fail { delay_ms, error } => Proto::Fail(Fail {
             delay_ms: *delay_ms,
             error: error.clone(),
@@ -271,6 +274,7 @@ pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<Settl
     let disposition = |disposition: Proto| {
         Some(match disposition {
             Proto::Ack(_) => Disposition::Ack,
+            Proto::Confirm(_) => Disposition::Confirm,
             Proto::Fail(fail) => Disposition::Fail {
                 delay_ms: fail.delay_ms,
                 error: fail.error,

@@ -112,6 +112,7 @@ fn commands() -> Vec<Command> {
             priority: Some(Priority(0)),
         },
         Disposition::Extend(Seconds(3)),
+        Disposition::Confirm,
         Disposition::Reject {
             error: "no".to_owned(),
         },
@@ -143,6 +144,7 @@ fn commands() -> Vec<Command> {
             timeout: Some(Seconds(0)),
             wait: Some(Seconds(0)),
             lease: true,
+            provisional_after: Some(trellis_types::Timestamp(0)),
             idempotency_key: idempotency_key(),
             only_message: None,
             consecutive: true,

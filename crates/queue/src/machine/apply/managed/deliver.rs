@@ -37,10 +37,11 @@ impl Machine {
         let Some(tube) = self.queue_named(&pull.tube) else {
             return reply(ManagedReply::Refused(QueueError::NoQueue));
         };
+        let is_provisional = pull.provisional_after.is_some_and(|at| self.meta.now > at);
         if let Some(job) = pull.only_message
             && self.has(Feature::PullById)
         {
-            let pulled = self.pull_by_id(tube, job, session, pull);
+            let pulled = self.pull_by_id(tube, job, session, pull, is_provisional);
             return reply(ManagedReply::Pulled(pulled.into_iter().collect()));
         }
         self.remove_expired_dedup(2);
@@ -92,7 +93,7 @@ impl Machine {
             .get(&session.incarnation)
             .is_none_or(|state| state.is_skipped());
         if is_poll || !is_skipped {
-            let pulled = self.deliver(tube, session, &options);
+            let pulled = self.deliver(tube, session, &options, is_provisional);
             if is_poll || !pulled.is_empty() {
                 return reply(ManagedReply::Pulled(pulled));
             }
@@ -110,6 +111,7 @@ impl Machine {
         id: JobId,
         session: SessionId,
         pull: &PullCommand,
+        is_provisional: bool,
     ) -> Option<PulledMessage> {
         self.next_to_deliver(self.tubes.get(tube)?)?;
         let job = self
@@ -118,7 +120,10 @@ impl Machine {
             .filter(|job| job.tube == tube && self.is_eligible(id))?;
         let body_bytes = job.body_bytes;
         let timeout = pull.timeout.unwrap_or_else(|| self.pull_timeout(job));
-        let attempt = self.start_reservation_for(id, holder_for(pull.lease, session), timeout)?;
+        let lease = pull
+            .lease
+            .then(|| self.lease_holder(is_provisional, timeout));
+        let attempt = self.start_reservation_for(id, lease.unwrap_or(session), timeout)?;
         self.set_pull_worker(id, pull.worker.as_ref());
         Some(PulledMessage {
             job: id,
@@ -198,8 +203,8 @@ impl Machine {
         tube: TubeId,
         session: SessionId,
         options: &PullOptions,
+        is_provisional: bool,
     ) -> Vec<PulledMessage> {
-        let holder = holder_for(options.lease, session);
         let mut pulled: Vec<PulledMessage> = Vec::new();
         let mut bytes = 0_u64;
         while pulled.len() < usize::try_from(options.messages_max).unwrap_or(usize::MAX) {
@@ -225,7 +230,11 @@ impl Machine {
                 self.extra_pulled = self.extra_pulled.saturating_add(1);
             }
             let ttr = options.timeout.unwrap_or(ttr);
-            let Some(attempt) = self.start_reservation_for(id, holder, ttr) else {
+            let lease = options
+                .lease
+                .then(|| self.lease_holder(is_provisional, ttr));
+            let Some(attempt) = self.start_reservation_for(id, lease.unwrap_or(session), ttr)
+            else {
                 break;
             };
             self.set_pull_worker(id, options.worker.as_ref());
@@ -321,10 +330,4 @@ impl Machine {
             })
             .collect()
     }
-}
-
-/// Returns the holder of a pull's reservations. A lease belongs to no session, which the default
-/// session ID represents.
-fn holder_for(lease: bool, session: SessionId) -> SessionId {
-    if lease { SessionId::default() } else { session }
 }

@@ -30,6 +30,7 @@ mod history;
 mod last_failure;
 mod memory;
 mod message_group;
+mod provisional;
 mod receipt_handles;
 mod report;
 mod retention;

@@ -38,6 +38,10 @@ impl Machine {
         let Some(tube) = self.queue_named(&command.tube) else {
             return ManagedReply::Refused(QueueError::NoQueue);
         };
+        if command.is_confirmation() {
+            let outcome = self.confirm_leases(tube, &command.items);
+            return ManagedReply::Settled(vec![outcome; command.items.len()]);
+        }
         let is_handle = command.receipt_handles && self.has(Feature::ReceiptHandles);
         let outcomes = command
             .items
@@ -125,6 +129,7 @@ impl Machine {
                 error.clone_into(&mut self.attributes_mut(id).error);
                 self.dead_letter(id, DeadLetterReason::Rejected, |_| {}, out);
             }
+            Disposition::Confirm => return SettleOutcome::Unknown,
             Disposition::Extend(timeout) => {
                 let timeout = timeout.0.min(limits::LEASE_SECONDS_MAX);
                 let timeout = match timeout {
@@ -158,7 +163,7 @@ impl Machine {
     fn record_settlement(&mut self, item: &Settlement) {
         let response = item.response.as_ref();
         let (outcome, error) = match &item.disposition {
-            Disposition::Extend(_) => return,
+            Disposition::Extend(_) | Disposition::Confirm => return,
             Disposition::Ack => (AttemptOutcome::Done, None),
             Disposition::Fail { error, .. } => (AttemptOutcome::Failed, Some(error)),
             Disposition::Reject { error } => (AttemptOutcome::Rejected, Some(error)),

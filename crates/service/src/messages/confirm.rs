@@ -1,0 +1,85 @@
+//! Confirms provisional leases before a response delivers them (ADR 0025).
+
+use serde::{Deserialize, Serialize};
+use trellis_api::{Code, Problem, fields::LeaseId};
+use trellis_node::DeliveredMessage;
+use trellis_queue::managed::{Disposition, SettleOutcome};
+use trellis_types::{JobId, SessionId, TubeName};
+
+use super::leases::{release, settle};
+use crate::local::LocalQueues;
+
+/// Where a node that has forwarded a pull sends its [`Confirmation`]. The path is served only to
+/// other groups, not to clients.
+pub(crate) const CONFIRMATION_PATH: &str = "/v1/leases/confirm";
+
+/// The provisional leases of one pull. It travels between groups as JSON, so the field names are a
+/// format.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Confirmation {
+    queue: TubeName,
+    /// Pairs of message ID and attempt number.
+    leases: Vec<(u64, u32)>,
+    /// Whether a retry of the pull can deliver the same leases, which then must not be released.
+    is_replayable: bool,
+}
+
+impl Confirmation {
+    /// Returns `None` if no lease of `delivered` is provisional.
+    pub fn of(delivered: &[DeliveredMessage], is_replayable: bool) -> Option<Self> {
+        let messages = delivered.iter().map(|item| &item.message);
+        let provisional = messages.filter(|view| view.holder == Some(SessionId::PROVISIONAL));
+        Some(Self {
+            queue: provisional.clone().next()?.queue.clone(),
+            leases: provisional.map(|view| (view.job.0, view.attempt)).collect(),
+            is_replayable,
+        })
+    }
+
+    /// Confirms the leases. A client may receive them only if this returns `Ok(true)`; `Ok(false)`
+    /// means that one has ended, and that the others will expire.
+    pub async fn commit(self, local: &LocalQueues) -> Result<bool, Problem> {
+        let lease = |&(job, attempt)| LeaseId {
+            job: JobId(job),
+            attempt,
+        };
+        let leases: Vec<_> = self.leases.iter().map(lease).collect();
+        let items = leases.iter().map(|lease| (*lease, Disposition::Confirm));
+        let items = items.collect();
+        let mut guard = ReleaseGuard {
+            local,
+            queue: &self.queue,
+            leases: (!self.is_replayable).then_some(leases),
+        };
+        let result = settle(local, &self.queue, items).await;
+        // After any other error nothing was confirmed, and another node may still succeed.
+        if !matches!(&result, Err(problem) if problem.code() == Code::OutcomeUnknown) {
+            guard.leases = None;
+        }
+        Ok(result?.first() == Some(&SettleOutcome::Applied))
+    }
+}
+
+/// Releases leases whose confirmation may take effect although their request has ended.
+struct ReleaseGuard<'a> {
+    local: &'a LocalQueues,
+    queue: &'a TubeName,
+    leases: Option<Vec<LeaseId>>,
+}
+
+impl Drop for ReleaseGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(leases) = self.leases.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let (local, queue) = (self.local.clone(), self.queue.clone());
+            runtime.spawn(async move { release(&local, &queue, leases).await });
+        }
+    }
+}
+
+/// The error for a pull whose leases ended before they were confirmed.
+pub fn leases_ended() -> Problem {
+    let detail = "the messages returned to the queue before this node could deliver them: retry";
+    Problem::new(Code::NotServing, detail)
+}
