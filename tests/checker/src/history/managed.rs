@@ -71,6 +71,19 @@ pub enum Event {
     /// A run of the schedule delivered version `body` of the body to version `url` of the URL.
     /// Afterwards the schedule had version `stored` of the body.
     UrlRun { body: u32, url: u32, stored: u32 },
+    /// A long poll received a message, with a lease that outlasts the run and is never settled. If
+    /// another poll had received the same message, `earlier_poll` is when that one began.
+    LongLease {
+        attempt: u32,
+        earlier_poll: Option<Nanos>,
+    },
+    /// A responsive cluster has shown such a lease for 15 s, but no client has received it. Its poll
+    /// was sent to `node` at `polled_at`, and its message at `sent_at`.
+    Stranded {
+        node: String,
+        polled_at: Nanos,
+        sent_at: Nanos,
+    },
     /// The cluster gave a response that the API does not allow here.
     Unexpected { response: String },
     /// The scenario is complete.

@@ -514,3 +514,37 @@ fn history_contradicts_no_client_and_has_gaps_only_for_a_reason() {
         .event(read(false, true, true))
         .assert_violates(&[M10]);
 }
+
+#[test]
+fn a_long_lease_reaches_one_client() {
+    let sent = history(|_| {});
+    let again = Event::LongLease {
+        attempt: 2,
+        earlier_poll: Some(sent.now),
+    };
+    sent.event(again.clone()).assert_violates(&[M6]);
+    sent.fault(1).event(again.clone()).assert_violates(&[M6]);
+    sent.fault(47).event(again).assert_passes();
+}
+
+#[test]
+fn an_unreceived_lease_stays_only_if_a_fault_can_have_lost_its_response() {
+    let polled = history(|_| {}).wait(2);
+    let stranded = |sent_at| Event::Stranded {
+        node: "n1".to_owned(),
+        polled_at: SECOND,
+        sent_at,
+    };
+    let kill = |node: &str| {
+        polled.fault(1).record(|t| Record::Node {
+            t,
+            node: node.to_owned(),
+            event: NodeEvent::Killed,
+        })
+    };
+    let (before, after) = (stranded(polled.now), stranded(polled.now + SECOND));
+    polled.wait(20).event(after.clone()).assert_violates(&[M9]);
+    kill("n1").wait(20).event(before).assert_passes();
+    kill("n2").wait(20).event(after.clone()).assert_passes();
+    kill("n1").wait(20).event(after).assert_violates(&[M9]);
+}

@@ -5,6 +5,7 @@
 mod accounting;
 mod failures;
 mod history;
+mod long_leases;
 mod order;
 mod retention;
 mod timing;
@@ -34,6 +35,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
                 failures::check_upper_bound(&trace, coverage),
                 failures::check_lower_bound(&trace, coverage),
                 history::check(&trace, coverage),
+                long_leases::check(&trace, coverage),
                 order::check(&trace, coverage),
                 timing::check_leases(&trace),
                 timing::check_retention(&trace),

@@ -39,7 +39,8 @@ pub(super) struct ScenarioContext<P> {
     pub(super) level: u32,
     /// The operator has replaced the initial consumers.
     pub(super) consumers_replaced: AtomicBool,
-    nodes: usize,
+    /// The number of nodes that have an HTTP API.
+    pub(super) nodes: usize,
     /// A counter that selects nodes in round-robin order.
     node_cursor: AtomicUsize,
     deliveries: Mutex<Vec<Observation>>,

@@ -11,6 +11,7 @@ mod context;
 mod history;
 mod http;
 mod limits;
+mod long_leases;
 mod operator;
 mod producer;
 mod receiver;
@@ -100,8 +101,8 @@ impl Load {
                     ScenarioContext::start(shared.clone(), number, scenario, level, self.nodes);
                 running.spawn(async move {
                     let results =
-                        tokio::join!(biased; operator::run(&context), url_schedule::run(&context), sqs::run(&context));
-                    for response in [results.0, results.1, results.2].into_iter().filter_map(Result::err) {
+                        tokio::join!(biased; operator::run(&context), url_schedule::run(&context), sqs::run(&context), long_leases::run(&context));
+                    for response in [results.0, results.1, results.2, results.3].into_iter().filter_map(Result::err) {
                         context.record(Event::Unexpected { response });
                     }
                     context.record(Event::Ended);
