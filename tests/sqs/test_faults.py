@@ -1,4 +1,4 @@
-"""SQS clients while nodes are killed.
+"""SQS clients while nodes are killed or frozen.
 
 SQS_MESSAGES sets the number of messages per queue. SQS_SEED repeats the groups, victims and kill points of an earlier run,
 but not the scheduling of its threads. Pass `-s` to see the counts.
@@ -6,11 +6,13 @@ but not the scheduling of its threads. Pass `-s` to see the counts.
 
 import os
 import random
+import signal
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -41,6 +43,10 @@ def cluster(binary: Path, tmp_path: Path) -> Iterator[Cluster]:
 def find_leader(cluster: Cluster) -> int:
     name = wait_for("a leader", lambda: v1(cluster, "GET", "/cluster").get("leader"))
     return [node.name for node in cluster.nodes].index(name)
+
+
+def is_polled(cluster: Cluster, queue: str) -> bool:
+    return bool(v1(cluster, "GET", f"/queues/{queue}")["waiting"])
 
 
 def retry(call: Callable[[], Any], errors: Counter[str]) -> Any:
@@ -266,3 +272,38 @@ def test_move_task_finishes_after_its_leader_is_killed(cluster: Cluster) -> None
     assert sorted(message["Body"] for message in moved) == sorted(bodies)
     assert all(message["MessageAttributes"] == ATTRIBUTES for message in moved)
     assert receive(sqs, dead)[0]["Body"] == "sent after the start"
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_long_polls_of_a_frozen_node_hide_no_message(cluster: Cluster, role: str) -> None:
+    """A frozen node closes no connections, like one that has lost power. Each of its polls takes a message."""
+    leader = find_leader(cluster)
+    victim = cluster.nodes[leader if role == "leader" else leader - 1]
+    assert victim.process
+    frozen, sqs = cluster.client(endpoint=victim.api), cluster.client(endpoint=cluster.nodes[leader - 2].api)
+    names = ["standard", "ordered.fifo", "replayed.fifo"]
+    urls = [create(sqs, name, VisibilityTimeout="43200") for name in names]
+    with ThreadPoolExecutor(len(urls)) as pool:
+        polls = [pool.submit(frozen.receive_message, QueueUrl=url, WaitTimeSeconds=20, ReceiveRequestAttemptId="first") for url in urls]
+        for name in names:
+            wait_for(f"the poll of {name}", partial(is_polled, cluster, name))
+        victim.process.send_signal(signal.SIGSTOP)
+        stopped = time.monotonic()
+        try:
+            for url in urls:
+                for body in "ab":
+                    order = {"MessageGroupId": "g", "MessageDeduplicationId": body} if url.endswith(".fifo") else {}
+                    sqs.send_message(QueueUrl=url, MessageBody=body, **order)
+            assert receive(sqs, urls[2], ReceiveRequestAttemptId="first")[0]["Body"] == "a"
+            replayed = time.monotonic()
+            standard, ordered = receive(sqs, urls[0], 2), receive(sqs, urls[1], 2)
+            print(f"the messages returned {time.monotonic() - stopped:.1f} s after the {role} froze")
+            assert time.monotonic() - stopped < 15
+        finally:
+            victim.process.send_signal(signal.SIGCONT)
+        for poll in polls[:2]:
+            assert poll.exception() or "Messages" not in poll.result(), "the thawed node delivered a message again"
+    assert [message["Body"] for message in ordered] == ["a", "b"]
+    assert {message["Attributes"]["ApproximateReceiveCount"] for message in standard + ordered} == {"1"}
+    # The replayed lease outlasts a provisional one.
+    assert "Messages" not in sqs.receive_message(QueueUrl=urls[2], WaitTimeSeconds=max(1, round(replayed + 10 - time.monotonic())))

@@ -164,6 +164,7 @@ def test_the_checksum_covers_only_the_requested_attributes(queue):
     queue.send(MessageAttributes=ATTRIBUTES)
     filters = [
         (["*"], ATTRIBUTES),
+        (["ALL"], ATTRIBUTES),
         ([".*"], ATTRIBUTES),
         (["order.*"], ["order.count", "order.image"]),
         (["text", "Zebra", "unknown"], ["text", "Zebra"]),
@@ -216,6 +217,12 @@ def test_only_the_requested_system_attributes_are_returned(sqs, queue, parameter
     queue.send()
     [message] = sqs.receive_message(QueueUrl=queue.url, **{parameter: ["ApproximateReceiveCount"]})["Messages"]
     assert message["Attributes"] == {"ApproximateReceiveCount": "1"}
+
+
+def test_all_system_attributes_are_returned_for_the_spelling_of_celery(sqs, queue):
+    queue.send()
+    [message] = sqs.receive_message(QueueUrl=queue.url, AttributeNames=["ALL"])["Messages"]
+    assert message["Attributes"]["ApproximateReceiveCount"] == "1"
 
 
 def test_a_trace_header_comes_from_the_message_or_the_request(cluster, queue):

@@ -7,13 +7,14 @@ mod client;
 use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use client::{FrameFormat, Reply};
+use rustix::process::Signal;
 use trellis_testkit::{
     process::{Nodes, trellis_binary},
-    wait_until,
+    stats, wait_until,
 };
 use tungstenite::{
     Message, WebSocket, client::IntoClientRequest as _, http::HeaderValue,
@@ -24,18 +25,26 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a cluster whose nodes have an Adf port.
 fn start_nodes(count: u16) -> Nodes {
+    let settings = [
+        ("TRELLIS_ADF_WAIT_S", "1"),
+        ("TRELLIS_ADF_TIMEOUT_S", "3"),
+        // A short node lease, so that the messages of a dead node's clients return quickly.
+        ("TRELLIS_NODE_LEASE_MS", "3000"),
+    ];
+    start_nodes_with(count, &settings)
+}
+
+fn start_nodes_with(count: u16, settings: &[(&str, &str)]) -> Nodes {
     let mut nodes = Nodes::prepare(count, &trellis_binary().expect("the binary was built"));
     for node in 0..count.into() {
-        let settings = [
-            ("TRELLIS_API_LISTEN", "off".to_owned()),
-            ("TRELLIS_ADF_LISTEN", adf_address(&nodes, node).to_string()),
-            ("TRELLIS_ADF_WAIT_S", "1".to_owned()),
-            ("TRELLIS_ADF_TIMEOUT_S", "3".to_owned()),
-            // A short node lease, so that the messages of a dead node's clients return quickly.
-            ("TRELLIS_NODE_LEASE_MS", "3000".to_owned()),
+        let address = adf_address(&nodes, node).to_string();
+        let ports = [
+            ("TRELLIS_API_LISTEN", "off"),
+            ("TRELLIS_ADF_LISTEN", &address),
         ];
-        let settings = settings.map(|(name, value)| (name.to_owned(), value));
-        nodes.launch(node).variables = settings.to_vec();
+        let settings = ports.iter().chain(settings);
+        let settings = settings.map(|&(name, value)| (name.to_owned(), value.to_owned()));
+        nodes.launch(node).variables = settings.collect();
     }
     nodes.start_all();
     nodes
@@ -336,6 +345,35 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
     for number in &numbers[..3] {
         assert_eq!(sender.pull(number, queue).0, *number);
     }
+}
+
+#[test]
+fn the_pulls_of_a_frozen_node_hide_no_message() {
+    let nodes = start_nodes_with(3, &[("TRELLIS_ADF_TIMEOUT_S", "3600")]);
+    let (leader, frozen) = (nodes.leader(), (nodes.leader() + 1) % 3);
+    let mut healthy = Socket::open(adf_address(&nodes, leader), FrameFormat::Json);
+    healthy.request("createqueue", "c", "q", "");
+    let address = adf_address(&nodes, frozen);
+    let mut over_socket = Socket::open(address, FrameFormat::Json);
+    over_socket.send_request("pull", "socket", "q", "");
+    let mut over_http = TcpStream::connect(address).expect("the server is listening");
+    let path = "/queue/pull.json?queue=q&requestid=http";
+    write!(over_http, "GET {path} HTTP/1.1\r\nhost: {address}\r\n\r\n").expect("a request");
+    wait_until("both pulls", || {
+        let waiting = stats(nodes.address(leader)).expect("stats")["current-waiting"].clone();
+        (waiting == "2").then_some(()).ok_or(waiting)
+    });
+
+    nodes.signal(frozen, Signal::STOP);
+    let frozen_at = Instant::now();
+    for body in ["a", "b"] {
+        assert_eq!(healthy.request("rpush", "r", "q", body).result, "ok");
+    }
+    let mut bodies = ["1", "2"].map(|id| healthy.pull(id, "q").0);
+    let elapsed = frozen_at.elapsed();
+    assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
+    bodies.sort();
+    assert_eq!(bodies, ["a", "b"]);
 }
 
 #[test]

@@ -1,6 +1,11 @@
 //! Workers that receive batches over a WebSocket (`/v1/work`).
 
-use std::{collections::BTreeMap, io::ErrorKind, net::TcpStream, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io::ErrorKind,
+    net::TcpStream,
+    time::{Duration, Instant},
+};
 
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
@@ -307,6 +312,38 @@ fn a_worker_finishes_a_batch_of_another_group_while_its_node_stops() {
     let mut worker = Worker::subscribe(&cluster, 1, &[json!({"queue": "q", "max_batch_size": 1})]);
     finish_batch_during_stop(&cluster, &mut worker, 1);
     assert_eq!(totals(&cluster, "q"), [1, 0]);
+}
+
+/// The frozen node serves one subscription itself, and relays the other to the second group.
+#[test]
+fn the_workers_of_a_frozen_node_hide_no_message() {
+    let cluster = Cluster::builder().groups(2).nodes(3).start();
+    let cluster = cluster.expect("two groups");
+    let rule = r#"{"pattern":"far","groups":[1]}"#;
+    let admin = cluster.admin_address(0);
+    let placed = http_request_with_headers(admin, "POST", "/v1/routing", &[], rule, TIMEOUT);
+    assert_eq!(placed.expect("a response").status, 200);
+    let queues = ["near", "far"];
+    let subscriptions = queues.map(|queue| json!({"queue": queue, "max_batch_size": 1}));
+    for queue in queues {
+        let settings = json!({"max_retries": 0, "processing_timeout_s": 3_600});
+        expect_ok(&cluster, 0, "PUT", &format!("/queues/{queue}"), settings);
+    }
+    let _frozen = Worker::subscribe(&cluster, 2, &subscriptions);
+    for queue in queues {
+        wait_until("the subscription", || {
+            let shown = expect_ok(&cluster, 0, "GET", &format!("/queues/{queue}"), Value::Null);
+            (shown["waiting"] == 1).then_some(()).ok_or(shown)
+        });
+    }
+
+    cluster.freeze(2).expect("the node runs");
+    let frozen_at = Instant::now();
+    queues.iter().for_each(|queue| send(&cluster, queue, 0..1));
+    let mut healthy = Worker::subscribe(&cluster, 0, &subscriptions);
+    assert_ne!(healthy.next_batch().1, healthy.next_batch().1);
+    let elapsed = frozen_at.elapsed();
+    assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
 }
 
 #[test]
