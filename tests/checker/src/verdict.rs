@@ -47,21 +47,29 @@ pub struct Coverage {
     /// Statistics of the managed workload and its checks, by label.
     #[serde(default)]
     pub managed: BTreeMap<String, u64>,
-    /// For each exemption, the number of operations for which it skipped or relaxed a check.
+    /// For each exemption, the number of operations for which it skipped or relaxed a check, and
+    /// the number of all operations. Those of managed queues count what their label names.
     #[serde(default)]
-    pub excused: BTreeMap<String, u64>,
+    pub excused: BTreeMap<String, (u64, u64)>,
 }
 
 impl Coverage {
-    /// Counts an operation for the exemption `label` if `is_excused`. Either way, it is listed.
-    pub(crate) fn excuse(&mut self, label: &str, is_excused: bool) {
-        *self.excused.entry(label.to_owned()).or_default() += u64::from(is_excused);
+    /// Counts `count` of the beanstalkd operations for the exemption `label`.
+    pub(crate) fn excuse(&mut self, label: &str, count: impl Into<u64>) {
+        let share = self.excused.entry(label.to_owned()).or_default();
+        *share = (share.0 + count.into(), self.operations);
+    }
+
+    /// Counts an observation of the managed workload, which the exemption `label` may excuse.
+    pub(crate) fn excuse_managed(&mut self, label: &str, is_excused: bool) {
+        let share = self.excused.entry(label.to_owned()).or_default();
+        *share = (share.0 + u64::from(is_excused), share.1 + 1);
     }
 
     /// Lists the share of the operations that each exemption has excused.
     pub fn excused_shares(&self) -> String {
-        let share = |(label, count): (&String, &u64)| {
-            let percent = *count as f64 * 100.0 / self.operations.max(1) as f64;
+        let share = |(label, &(count, total)): (&String, &(u64, u64))| {
+            let percent = count as f64 * 100.0 / total.max(1) as f64;
             format!("{percent:.2}% {label}")
         };
         let shares: Vec<_> = self.excused.iter().map(share).collect();

@@ -472,6 +472,7 @@ impl Clone for ModelSessionTable {
             shutting_down: old.shutting_down,
             drain: old.drain,
             dismissal: old.dismissal,
+            dismisses_unrouted: old.dismisses_unrouted,
             refuses_clients: old.refuses_clients,
             orphan_ms: old.orphan_ms,
             commit_timeout: old.commit_timeout,

@@ -1,5 +1,7 @@
 //! Tests of managed queues on three nodes, through the interface for callers without a connection.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use trellis_harness::{
     client::{RESERVE, tube},
@@ -109,6 +111,16 @@ async fn pull_messages(
     }
 }
 
+async fn wait_for_one_waiter(cluster: &Cluster) {
+    eventually("wait", || {
+        match cluster.with_machine(1, |machine| machine.server().waiting) {
+            1 => Ok(()),
+            count => Err(format!("{count} wait")),
+        }
+    })
+    .await;
+}
+
 async fn settle_message(
     data_plane: &DataPlane,
     delivered: &DeliveredMessage,
@@ -140,13 +152,7 @@ async fn a_message_is_sent_pulled_and_settled_on_three_different_nodes() {
     let data_plane = |id: u64| cluster.node(id).data_plane.clone();
     let (first, second, third) = (data_plane(1), data_plane(2), data_plane(3));
     let blocked_pull = tokio::spawn(async move { pull_messages(&second, 20, None).await });
-    eventually("wait", || {
-        match cluster.with_machine(1, |machine| machine.server().waiting) {
-            1 => Ok(()),
-            count => Err(format!("{count} wait")),
-        }
-    })
-    .await;
+    wait_for_one_waiter(&cluster).await;
     send_message(&first, "hello").await;
     let pulled = blocked_pull.await.expect("the pull task finishes");
     assert_eq!(
@@ -190,13 +196,7 @@ async fn a_canceled_pull_takes_no_message() {
     for _ in 0..20 {
         let puller = data_plane.clone();
         let blocked_pull = tokio::spawn(async move { pull_messages(&puller, 20, None).await });
-        eventually("wait", || {
-            match cluster.with_machine(1, |machine| machine.server().waiting) {
-                1 => Ok(()),
-                count => Err(format!("{count} wait")),
-            }
-        })
-        .await;
+        wait_for_one_waiter(&cluster).await;
         // Cancel the pull at about the time when the message arrives.
         let sent = send_message(&cluster.node(1).data_plane, "hello");
         blocked_pull.abort();
@@ -210,6 +210,29 @@ async fn a_canceled_pull_takes_no_message() {
         assert_eq!(pulled[0].message.failures, 0);
         settle_message(&data_plane, &pulled[0], Disposition::Ack).await;
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_node_answers_a_blocked_pull_and_hides_no_message() {
+    let mut cluster = cluster_with_queue().await;
+    let (first, second) = (
+        cluster.node(1).data_plane.clone(),
+        cluster.node(2).data_plane.clone(),
+    );
+    let puller = second.clone();
+    let blocked_pull = tokio::spawn(async move { puller.submit(pull(20, None)).await });
+    wait_for_one_waiter(&cluster).await;
+    tokio::join!(
+        send_message(&first, "hello"),
+        second.close_sessions(Duration::from_secs(20))
+    );
+    let received = match blocked_pull.await.expect("the pull task finishes") {
+        Ok(SessionReply::Pulled(pulled)) => pulled.len(),
+        Ok(_) => 0,
+        Err(error) => panic!("the pull may have taken the message: {error:?}"),
+    };
+    assert_eq!(received + pull_messages(&first, 0, None).await.len(), 1);
     cluster.shutdown().await;
 }
 

@@ -49,10 +49,7 @@ pub(super) fn count(run: &Run, partition: &Partition, coverage: &mut Coverage) {
         count_for_job(run, job, coverage);
     }
     let unfinished = coverage.tubes_unfinished.values().sum::<u64>();
-    *coverage
-        .excused
-        .entry("tube search out of budget".to_owned())
-        .or_default() += unfinished;
+    coverage.excuse("tube search out of budget", unfinished);
 }
 
 /// Follows the job's holder in order of replies, which is close enough for a count.

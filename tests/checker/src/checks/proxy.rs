@@ -58,16 +58,17 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         }
     }
 
+    let mut excused = 0_u64;
     for (id, connection) in run.connections.iter().filter(|(id, _)| is_proxied(id)) {
         let Some((closed_at, ClosedBy::Server | ClosedBy::Timeout)) = connection.closed else {
             continue;
         };
         let last_write = writes.clone().rfind(|op| op.connection == *id);
         let working_at = last_write.map_or(connection.opened_at, |op| op.invoked_at);
-        if has_outage(&commits, working_at, closed_at)
-            || run.had_fault(&[RESTORE_FAULT], connection.opened_at, closed_at)
-        {
-            coverage.excuse("proxied connection lost in an outage", true);
+        let is_excused = has_outage(&commits, working_at, closed_at)
+            || run.had_fault(&[RESTORE_FAULT], connection.opened_at, closed_at);
+        if is_excused {
+            excused += 1;
             continue;
         }
         let last_op = run.ops.iter().rposition(|op| op.connection == *id);
@@ -88,6 +89,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         coverage
             .conditions
             .insert("replies through the proxy".to_owned(), replies);
+        coverage.excuse("proxied connection lost in an outage", excused);
     }
     findings
 }

@@ -105,11 +105,11 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     };
     if let Some(verdict) = &outcome.verdict {
         let (total, run) = (&mut totals.coverage, &verdict.coverage);
-        total.operations += run.operations;
         total.acknowledged += run.acknowledged;
         total.unknown += run.unknown;
-        for (label, count) in &run.excused {
-            *total.excused.entry(label.clone()).or_default() += count;
+        for (label, (count, of)) in &run.excused {
+            let share = total.excused.entry(label.clone()).or_default();
+            *share = (share.0 + count, share.1 + of);
         }
     }
     totals.simulated_ms += outcome.simulated_ms;

@@ -40,7 +40,7 @@ use trellis_wire::beanstalk::Request;
 
 use self::kick_progress::KickProgress;
 use super::{
-    DeliveryLease, Outbound, PendingRead, SessionKind,
+    DeliveryLease, Outbound, PendingRead,
     batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::TubeRefKind,
 };

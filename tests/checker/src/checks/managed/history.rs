@@ -2,11 +2,18 @@
 //! a full disk or a restore.
 
 use super::trace::ScenarioTrace;
-use crate::{Coverage, Finding, Invariant, history::managed::Event};
+use crate::{
+    Coverage, Finding, Invariant,
+    history::{Nanos, SECOND, managed::Event},
+};
 
 /// The numbers of the faults that delete history.
 const FULL_DISK: u32 = 30;
 const RESTORE: u32 = 47;
+
+/// History stays suspended after a full disk until a leader has seen the free space, which other
+/// faults can delay.
+const RESUME_TIME_MAX: Nanos = 20 * SECOND;
 
 pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
     let started_at = trace.events.first().map_or(0, |(time, _)| *time);
@@ -22,10 +29,14 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
         };
         coverage.add_managed("attempts compared with history", *attempts as usize);
         coverage.add_managed("gaps reported by history", gaps.len());
-        // History stays suspended after a full disk until a leader has seen the free space.
         let may_have_gaps = *is_short
-            || trace.run.had_fault(&[FULL_DISK], 0, *time)
+            || trace.run.had_fault(
+                &[FULL_DISK],
+                started_at.saturating_sub(RESUME_TIME_MAX),
+                *time,
+            )
             || trace.run.had_fault(&[RESTORE], started_at, *time);
+        coverage.excuse_managed("of history reads: gap", may_have_gaps && !gaps.is_empty());
         if let Some(description) = contradiction {
             return trace.violation(Invariant::M10, *time, description, &[]);
         }

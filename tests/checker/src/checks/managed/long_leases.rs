@@ -10,6 +10,8 @@ use crate::{
 /// lease of its node.
 const PROVISIONAL_AFTER: Nanos = 3 * SECOND / 2;
 
+const LOST_RESPONSE: &str = "of long leases: lost with the response";
+
 /// Checks that a lease that a client has does not end (M6), and that one that no client has does
 /// (M9).
 pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Result<(), Finding> {
@@ -20,6 +22,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
                 earlier_poll,
             } => {
                 coverage.add_managed("long leases", 1);
+                coverage.excuse_managed(LOST_RESPONSE, false);
                 coverage.add_managed("long leases after an unreceived one", (attempt > 1).into());
                 if earlier_poll.is_some_and(|from| !trace.run.had_fault(&[RESTORE], from, time)) {
                     return trace.violation(Invariant::M6, time, "a long lease ended early", &[]);
@@ -42,7 +45,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
                         format!("a poll of {node} keeps a message that no client has received");
                     return trace.violation(Invariant::M9, time, &description, &[]);
                 }
-                coverage.add_managed("long leases excused as lost with their response", 1);
+                coverage.excuse_managed(LOST_RESPONSE, true);
             }
             _ => {}
         }
