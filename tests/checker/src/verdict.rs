@@ -48,7 +48,7 @@ pub struct Coverage {
     #[serde(default)]
     pub managed: BTreeMap<String, u64>,
     /// For each exemption, the number of operations for which it skipped or relaxed a check, and
-    /// the number of all operations. Those of managed queues count what their label names.
+    /// the number of all operations. A label that begins with "of" names another total.
     #[serde(default)]
     pub excused: BTreeMap<String, (u64, u64)>,
 }
@@ -60,8 +60,8 @@ impl Coverage {
         *share = (share.0 + count.into(), self.operations);
     }
 
-    /// Counts an observation of the managed workload, which the exemption `label` may excuse.
-    pub(crate) fn excuse_managed(&mut self, label: &str, is_excused: bool) {
+    /// Counts one of the things that `label` names, and whether its exemption excuses it.
+    pub(crate) fn excuse_one(&mut self, label: &str, is_excused: bool) {
         let share = self.excused.entry(label.to_owned()).or_default();
         *share = (share.0 + u64::from(is_excused), share.1 + 1);
     }

@@ -15,6 +15,11 @@ pub(super) fn count(run: &Run, partition: &Partition, coverage: &mut Coverage) {
         let node = run.connections[&op.connection].direct_node();
         let may_be_suspended =
             |group: &_| run.may_be_suspended(node, *group, op.invoked_at, op.completed_at);
+        let label = match node {
+            Some(_) => "of direct operations: node may be suspended",
+            None => "of proxied operations: node may be suspended",
+        };
+        coverage.excuse_one(label, run.groups.involved(op).iter().any(may_be_suspended));
         let is_timeout = reply == Some(&Reply::TimedOut);
         let has_unseen_reserve = |tube| {
             let unseen = &partition.tubes[tube].unseen_reserves;
@@ -28,10 +33,6 @@ pub(super) fn count(run: &Run, partition: &Partition, coverage: &mut Coverage) {
         let is_pause = matches!(op.call, Call::PauseTube { delay, .. } if delay.0 > 0);
         for (label, is_excused) in [
             ("unknown outcome", reply.is_none()),
-            (
-                "node may be suspended",
-                run.groups.involved(op).iter().any(may_be_suspended),
-            ),
             (
                 "timeout on a draining node",
                 is_timeout && run.may_be_refused(op),

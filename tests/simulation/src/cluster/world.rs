@@ -319,6 +319,7 @@ impl World {
                 self.kill(index, true, 0);
                 if rejoins {
                     self.wipe(index);
+                    self.hosts[index].join = self.clients.nodes.clone();
                     self.start(index);
                 }
                 continue;

@@ -158,7 +158,7 @@ pub(super) fn check_upper_bound(
         coverage.add_managed("failure counts checked", 1);
         let allowed = failures_max(trace, message, &message.deliveries, observed.received_at);
         let is_unlimited = allowed == u64::from(u32::MAX);
-        coverage.excuse_managed("of failure counts: client fault", is_unlimited);
+        coverage.excuse_one("of failure counts: client fault", is_unlimited);
         if u64::from(failures) > allowed {
             let description =
                 format!("a message has {failures} failures; consumers caused at most {allowed}");
@@ -216,7 +216,7 @@ pub(super) fn check_lower_bound(
             {
                 let must_count = must_count_as_failure(trace, message, observed);
                 coverage.add_managed("timeouts and crashes that had to count", must_count.into());
-                coverage.excuse_managed("of timeouts and crashes: need not count", !must_count);
+                coverage.excuse_one("of timeouts and crashes: need not count", !must_count);
             }
         }
         let outlived = |last: &&DeliveryTrace<'_>| {

@@ -36,7 +36,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
                 *time,
             )
             || trace.run.had_fault(&[RESTORE], started_at, *time);
-        coverage.excuse_managed("of history reads: gap", may_have_gaps && !gaps.is_empty());
+        coverage.excuse_one("of history reads: gap", may_have_gaps && !gaps.is_empty());
         if let Some(description) = contradiction {
             return trace.violation(Invariant::M10, *time, description, &[]);
         }

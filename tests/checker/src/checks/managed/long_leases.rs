@@ -22,7 +22,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
                 earlier_poll,
             } => {
                 coverage.add_managed("long leases", 1);
-                coverage.excuse_managed(LOST_RESPONSE, false);
+                coverage.excuse_one(LOST_RESPONSE, false);
                 coverage.add_managed("long leases after an unreceived one", (attempt > 1).into());
                 if earlier_poll.is_some_and(|from| !trace.run.had_fault(&[RESTORE], from, time)) {
                     return trace.violation(Invariant::M6, time, "a long lease ended early", &[]);
@@ -45,7 +45,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
                         format!("a poll of {node} keeps a message that no client has received");
                     return trace.violation(Invariant::M9, time, &description, &[]);
                 }
-                coverage.excuse_managed(LOST_RESPONSE, true);
+                coverage.excuse_one(LOST_RESPONSE, true);
             }
             _ => {}
         }
