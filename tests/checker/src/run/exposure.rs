@@ -45,9 +45,9 @@ impl Effect {
     /// any session.
     fn of(number: u32) -> Option<Self> {
         match number {
-            // A clock step, frequent snapshots, a copied data directory, low memory and a transfer
-            // of leadership.
-            23 | 45 | 53 | 58 | 67 => None,
+            // A clock step, a slow disk, frequent snapshots, a copied data directory, low memory
+            // and a transfer of leadership.
+            23 | 29 | 45 | 53 | 58 | 67 => None,
             16 | 19 => Some(Self::Disconnection),
             8 | 43 | 44 | 68 => Some(Self::Drain),
             6 | 7 | 12 | 14 | 15 => Some(Self::Silence),

@@ -14,6 +14,12 @@ const RECENT_JOBS_MAX: usize = 16;
 /// A client that holds this many jobs reserves no more until it has settled one.
 const RESERVED_JOBS_MAX: usize = 3;
 
+/// A client without a job keeps this many of 1,000 new jobs while it sends other requests.
+const KEPT_JOBS_PERMILLE: u32 = 500;
+
+/// The chance at each request that the client has finished the job that it keeps.
+const KEPT_JOB_END_PERMILLE: u32 = 40;
+
 /// Generates the steps of one client.
 #[derive(Debug)]
 pub struct Script {
@@ -22,6 +28,8 @@ pub struct Script {
     client: u32,
     puts: u64,
     reserved: Vec<JobId>,
+    /// Whether the client works on its first job for a while, so that a fault finds it reserved.
+    keeps_first_job: bool,
     recent_jobs: VecDeque<JobId>,
     /// The highest job ID seen in each group. IDs of different groups are not comparable.
     newest: BTreeMap<GroupId, JobId>,
@@ -39,6 +47,7 @@ impl Script {
             client,
             puts: 0,
             reserved: Vec::new(),
+            keeps_first_job: false,
             recent_jobs: VecDeque::new(),
             newest: BTreeMap::new(),
             pending_call: None,
@@ -75,20 +84,25 @@ impl Script {
     }
 
     /// Records that the connection was lost. Like a real worker, an ordinary client goes on to
-    /// settle its jobs on the next connection, unless it has died with its node.
+    /// settle its jobs on the next connection, at once or later, unless it has died with its node.
     pub fn on_connection_lost(&mut self) {
         if let Some(probe_client) = &mut self.probe_client {
             probe_client.on_connection_lost();
         }
         self.pending_call = None;
-        if self.with_probability(400) {
-            self.reserved.clear();
+        match self.random.random_range(0..3) {
+            0 => self.reserved.clear(),
+            1 => self.keeps_first_job = false,
+            _ => {}
         }
     }
 
     fn on_reply(&mut self, call: &Call, reply: &Reply) {
         match (call, reply) {
             (_, Reply::Reserved { job, .. }) => {
+                if self.reserved.is_empty() {
+                    self.keeps_first_job = self.with_probability(KEPT_JOBS_PERMILLE);
+                }
                 self.reserved.push(*job);
                 self.remember(*job);
             }
@@ -136,7 +150,8 @@ impl Script {
                 delay,
             };
         }
-        if !self.reserved.is_empty()
+        self.keeps_first_job &= !self.with_probability(KEPT_JOB_END_PERMILLE);
+        if self.reserved.len() > usize::from(self.keeps_first_job)
             && (self.reserved.len() >= RESERVED_JOBS_MAX || self.with_probability(650))
         {
             return self.settle();
@@ -206,7 +221,9 @@ impl Script {
 
     /// Picks a reserved job and a command for it, which is usually `delete`.
     fn settle(&mut self) -> Call {
-        let index = self.random.random_range(0..self.reserved.len());
+        let index = self
+            .random
+            .random_range(usize::from(self.keeps_first_job)..self.reserved.len());
         let job = self.reserved[index];
         match self.random.random_range(0..100) {
             0..65 => Call::Delete { job },

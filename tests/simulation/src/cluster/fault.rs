@@ -15,6 +15,9 @@ pub(super) enum Fault {
     PowerCutOfAll,
     /// A process is paused. Its kernel keeps accepting data, and its clock jumps when it resumes.
     Freeze,
+    /// A freeze that makes the proxy move its sessions, and ends before the node fences itself. The
+    /// node then submits writes that the proxy has repeated elsewhere.
+    Pause,
     /// A host is cut off from the initial members in both directions. Clients still reach it.
     Isolate,
     /// The links between a host and one or all of the other initial members are cut in one
@@ -66,12 +69,13 @@ pub(super) enum Fault {
 
 /// Each fault with its relative weight, its number in `docs/internals/fault-report.md`, and its
 /// name.
-const FAULTS: [(Fault, u32, u32, &str); 26] = [
+const FAULTS: [(Fault, u32, u32, &str); 27] = [
     (Fault::Kill, 10, 1, "kill"),
     (Fault::KillTwo, 2, 5, "kill two"),
     (Fault::PowerCut, 6, 32, "power cut"),
     (Fault::PowerCutOfAll, 3, 31, "power cut of all"),
     (Fault::Freeze, 8, 6, "freeze"),
+    (Fault::Pause, 3, 7, "pause"),
     (Fault::Isolate, 8, 12, "isolate"),
     (Fault::OneWay, 7, 13, "one way"),
     (Fault::Bridge, 5, 14, "bridge"),
@@ -96,6 +100,17 @@ const FAULTS: [(Fault, u32, u32, &str); 26] = [
 ];
 
 impl Fault {
+    /// The faults that take a node from its workers. Some seeds inject only these, in turn.
+    pub(super) const OF_ONE_NODE: [Self; 7] = [
+        Self::Pause,
+        Self::Kill,
+        Self::RemoveMember,
+        Self::Pause,
+        Self::Drain,
+        Self::Kill,
+        Self::PowerCut,
+    ];
+
     /// Chooses a random fault according to the weights.
     pub(super) fn choose(random: &mut StdRng) -> Self {
         let total_weight: u32 = FAULTS.iter().map(|(_, weight, ..)| weight).sum();

@@ -21,6 +21,9 @@ mod state;
 /// The upper bound of the random interval between two attempts to start a fault.
 const FAULT_INTERVAL_MAX_MS: u64 = 3_500;
 
+/// The time between two single faults, in which clients return to the node.
+const SINGLE_FAULT_GAP_MS: u64 = 1_000;
+
 impl Nemesis {
     /// Ends the faults whose time is up and starts a new one if it is due. The caller runs this
     /// every simulated millisecond.
@@ -34,6 +37,12 @@ impl Nemesis {
         }
         if world.now < self.restore_deadline_ms {
             self.try_restore(world);
+        } else if self.single_faults.is_some() {
+            if !self.active_faults.is_empty() {
+                self.next_fault_ms = world.now + SINGLE_FAULT_GAP_MS;
+            } else if world.now >= self.next_fault_ms {
+                self.start_fault(world);
+            }
         } else if world.now >= self.next_fault_ms {
             self.next_fault_ms = world.now + self.random.random_range(200..FAULT_INTERVAL_MAX_MS);
             if self.active_faults.len() < 3 {

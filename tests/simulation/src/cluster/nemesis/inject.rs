@@ -16,13 +16,21 @@ const DUPLICATE_GRACE_MS: u64 = 9_000;
 
 impl Nemesis {
     pub(super) fn start_fault(&mut self, world: &mut World) {
-        let fault = Fault::choose(&mut self.random);
+        let fault = match &mut self.single_faults {
+            Some(next) => {
+                Fault::OF_ONE_NODE[std::mem::replace(next, *next + 1) % Fault::OF_ONE_NODE.len()]
+            }
+            None => Fault::choose(&mut self.random),
+        };
         let Some(victim) = self.choose_victim(world) else {
             return;
         };
         let members: Vec<usize> = (0..world.clients.nodes.len()).collect();
         let short_ms = self.random.random_range(100..1_500);
-        let long_ms = self.random.random_range(1_000..9_000);
+        let long_ms = match self.single_faults {
+            Some(_) => short_ms,
+            None => self.random.random_range(1_000..9_000),
+        };
         let (hosts, duration_ms, undo) = match fault {
             Fault::Kill => {
                 // The host keeps its power, so any prefix of the unsynced appends may survive.
@@ -84,6 +92,14 @@ impl Nemesis {
                     _ => long_ms,
                 };
                 (vec![victim], duration_ms, Undo::Thaw)
+            }
+            Fault::Pause => {
+                world.hosts[victim].frozen = true;
+                (
+                    vec![victim],
+                    self.random.random_range(2_700..3_000),
+                    Undo::Thaw,
+                )
             }
             Fault::Isolate => {
                 let mut links = Vec::new();

@@ -17,6 +17,9 @@ pub(in crate::cluster) struct Nemesis {
     pub(super) random: StdRng,
     pub(super) next_fault_ms: u64,
     pub(super) active_faults: Vec<ActiveFault>,
+    /// If set, the faults are short, come one at a time, and are those of [`Fault::OF_ONE_NODE`]
+    /// from this position on. Overlapping faults can end any session, so they excuse more.
+    pub(super) single_faults: Option<usize>,
     /// The number of disks that were wiped or replaced by a stale copy.
     pub(super) lost_disks: usize,
     /// The host of the node that [`Fault::AddNode`] added.
@@ -40,6 +43,7 @@ impl Nemesis {
             random,
             next_fault_ms,
             active_faults: Vec::new(),
+            single_faults: (seed % 6 == 1).then_some(0),
             lost_disks: 0,
             restore_deadline_ms: 0,
             extra_host: None,
