@@ -77,8 +77,8 @@ pub enum Event {
         attempt: u32,
         earlier_poll: Option<Nanos>,
     },
-    /// A responsive cluster has shown such a lease for 15 s, but no client has received it. Its poll
-    /// was sent to `node` at `polled_at`, and its message at `sent_at`.
+    /// A responsive cluster has shown such a lease for 15 s, but no client has received it. Its
+    /// poll was sent to `node` at `polled_at`, and its message at `sent_at`.
     Stranded {
         node: String,
         polled_at: Nanos,
