@@ -207,7 +207,7 @@ async fn remove(
         )));
     }
     // The drain does not hold the lock, because it can take minutes.
-    if !drain(context, consensus, &member).await? {
+    if !drain(context, consensus, &member, force).await? {
         let reason = format!("{name} is waiting for its workers to finish their jobs");
         return Ok(pb::ChangeReply {
             in_progress: true,
@@ -215,8 +215,17 @@ async fn remove(
         });
     }
     let _guard = context.change_lock.lock().await;
-    check()?;
-    await_commit(consensus.remove(*id)).await?;
+    let removed = async {
+        check()?;
+        await_commit(consensus.remove(*id)).await
+    };
+    removed.await.map_err(|mut error| {
+        // A concurrent request may have removed it.
+        if consensus.membership().members.contains_key(id) {
+            error.reason += &format!("; {name} may be drained: repeat the request, or restart it");
+        }
+        error
+    })?;
     info!(%id, name, "member removed");
     // If this proposal is lost, the `reconcile` task retires the ID.
     if let Err(error) = propose(context, vec![LeaderCommand::RetireNode(*id)]).await {
@@ -230,7 +239,12 @@ async fn drain(
     context: &ClusterContext,
     consensus: &Consensus,
     member: &Member,
+    force: bool,
 ) -> Result<bool, AdminError> {
+    let needs_drain = || {
+        let cluster_view = cluster_view(context, consensus);
+        !force && cluster_view.membership.is_voter(member.id) && cluster_view.is_live(member.id)
+    };
     let send = |mut peer: PeerClient<_>| async move { peer.drain(pb::DrainRequest {}).await };
     let limit = DRAIN_WAIT + TRANSFER_TIMEOUT;
     let cause = match peer_client::call(&context.peers, member.id, &member.address, limit, send)
@@ -239,12 +253,12 @@ async fn drain(
         Ok(reply) => return Ok(reply.is_drained),
         // An older release cannot drain on request, so it is treated like an unreachable member.
         Err(CallError::Failed(status)) if status.code() == Code::Unimplemented => return Ok(true),
-        Err(_) if !cluster_view(context, consensus).is_live(member.id) => return Ok(true),
+        Err(_) if !needs_drain() => return Ok(true),
         Err(CallError::Failed(status)) => describe_rpc_error(&status),
         Err(CallError::TimedOut) => NO_RESPONSE.to_owned(),
     };
     Err(AdminError::retryable(format!(
-        "cannot drain {}: {cause}; stop it, and repeat the request",
+        "cannot drain {}: {cause}; stop it first, or pass `--force`",
         member.name
     )))
 }

@@ -211,7 +211,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
     // those without a running job have been disconnected.
     tokio::time::sleep(RECONNECT_GRACE + Duration::from_millis(500)).await;
     Ok(format!(
-        "added shard {number} with {nodes} nodes; assign tubes to it with `trellis tubes place`"
+        "added shard {number} with {nodes} nodes; when the running jobs have finished, assign tubes to it with `trellis tubes place`"
     ))
 }
 

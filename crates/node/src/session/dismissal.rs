@@ -6,7 +6,7 @@ use std::time::Instant;
 use trellis_queue::Machine;
 use trellis_types::{ConnectionId, SessionId};
 
-use super::{Phase, SessionKind, SessionTable};
+use super::{Phase, SessionKind, SessionTable, pipeline::SessionState};
 use crate::{CloseReason, drain_policy::ClientDrain};
 
 impl SessionTable {
@@ -32,7 +32,7 @@ impl SessionTable {
             return false;
         };
         let mut ids = self.session_ids();
-        ids.retain(|id| self.dismissed_at(*id).is_some());
+        ids.retain(|id| self.dismissed_at(*id).is_some() || self.is_unrouted(*id));
         for &connection in &ids {
             // No reply tells a session that a reservation has expired.
             if !machine.has_reservations(SessionId {
@@ -49,13 +49,39 @@ impl SessionTable {
 
     /// Only the router of a routed session knows what its client does in the other groups.
     pub(super) fn close_if_dismissed(&mut self, id: ConnectionId, now: Instant) {
-        let kind = || self.sessions.get(&id).map(|session| session.kind);
         let is_due = self.dismissed_at(id).is_some_and(|at| at <= now);
-        if (is_due && kind() != Some(SessionKind::Routed))
-            || (self.dismisses_unrouted && kind() == Some(SessionKind::Beanstalk))
-        {
+        if (is_due && self.sessions[&id].kind != SessionKind::Routed) || self.is_unrouted(id) {
             self.close_if_idle(id);
         }
+    }
+
+    fn is_unrouted(&self, id: ConnectionId) -> bool {
+        let has_no_router = |session: &SessionState| session.kind == SessionKind::Beanstalk;
+        self.dismisses_unrouted && self.sessions.get(&id).is_some_and(has_no_router)
+    }
+
+    /// Dismisses the sessions from before the first routing table, and returns whether any is left.
+    /// It closes those of proxies, which resume, if `ends_proxied`, and all if `ends_all`.
+    pub(crate) fn close_unrouted(
+        &mut self,
+        machine: &Machine,
+        ends_proxied: bool,
+        ends_all: bool,
+        now: Instant,
+    ) -> bool {
+        self.dismisses_unrouted = true;
+        self.close_dismissed(machine, now);
+        for id in self.sessions_of_kind(SessionKind::Beanstalk) {
+            let session = &self.sessions[&id];
+            if ends_all || (ends_proxied && session.is_resumable) {
+                self.close(id, Some(CloseReason::Drained));
+            } else if !session.is_worker && !session.may_have_jobs() {
+                // A producer may never be idle.
+                self.close_gracefully(id, now);
+            }
+        }
+        self.dismisses_unrouted = !self.sessions_of_kind(SessionKind::Beanstalk).is_empty();
+        self.dismisses_unrouted
     }
 
     /// Closes a session if that loses no job, reply or command. A reserve need not be canceled

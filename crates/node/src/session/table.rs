@@ -66,7 +66,7 @@ pub(crate) struct SessionTable {
     /// the sessions up to it may be closed.
     pub(super) dismissal: Option<(ConnectionId, ClientDrain)>,
     /// Set while the sessions from before the first routing table are being closed.
-    pub(crate) dismisses_unrouted: bool,
+    pub(super) dismisses_unrouted: bool,
     /// The drain has reached the stage at which new beanstalkd connections and new pulls are
     /// refused.
     pub(crate) refuses_clients: bool,
@@ -492,12 +492,6 @@ impl SessionTable {
         let sessions = self.sessions.values();
         let matching = sessions.filter(|session| session.kind == kind);
         matching.map(|session| session.id).collect()
-    }
-
-    pub(crate) fn is_resumable(&self, id: ConnectionId) -> bool {
-        self.sessions
-            .get(&id)
-            .is_some_and(|session| session.is_resumable)
     }
 
     /// Returns the number of sessions and the number of unapplied batches.

@@ -4,12 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use trellis_consensus::time;
 
-use crate::{
-    CloseReason,
-    context::NodeContext,
-    drain_policy::CHECK_INTERVAL,
-    session::{Phase, SessionKind},
-};
+use crate::{context::NodeContext, drain_policy::CHECK_INTERVAL};
 
 /// Clients that connected before the node had a routing table have no router, and must reconnect.
 /// After this time, only direct clients with a running job are left. A proxy resumes its sessions.
@@ -19,31 +14,18 @@ pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// reservation gets up to the drain timeout to finish it.
 pub(crate) async fn close_unrouted_clients(context: Arc<NodeContext>) {
     let start = time::now();
-    loop {
-        let unrouted =
-            context.with_sessions(|sessions| sessions.sessions_of_kind(SessionKind::Beanstalk));
-        let mut without_jobs = unrouted.clone();
-        context.retain_without_jobs(&mut without_jobs);
-        let now = time::now();
-        let has_more = context.with_sessions(|sessions| {
-            for id in without_jobs {
-                sessions.close_gracefully(id, now);
-            }
-            for &id in &unrouted {
-                let limit = if sessions.is_resumable(id) {
-                    RECONNECT_GRACE
-                } else {
-                    context.settings.drain_timeout.max(RECONNECT_GRACE)
-                };
-                if now >= start + limit {
-                    sessions.close(id, Some(CloseReason::Drained));
-                }
-            }
-            // A busy worker has its next job before this task looks again.
-            sessions.dismisses_unrouted =
-                !unrouted.is_empty() && matches!(sessions.phase(), Phase::Open(_));
-            sessions.dismisses_unrouted
+    let limit = context.settings.drain_timeout.max(RECONNECT_GRACE);
+    while let Some(consensus) = context.consensus() {
+        let (now, elapsed) = (time::now(), time::since(start));
+        // The state machine stays locked, so that no session gets a job between the check and the
+        // close.
+        let (has_more, effects) = consensus.with_machine(|machine| {
+            let mut sessions = context.sessions.lock();
+            let has_more =
+                sessions.close_unrouted(machine, elapsed >= RECONNECT_GRACE, elapsed >= limit, now);
+            (has_more, sessions.take_effects())
         });
+        context.run_effects(effects);
         if !has_more {
             return;
         }

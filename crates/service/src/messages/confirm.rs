@@ -1,5 +1,6 @@
 //! Confirms provisional leases before a response delivers them (ADR 0025).
 
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use trellis_api::{Code, Problem, fields::LeaseId};
 use trellis_node::DeliveredMessage;
@@ -21,7 +22,7 @@ pub struct Confirmation {
     /// Pairs of message ID and attempt number.
     leases: Vec<(u64, u32)>,
     /// Whether a retry of the pull can deliver the same leases, which then must not be released.
-    is_replayable: bool,
+    pub(crate) is_replayable: bool,
 }
 
 impl Confirmation {
@@ -46,34 +47,41 @@ impl Confirmation {
         let leases: Vec<_> = self.leases.iter().map(lease).collect();
         let items = leases.iter().map(|lease| (*lease, Disposition::Confirm));
         let items = items.collect();
-        let mut guard = ReleaseGuard {
-            local,
-            queue: &self.queue,
-            leases: (!self.is_replayable).then_some(leases),
-        };
+        let (owner, queue) = (local.clone(), self.queue.clone());
+        let guard = SpawnOnDrop::new(async move {
+            if !self.is_replayable {
+                release(&owner, &queue, leases).await;
+            }
+        });
         let result = settle(local, &self.queue, items).await;
         // After any other error nothing was confirmed, and another node may still succeed.
         if !matches!(&result, Err(problem) if problem.code() == Code::OutcomeUnknown) {
-            guard.leases = None;
+            guard.disarm();
         }
         Ok(result?.first() == Some(&SettleOutcome::Applied))
     }
 }
 
-/// Releases leases whose confirmation may take effect although their request has ended.
-struct ReleaseGuard<'a> {
-    local: &'a LocalQueues,
-    queue: &'a TubeName,
-    leases: Option<Vec<LeaseId>>,
+/// Runs a task unless it is disarmed. It releases leases whose confirmation may take effect
+/// although their request has ended.
+pub(crate) struct SpawnOnDrop(Option<BoxFuture<'static, ()>>);
+
+impl SpawnOnDrop {
+    pub(crate) fn new(task: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self(Some(Box::pin(task)))
+    }
+
+    pub(crate) fn disarm(mut self) {
+        self.0 = None;
+    }
 }
 
-impl Drop for ReleaseGuard<'_> {
+impl Drop for SpawnOnDrop {
     fn drop(&mut self) {
-        if let Some(leases) = self.leases.take()
+        if let Some(task) = self.0.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let (local, queue) = (self.local.clone(), self.queue.clone());
-            runtime.spawn(async move { release(&local, &queue, leases).await });
+            runtime.spawn(task);
         }
     }
 }

@@ -139,7 +139,7 @@ pub(crate) async fn release(local: &LocalQueues, queue: &TubeName, leases: Vec<L
 pub struct NewLeases {
     pub(crate) leases: Vec<Lease>,
     /// The encoded confirmation of all provisional leases, if the forwarding node must send it.
-    pub(crate) confirmation: Option<Bytes>,
+    pub confirmation: Option<Bytes>,
 }
 
 /// Reports an incident if a request fails or is canceled between the grant of its leases and its

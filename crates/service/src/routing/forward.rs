@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use trellis_api::{
     Code, Operation as _, Params, Problem, RawRequest, RawResponse, Request, Route,
     delivery::{Lease, Release, Settle},
+    fields::parse_json,
     parse_response,
     routes::{self, OperationId},
 };
@@ -28,7 +29,7 @@ use crate::{
     error::{command_problem, forward_problem},
     local::LocalQueues,
     messages::{
-        confirm::{CONFIRMATION_PATH, leases_ended},
+        confirm::{CONFIRMATION_PATH, Confirmation, SpawnOnDrop, leases_ended},
         leases::LeaseGuard,
     },
 };
@@ -215,11 +216,20 @@ impl Forwarding<'_> {
             .await
         {
             Ok(permit) => {
-                let leases = incoming.head().leases.as_ref();
-                let confirmation = leases.and_then(|leases| leases.confirmation.clone());
+                let leases = incoming.head().leases.clone().unwrap_or_default();
                 let response = link::receive_response(incoming, permit).await?;
-                if let Some(confirmation) = confirmation {
+                if let Some(confirmation) = leases.confirmation {
+                    // The confirmation may take effect although its reply is lost, or the client
+                    // has gone.
+                    let is_replayable = parse_json::<Confirmation>(&confirmation)?.is_replayable;
+                    let (local, queue) = (self.local.clone(), queue.clone());
+                    let release = SpawnOnDrop::new(async move {
+                        if !is_replayable {
+                            release_in(group, &local, &queue, leases.ids).await;
+                        }
+                    });
                     self.confirm(group, confirmation).await?;
+                    release.disarm();
                 }
                 guard.disarm();
                 return Ok(response);
@@ -233,13 +243,9 @@ impl Forwarding<'_> {
             .ok_or_else(|| command_problem(SubmitError::OutcomeUnknown))?
             .ids;
         drop(incoming);
-        if !leases.is_empty() {
-            let release = release_request(queue, leases.into_iter().map(Lease).collect());
-            let release = link::encode_request(&Caller::node(), &release.encode());
-            // If this fails, the leases expire. The guard reports an incident, so the expiry does
-            // not count as a failure.
-            let _ = self.local.node()?.groups().forward(group, release).await;
-        }
+        // If this fails, the leases expire. The guard reports an incident, so the expiry does not
+        // count as a failure.
+        release_in(group, self.local, queue, leases).await;
         Err(overload)
     }
 
@@ -257,6 +263,17 @@ impl Forwarding<'_> {
         let response = link::receive_response(incoming, Permit::default()).await?;
         let is_confirmed: bool = parse_response(&response)?;
         is_confirmed.then_some(()).ok_or_else(leases_ended)
+    }
+}
+
+/// Asks another group to release leases that no client has received.
+async fn release_in(group: GroupId, local: &LocalQueues, queue: &TubeName, leases: Vec<String>) {
+    if let Ok(node) = local.node()
+        && !leases.is_empty()
+    {
+        let release = release_request(queue, leases.into_iter().map(Lease).collect());
+        let release = link::encode_request(&Caller::node(), &release.encode());
+        let _ = node.groups().forward(group, release).await;
     }
 }
 

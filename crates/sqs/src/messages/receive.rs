@@ -145,8 +145,9 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
     };
     let ids = IdCodec::new(cx.local)?;
     let leased = pull_leases(cx.local, cx.caller, pull).await?;
-    // A timeout of 0 ends the leases now, and a repeated request restarts their timeout.
-    if visibility == 0 || leased.replayed {
+    // A timeout of 0 ends the leases now, and a repeated request restarts their timeout. A
+    // pending confirmation does that too, and must be left to the forwarding node.
+    if visibility == 0 || (leased.replayed && leased.new_leases.confirmation.is_none()) {
         settle_leased(cx, &queue, &leased, visibility_disposition(visibility)).await;
     }
     let renderer = Renderer {

@@ -37,7 +37,8 @@ pub(crate) enum MemberCommand {
     Remove {
         /// Member name or ID (16 hexadecimal digits).
         member: String,
-        /// Remove the member even if that leaves two voters, which tolerate no failure.
+        /// Remove the member even if that leaves two voters, which tolerate no failure, or if it is
+        /// running but cannot be asked to drain.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

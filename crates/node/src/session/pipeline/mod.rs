@@ -292,17 +292,17 @@ impl SessionState {
         self.slots.is_empty() || may_abort || self.is_wait_aborted()
     }
 
-    /// Returns whether the next reply is a `TIMED_OUT` for a blocking reserve in a session that is
-    /// closing. The node may have canceled that reserve early, so it closes the connection instead
-    /// of sending a false timeout.
+    /// Returns whether the next reply is a `TIMED_OUT` in a session that is closing, for a reserve
+    /// that the node may have canceled early or refused. It closes the connection instead of
+    /// sending a false timeout.
     fn is_wait_aborted(&self) -> bool {
         self.closing
             && self.slots.front().is_some_and(|slot| {
                 matches!(slot.state, RequestState::Done(SessionReply::TimedOut))
-                    && matches!(
-                        slot.request.as_beanstalk(),
-                        Some(Request::Reserve | Request::ReserveWithTimeout(Seconds(1..)))
-                    )
+                    && match slot.request.as_beanstalk() {
+                        Some(Request::ReserveWithTimeout(Seconds(0))) => self.quiet_since.is_some(),
+                        request => request.is_some(),
+                    }
             })
     }
 

@@ -60,3 +60,16 @@ fn a_busy_worker_finishes_its_job_and_gets_no_other() {
     assert!(!fixture.drain_for(2_000));
     assert_eq!(worker.take_replies(), ["closed: Drained"]);
 }
+
+#[test]
+fn a_refused_poll_gets_no_false_timeout_when_the_drain_ends() {
+    let mut fixture = SessionFixture::new();
+    let worker = fixture.connect();
+    fixture.send(&worker, [put("a")]);
+    fixture.drain_for(0);
+    fixture.send(&worker, [POLL]);
+    fixture.drain_for(500);
+    fixture.table.begin_shutdown(fixture.now);
+    fixture.run_effects();
+    assert_eq!(worker.take_replies(), ["inserted 1", "closed: Drained"]);
+}
