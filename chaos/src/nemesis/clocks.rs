@@ -54,7 +54,7 @@ impl Nemesis for SkewedFailover {
             node_name(leader),
             node_name(next)
         );
-        Ok(InjectedFault::new([leader, next], observation))
+        Ok(InjectedFault::new([leader], observation))
     }
 
     fn heal(&mut self, cluster: &mut Cluster, _: &mut StdRng) -> Result<()> {

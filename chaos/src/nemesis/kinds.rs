@@ -33,7 +33,7 @@ pub struct NemesisKind {
     /// Whether no process may be killed during the fault, because one that is blocked in a disk
     /// operation cannot exit.
     pub unkillable: bool,
-    /// Whether it is a normal operation rather than a failure, so that the checker must not relax
+    /// Whether it is a normal operation, or a failure that no client may notice, so that the checker must not relax
     /// any invariant for it.
     pub harmless: bool,
     /// Whether it lasts for 30 s, during which paced writers measure the service. It is not part of
@@ -174,7 +174,7 @@ pub const NEMESIS_KINDS: &[NemesisKind] = &[
     NemesisKind::new("moved", 22, "a node restarts with a new IP address for its host name", || Box::new(restarts::AddressChange::default())),
     NemesisKind::new("clock-leader", 23, "the leader's wall clock is stepped by an hour, forward and back", || Box::new(clocks::ClockSteps)).fake_clocks(),
     NemesisKind::new("clock-failover", 24, "the leader is killed; the others' wall clocks are 10 minutes behind and ahead", || Box::new(clocks::SkewedFailover::default())).fake_clocks(),
-    NemesisKind::new("clock-strobe", 25, "a wall clock jumps back and forth by 30 s", || Box::new(clocks::ClockStrobe::default())).fake_clocks(),
+    NemesisKind::new("clock-strobe", 25, "a wall clock jumps back and forth by 30 s", || Box::new(clocks::ClockStrobe::default())).fake_clocks().harmless(),
     NemesisKind::new("clock-pause", 25, "the leader is paused, and its wall clock is 5 minutes ahead when it resumes", || Box::new(clocks::PausedMachine::default())).fake_clocks(),
     NemesisKind::new("sync-fails", 27, "one fsync of a leader's log fails", || Box::new(disks::SyncFailure::default())).faulty_disks(),
     NemesisKind::new("sync-hangs", 28, "fsync of the leader's log hangs", || Box::new(disks::SyncHang::default())).faulty_disks().slow().unkillable(),

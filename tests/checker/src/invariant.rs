@@ -132,7 +132,9 @@ impl Invariant {
             }
             Self::M7 => "a message body is delivered unaltered",
             Self::M8 => "on a healthy cluster, a consumer's failure, timeout or crash counts",
-            Self::M9 => "every queue drains and every deletion finishes once the faults are over",
+            Self::M9 => {
+                "every queue drains and every deletion finishes once the faults are over, and a lease that no client received ends"
+            }
             Self::M10 => {
                 "message history agrees with what clients saw, and has gaps only for a reason"
             }

@@ -409,7 +409,8 @@ impl<'a> Tube<'a> {
             .unseen_reserves
             .held_until(window.to, window.op_interval.0)
             >= window.from;
-        self.spare_unseen_reserves(window) * u32::from(is_active)
+        let active = self.unseen_reserves.active_during(window.from, window.to);
+        active.min(self.spare_unseen_reserves(window)) * u32::from(is_active)
     }
 
     pub(super) fn possible_states(

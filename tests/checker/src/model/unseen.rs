@@ -9,10 +9,14 @@ struct UnseenReserve {
     held_until: Nanos,
 }
 
-/// For each unseen reserve in order of invocation: its invocation time, and the two reserves up to
-/// it that may hold a job the longest.
 #[derive(Debug, Default)]
-pub(crate) struct UnseenReserves(Vec<(Nanos, [UnseenReserve; 2])>);
+pub(crate) struct UnseenReserves {
+    /// For each reserve in order of invocation: its invocation time, and the two reserves up to it
+    /// that may hold a job the longest.
+    starts: Vec<(Nanos, [UnseenReserve; 2])>,
+    /// Until when each may hold a job, in ascending order.
+    ends: Vec<Nanos>,
+}
 
 impl UnseenReserves {
     /// Adds a reserve that was not invoked before any of the others.
@@ -27,18 +31,27 @@ impl UnseenReserves {
             },
         ];
         longest.sort_by_key(|reserve| std::cmp::Reverse(reserve.held_until));
-        self.0.push((invoked_at, [longest[0], longest[1]]));
+        self.starts.push((invoked_at, [longest[0], longest[1]]));
+        let position = self.ends.partition_point(|end| *end <= held_until);
+        self.ends.insert(position, held_until);
     }
 
     pub(crate) fn invoked_by(&self, time: Nanos) -> u32 {
         let count = self
-            .0
+            .starts
             .partition_point(|(invoked_at, _)| *invoked_at <= time);
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 
+    /// Returns how many reserves may hold a job at some time in this period.
+    pub(crate) fn active_during(&self, from: Nanos, to: Nanos) -> u32 {
+        let ended = self.ends.partition_point(|end| *end < from);
+        self.invoked_by(to)
+            .saturating_sub(u32::try_from(ended).unwrap_or(u32::MAX))
+    }
+
     fn longest(&self, time: Nanos) -> [UnseenReserve; 2] {
-        let invoked = &self.0[..self.invoked_by(time) as usize];
+        let invoked = &self.starts[..self.invoked_by(time) as usize];
         invoked
             .last()
             .map(|(_, longest)| *longest)

@@ -21,7 +21,8 @@ const LAST_CONTACT_AGE_MAX: Nanos = SECOND / 2;
 /// A loss of contact that is shorter than this does not end a delivery lease.
 const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
 
-/// A claim gets `NOT_FOUND` after `commit_timeout_ms` (5 s), whether or not the holder is alive.
+/// A claim gets `NOT_FOUND` after `commit_timeout_ms` (5 s), which only a fault of its own node or a
+/// stalled log can use up.
 const CLAIM_TIMEOUT: Nanos = 4_500 * MILLI;
 
 impl Run {
@@ -90,6 +91,11 @@ impl Run {
                 (Effect::Disconnection, _) => 0,
                 _ => self.header.bounds.lease_ms,
             };
+            // A draining node is in contact with the leader when it closes the session.
+            let began_at = match effect {
+                Effect::Drain => began_at.max(alive_at),
+                _ => began_at,
+            };
             let grace_end = began_at.saturating_add(grace_ms.saturating_mul(MILLI));
             let orphaned_at = from.max(alive_at);
             let grace_end = grace_end.saturating_sub(LAST_CONTACT_AGE_MAX + self.early());
@@ -119,16 +125,16 @@ impl Run {
     }
 
     /// Returns the exposures that can end the connection's session. With several groups, a node
-    /// closes a connection whose session in any of them has ended.
+    /// closes a connection whose session in another group has ended, on whichever node.
     fn exposures_of<'a>(
         &'a self,
         connection: &'a Connection,
     ) -> impl Iterator<Item = &'a Exposure> {
-        let node = connection
-            .direct_node()
-            .filter(|_| !self.groups.is_sharded());
-        let exposures = self.exposures.iter();
-        exposures.filter(move |exposure| may_be_same(node, exposure.node.as_deref()))
+        let node = connection.direct_node();
+        let home = node.and_then(|node| self.groups.group_of(node));
+        self.exposures.iter().filter(move |exposure| {
+            exposure.group != home || may_be_same(node, exposure.node.as_deref())
+        })
     }
 
     /// Whether a fault may have ended or moved this session in this period.
@@ -145,6 +151,18 @@ impl Run {
                 true => time.max(exposure.to),
                 false => time,
             }
+        })
+    }
+
+    /// Whether a fault may have come between a commit of `node` after `from` and its response. A
+    /// node that had fallen silent before cannot have made that commit until it had recovered.
+    pub(crate) fn may_lose_response(&self, node: &str, from: Nanos, to: Nanos) -> bool {
+        self.exposures.iter().any(|exposure| {
+            let was_silent = exposure.effect == Effect::Silence && exposure.from < from;
+            exposure.began_at <= to
+                && from <= exposure.to
+                && !was_silent
+                && may_be_same(Some(node), exposure.node.as_deref())
         })
     }
 
@@ -260,9 +278,14 @@ impl Run {
 
     /// Whether `op` must take over the reservation of a session that has ended.
     pub(crate) fn must_take_over(&self, op: &Operation) -> bool {
+        let (from, to) = (op.invoked_at, op.completed_at);
+        let may_time_out = || {
+            let stalls = self.stalls_of(&self.groups.involved(op));
+            self.is_exposed(op.connection, from, to) || stalls.postpone(from) - from > SECOND
+        };
         op.is_claim
             && !self.header.bounds.releases_at_once
-            && op.completed_at - op.invoked_at < CLAIM_TIMEOUT
+            && !(to - from >= CLAIM_TIMEOUT && may_time_out())
     }
 
     /// Whether the cluster may have revoked a reservation of this reserve before it completed. That

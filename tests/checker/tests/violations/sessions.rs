@@ -155,6 +155,17 @@ fn a_planned_operation_does_not_shorten_a_reservation() {
 }
 
 #[test]
+fn the_node_lease_counts_from_the_end_of_a_long_drain() {
+    let mut fixture = worker_on_n1();
+    fixture
+        .fault_of(DRAIN, &["n1"], 1_000, 30_000)
+        .op(1, 20_000, 20_010, touch(1), Reply::Touched)
+        .reconnected(1, 20_100, 4, 30_000)
+        .op(2, 20_200, 20_210, reserve(0), reserved(1, "a"))
+        .assert_violates(I24);
+}
+
+#[test]
 fn an_orphan_shows_the_rest_of_the_node_lease() {
     let time_left = |seconds| {
         let mut fixture = killed_worker();
@@ -178,9 +189,12 @@ fn the_reservation_of_a_session_that_has_ended_can_be_taken_over() {
         let mut closed = worker_on_n1();
         closed.reconnected(1, 1_000, 4, 1_005);
         refused(closed, 1_010, 1_020).assert_violates(I24);
-        // The holder was still alive, or the cluster did not find out in time.
+        refused(killed_worker(), 1_010, 6_020).assert_violates(I24);
+        // The holder was still alive, or a fault kept the taker's node from finding out in time.
         refused(killed_worker(), 990, 1_020).assert_passes();
-        refused(killed_worker(), 1_010, 6_020).assert_passes();
+        refused(killed_worker(), 1_010, 6_020)
+            .fault_of(FREEZE, &["n2"], 1_100, 6_000)
+            .assert_passes();
     }
 }
 
@@ -229,6 +243,12 @@ fn an_unseen_reserve_hides_a_job_only_while_it_can_hold_it() {
     };
     polled_at(1_000).assert_passes();
     polled_at(5_000).assert_violates(I17);
+    // A new unseen reserve can hide one job, and does not revive the old one.
+    let mut fixture = polled_at(5_000);
+    fixture.unknown_op(3, 4_900, reserve(0)).assert_passes();
+    fixture
+        .op(1, 4_800, 4_810, put("b", 1, 0, 2), inserted(2))
+        .assert_violates(I17);
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub(super) fn check(trace: &ScenarioTrace<'_>, coverage: &mut Coverage) -> Resul
                     polled_at + PROVISIONAL_AFTER < sent_at && is_down(trace, node, sent_at);
                 let load = trace.run.header.managed;
                 let was_healthy = load.is_some_and(|load| load.all_faults_known)
-                    && trace.run.is_fault_free(sent_at, time);
+                    && !trace.run.may_lose_response(node, sent_at, time);
                 if was_dead || was_healthy {
                     let description =
                         format!("a poll of {node} keeps a message that no client has received");
