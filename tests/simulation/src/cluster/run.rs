@@ -276,6 +276,12 @@ fn run_phases(
     injector
         .fault_counts
         .extend(lasting.map(|number| (number, 1)));
+    if injector.single_faults.is_some() {
+        // These always have a put in flight when the proxy leaves a paused node.
+        let writers = 2 * clients.nodes.len() as u32;
+        let time = Duration::from_secs(config.seconds);
+        world.spawn_client(recording::run_paced_writers(clients.clone(), writers, time));
+    }
     let start = world.now;
     let end = start + config.seconds * 1_000;
     // A run that had no majority for most of the time would be inconclusive, so the fault phase is

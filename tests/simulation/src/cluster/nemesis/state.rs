@@ -19,7 +19,7 @@ pub(in crate::cluster) struct Nemesis {
     pub(super) active_faults: Vec<ActiveFault>,
     /// If set, the faults are short, come one at a time, and are those of [`Fault::OF_ONE_NODE`]
     /// from this position on. Overlapping faults can end any session, so they excuse more.
-    pub(super) single_faults: Option<usize>,
+    pub(in crate::cluster) single_faults: Option<usize>,
     /// The number of disks that were wiped or replaced by a stale copy.
     pub(super) lost_disks: usize,
     /// The host of the node that [`Fault::AddNode`] added.
