@@ -71,11 +71,20 @@ fn the_first_seeds_pass() {
 }
 
 #[test]
+fn a_seed_with_single_faults_passes() {
+    // The seeded bugs in claims, orphans and the proxy's fence rely on this seed.
+    assert!(
+        run_seeds("7..7", "moved_sessions") > 0,
+        "the proxy moved no session"
+    );
+}
+
+#[test]
 fn more_seeds_pass() {
     // About one seed in three sends a batch of webhooks, so only this test runs enough seeds to
     // expect one.
     assert!(
-        run_seeds("5..12", "batched_webhooks") > 0,
+        run_seeds("8..15", "batched_webhooks") > 0,
         "no seed sent webhooks in a batch"
     );
 }
