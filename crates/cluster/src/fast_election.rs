@@ -192,7 +192,9 @@ async fn run_fast_election(
                 );
                 let reply = call.await.ok()?;
                 let opinion = LeaderOpinion {
-                    leader_gone: reply.leader_gone && reply.term == term,
+                    // A voter in a later term has campaigned. It loses if a leader that has
+                    // resigned has sent this node more entries since the poll.
+                    leader_gone: reply.term > term || (reply.leader_gone && reply.term == term),
                     can_lead: !reply.cannot_lead,
                     last_log: reply.last_log.map(Position::from),
                 };
