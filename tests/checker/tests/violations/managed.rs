@@ -544,7 +544,7 @@ fn an_unreceived_lease_stays_only_if_a_fault_can_have_lost_its_response() {
     };
     let (before, after) = (stranded(polled.now), stranded(polled.now + SECOND));
     polled.wait(20).event(after.clone()).assert_violates(&[M9]);
-    kill("n1").wait(20).event(before).assert_passes();
-    kill("n2").wait(20).event(after.clone()).assert_passes();
+    kill("n1").wait(20).event(before.clone()).assert_passes();
+    kill("n2").wait(20).event(before).assert_violates(&[M9]);
     kill("n1").wait(20).event(after).assert_violates(&[M9]);
 }

@@ -189,10 +189,13 @@ fn the_reservation_of_a_session_that_has_ended_can_be_taken_over() {
         let mut closed = worker_on_n1();
         closed.reconnected(1, 1_000, 4, 1_005);
         refused(closed, 1_010, 1_020).assert_violates(I24);
-        refused(killed_worker(), 1_010, 6_020).assert_violates(I24);
+        let mut timed_out = refused(killed_worker(), 1_010, 6_020);
+        timed_out
+            .op(3, 1_100, 1_110, put("b", 1, 0, 60), inserted(2))
+            .assert_violates(I24);
         // The holder was still alive, or a fault kept the taker's node from finding out in time.
         refused(killed_worker(), 990, 1_020).assert_passes();
-        refused(killed_worker(), 1_010, 6_020)
+        timed_out
             .fault_of(FREEZE, &["n2"], 1_100, 6_000)
             .assert_passes();
     }
