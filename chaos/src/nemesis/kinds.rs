@@ -33,8 +33,8 @@ pub struct NemesisKind {
     /// Whether no process may be killed during the fault, because one that is blocked in a disk
     /// operation cannot exit.
     pub unkillable: bool,
-    /// Whether it is a normal operation, or a failure that no client may notice, so that the checker must not relax
-    /// any invariant for it.
+    /// Whether it is a normal operation, or a failure that no client may notice, so that the
+    /// checker must not relax any invariant for it.
     pub harmless: bool,
     /// Whether it lasts for 30 s, during which paced writers measure the service. It is not part of
     /// random pairs.

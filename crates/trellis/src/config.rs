@@ -178,8 +178,8 @@ pub(crate) struct Config {
     /// How long data sent to a client may remain unacknowledged, in seconds. Raised to the total
     /// keepalive time if that is longer.
     pub user_timeout_s: u64,
-    /// How long `SIGTERM`, the removal of this member and the first `group add` wait for requests and
-    /// running jobs, in seconds. Exiting takes up to 15 s more.
+    /// How long `SIGTERM`, the removal of this member and the first `group add` wait for requests
+    /// and running jobs, in seconds. Exiting takes up to 15 s more.
     pub drain_timeout_s: u64,
     /// User to switch to after binding the ports. Empty: the user does not change.
     pub user: String,

@@ -31,8 +31,8 @@ pub(crate) enum MemberCommand {
     },
     /// Remove a member permanently.
     ///
-    /// A reachable member is drained first, which takes up to its `drain_timeout_s`. Its ID is never
-    /// reused.
+    /// A reachable member is drained first, which takes up to its `drain_timeout_s`. Its ID is
+    /// never reused.
     #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Member name or ID (16 hexadecimal digits).

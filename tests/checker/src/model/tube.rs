@@ -361,8 +361,8 @@ impl<'a> Tube<'a> {
         }
     }
 
-    /// Checks a `NOT_FOUND` reply, which the job's state explains if `is_unavailable`, or if another
-    /// session has reserved it.
+    /// Checks a `NOT_FOUND` reply, which the job's state explains if `is_unavailable`, or if
+    /// another session has reserved it.
     fn not_found(
         &self,
         index: usize,

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use trellis_types::GroupId;
 
-use super::{Fault, Run};
+use super::{
+    Run,
+    fault::{Effect, Exposure, Fault},
+};
 use crate::history::{MILLI, Nanos, SECOND};
 
 /// The leader suspends a node 1.5 s after its last reply, which may precede a fault by 0.2 s.
@@ -20,71 +23,6 @@ const CATCH_UP_MAX: Nanos = 5 * SECOND;
 /// Samples are 0.5 s apart. A longer gap shows that the process stalled, which a busy machine can
 /// cause without a fault.
 const SAMPLE_GAP_MAX: Nanos = 1_300 * MILLI;
-
-/// What a fault can do to the sessions of the nodes that it names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
-    /// The node loses its clients, and releases their jobs.
-    Disconnection,
-    /// The node closes its sessions, but is not suspended before its process ends.
-    Drain,
-    /// The node stops responding, and is suspended after [`SILENCE_MIN`].
-    Silence,
-    /// The node may be suspended at once.
-    Failure,
-    /// Like [`Self::Failure`]. While the node leads, its followers may be suspended too.
-    BadLink,
-    /// The cluster is replaced, which releases all jobs.
-    Restore,
-    /// Sessions in other groups than that of their node may end. The fault names no node.
-    GroupPartition,
-}
-
-impl Effect {
-    /// Classifies a fault by its number in the fault report. Returns `None` if it must not affect
-    /// any session.
-    fn of(number: u32) -> Option<Self> {
-        match number {
-            // A clock step, a slow disk, frequent snapshots, a copied data directory, low memory
-            // and a transfer of leadership.
-            23 | 29 | 45 | 53 | 58 | 67 => None,
-            16 | 19 => Some(Self::Disconnection),
-            8 | 43 | 44 | 68 => Some(Self::Drain),
-            6 | 7 | 12 | 14 | 15 => Some(Self::Silence),
-            13 | 17 | 18 | 60..=63 | 66 => Some(Self::BadLink),
-            47 => Some(Self::Restore),
-            54 => Some(Self::GroupPartition),
-            _ => Some(Self::Failure),
-        }
-    }
-
-    pub(super) fn suspends(self) -> bool {
-        !matches!(
-            self,
-            Self::Disconnection | Self::Drain | Self::GroupPartition
-        )
-    }
-}
-
-/// An interval in which a fault can affect the sessions of a node.
-#[derive(Clone, Debug)]
-pub(super) struct Exposure {
-    /// `None` stands for all nodes of `group`.
-    pub(super) node: Option<String>,
-    /// `None` if the fault names no node of any group.
-    pub(super) group: Option<GroupId>,
-    pub(super) effect: Effect,
-    /// When the fault began. The node was in contact with the leader until then.
-    pub(super) began_at: Nanos,
-    pub(super) from: Nanos,
-    pub(super) to: Nanos,
-}
-
-impl Exposure {
-    pub(super) fn overlaps(&self, from: Nanos, to: Nanos) -> bool {
-        self.from <= to && from <= self.to
-    }
-}
 
 impl Run {
     /// Returns the exposures of all nodes, in order of their start.

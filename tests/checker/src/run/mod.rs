@@ -2,6 +2,7 @@
 
 mod assemble;
 mod exposure;
+mod fault;
 mod periods;
 mod sessions;
 
@@ -15,7 +16,7 @@ use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
 
 pub use assemble::HistoryError;
-use exposure::Exposure;
+use fault::{Exposure, Fault};
 pub(crate) use periods::Period;
 
 /// The numbers of the faults that drain their nodes: `SIGTERM`, a change of members, a rolling
@@ -75,24 +76,6 @@ pub struct DrainPhase {
     pub ended_at: Nanos,
     pub drained: bool,
     pub remainder: String,
-}
-
-#[derive(Clone, Debug)]
-struct Fault {
-    /// The fault's number in the fault report, or 0 for the downtime of a node.
-    number: u32,
-    from: Nanos,
-    to: Nanos,
-    /// The names of the affected nodes.
-    nodes: Vec<String>,
-    /// The groups of the affected nodes.
-    groups: Vec<GroupId>,
-}
-
-impl Fault {
-    fn overlaps(&self, from: Nanos, to: Nanos) -> bool {
-        self.from <= to && from <= self.to
-    }
 }
 
 impl Run {

@@ -5,8 +5,8 @@ use trellis_types::GroupId;
 use super::{Fault, Run};
 use crate::history::Nanos;
 
-/// The faults whose nodes still vote, although they may serve no clients: drains, transfers of leadership, and
-/// cuts of the clients' network.
+/// The faults whose nodes still vote, although they may serve no clients: drains, transfers of
+/// leadership, and cuts of the clients' network.
 const VOTING_FAULTS: [u32; 5] = [8, 43, 67, 16, 19];
 
 /// Two nodes cannot reach each other. Either one can be part of a connected majority.

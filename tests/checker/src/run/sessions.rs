@@ -7,7 +7,7 @@ use trellis_types::{GroupId, JobId, limits::RESUMABLE_GRACE_MS};
 
 use super::{
     DRAIN_FAULTS, Run,
-    exposure::{Effect, Exposure},
+    fault::{Effect, Exposure},
 };
 use crate::{
     Connection, Operation,
@@ -21,8 +21,8 @@ const LAST_CONTACT_AGE_MAX: Nanos = SECOND / 2;
 /// A loss of contact that is shorter than this does not end a delivery lease.
 const REVOCATION_DELAY_MIN: Nanos = SECOND / 2;
 
-/// A claim gets `NOT_FOUND` after `commit_timeout_ms` (5 s), which only a fault of its own node or a
-/// stalled log can use up.
+/// A claim gets `NOT_FOUND` after `commit_timeout_ms` (5 s), which only a fault of its own node or
+/// a stalled log can use up.
 const CLAIM_TIMEOUT: Nanos = 4_500 * MILLI;
 
 impl Run {
