@@ -62,9 +62,13 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
         let progress = metrics.peers.iter().find(|peer| peer.node == id);
         let matched = progress.and_then(|peer| peer.matched);
         MemberView {
-            // A learner may have no incarnation yet, so a recent report also makes it live.
-            live: data_plane.is_some_and(|data_plane| data_plane.is_live(id))
-                || (has_fresh_report && !membership.is_voter(id)),
+            // A learner may have no incarnation yet. It also must not vote before it has reported
+            // its disk space, or the leader would refuse puts until it has.
+            live: if membership.is_voter(id) {
+                data_plane.is_some_and(|data_plane| data_plane.is_live(id))
+            } else {
+                has_fresh_report
+            },
             acknowledges: progress
                 .and_then(|peer| peer.ack_age)
                 .is_some_and(|age| age <= QUORUM_ACK_AGE_MAX),

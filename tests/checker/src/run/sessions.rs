@@ -147,9 +147,11 @@ impl Run {
     pub(crate) fn exposed_until(&self, session: u64, time: Nanos) -> Nanos {
         let exposures = self.exposures_of(&self.connections[&session]);
         exposures.fold(time, |time, exposure| {
-            match exposure.began_at.min(exposure.from) <= time {
-                true => time.max(exposure.to),
-                false => time,
+            let has_begun = exposure.began_at.min(exposure.from) <= time;
+            if has_begun {
+                time.max(exposure.to)
+            } else {
+                time
             }
         })
     }
