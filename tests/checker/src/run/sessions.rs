@@ -226,9 +226,10 @@ impl Run {
                 .iter()
                 .any(|exposure| exposure.overlaps(from, to));
         };
+        let taker = self.connections.get(&taker);
         let may_be_suspended_in = |group: &GroupId| {
             let node = self.node_in(connection, *group);
-            let is_own_node = node.is_some() && node == self.connections[&taker].direct_node();
+            let is_own_node = node.is_some() && node == taker.and_then(Connection::direct_node);
             !is_own_node && self.may_be_suspended(node, *group, from, to)
         };
         self.end_of(holder, groups).orphaned_at <= to

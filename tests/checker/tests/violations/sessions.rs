@@ -202,6 +202,14 @@ fn the_reservation_of_a_session_that_has_ended_can_be_taken_over() {
 }
 
 #[test]
+fn a_reserve_job_with_an_unknown_outcome_may_take_over() {
+    killed_worker()
+        .unknown_op(2, 1_010, Call::ReserveJob { job: JobId(1) })
+        .op(3, 1_200, 1_210, reserve(0), reserved(1, "a"))
+        .assert_passes();
+}
+
+#[test]
 fn a_late_worker_on_its_first_connection_need_not_take_over() {
     let mut fixture = Fixture::new();
     fixture
