@@ -40,6 +40,9 @@ const WARM_UP: Duration = Duration::from_secs(3);
 /// How long the workload runs without faults after each step, so that any lasting damage can show.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
+/// How long a node that has been slow several times stays unready after it has recovered.
+const RELAPSE_TIME: Duration = Duration::from_secs(120);
+
 /// How long the paced writers run before a lasting fault. They allow twice as long for injecting
 /// it.
 const PACED_LEAD_TIME: Duration = Duration::from_secs(2);
@@ -255,7 +258,7 @@ impl ScenarioRun<'_> {
             .map_err(StepError::Nemesis)?;
         let ready_after = self
             .cluster
-            .wait_until_ready(READY_TIMEOUT)
+            .wait_until_ready(READY_TIMEOUT + RELAPSE_TIME * u32::from(is_lasting))
             .map_err(StepError::Cluster)?;
         let now = self.now();
         for index in [Some(fault_index), inner].into_iter().flatten() {
