@@ -28,6 +28,12 @@ pub struct Queue {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Settings, required = false)]
     pub settings: Option<Settings>,
+    /// The approximate number of messages and keys that a new retention or per-key setting has not
+    /// reached yet. Omitted once the change is complete. A request that changes settings waits up
+    /// to 45 s for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub settings_pending: Option<u64>,
     /// The consumer. Omitted if any worker may pull.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Consumer, required = false)]

@@ -86,6 +86,10 @@ impl ApplyObserver for EntryObserver {
         self.inner.on_membership(membership);
     }
 
+    fn on_state_discarded(&mut self) {
+        self.inner.on_state_discarded();
+    }
+
     fn on_state_replaced(&mut self, machine: &Machine, position: Option<Position>) {
         if let Some(position) = position {
             self.applied_info

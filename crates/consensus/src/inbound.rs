@@ -255,6 +255,15 @@ impl RaftInbound {
     /// leader has already learned from an append.
     pub async fn heartbeat(&self, request: pb::AppendRequest) -> Result<pb::AppendReply, Status> {
         let raft = self.running_raft()?;
+        if request.confirms_only {
+            let leader = decode_append_request(request)?.vote;
+            let own = raft.with_raft_state(|state| *state.vote_ref()).await;
+            let result = match own.map_err(stopped_status)? {
+                own if own <= leader => Ok(None),
+                own => Err(AppendError::HigherVote(own)),
+            };
+            return Ok(encode_append_reply(result, false, None));
+        }
         let request = self.check_request(decode_append_request(request)?).await?;
         let (vote, previous) = (request.vote, request.prev_log_id);
         let is_empty = request.entries.is_empty();
@@ -469,9 +478,8 @@ mod tests {
                 committed: true,
             }),
             previous: log_id_to_pb(Some(log_id(previous))),
-            committed: None,
             entries: indexes.iter().copied().map(entry).collect(),
-            omit_reply: false,
+            ..Default::default()
         };
         assert!(decode_append_request(request(4, &[5, 6, 7])).is_ok());
         assert!(decode_append_request(request(4, &[])).is_ok());

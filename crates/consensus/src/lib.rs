@@ -6,7 +6,6 @@
 //! in the server is the store's log, which imports its types from [`raft`]. Batches remain opaque
 //! bytes until they are applied. See design 3, 5, 8, 10, 12, 14, 15.
 
-mod acks;
 mod append_pipeline;
 mod apply_backlog;
 mod blocking;
@@ -26,6 +25,7 @@ mod observer;
 mod payload;
 mod proposal;
 pub mod raft;
+mod read_index;
 mod role;
 mod service;
 mod settings;

@@ -1,7 +1,12 @@
 //! Raft's progress on this node, for status reports and health checks.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use parking_lot::Mutex;
 use trellis_types::NodeId;
 
 use crate::{Position, Role};
@@ -47,3 +52,14 @@ pub struct HeartbeatReply {
     /// The member's last applied index.
     pub applied: u64,
 }
+
+impl RaftMetrics {
+    /// Returns whether this node leads, and is not known to have the entries that `node` lacks.
+    pub fn needs_snapshot(&self, node: NodeId) -> bool {
+        let mut peers = self.peers.iter();
+        peers.any(|peer| peer.node == node && peer.matched < self.purged)
+    }
+}
+
+/// For each member, the latest reply to a heartbeat, if that reported its progress.
+pub(crate) type HeartbeatReplies = Arc<Mutex<BTreeMap<NodeId, Option<HeartbeatReply>>>>;

@@ -22,6 +22,10 @@ pub trait ApplyObserver: Send + 'static {
     /// [`Self::on_state_replaced`].
     fn on_membership(&mut self, membership: &Membership);
 
+    /// Called before the state is freed to make room for a snapshot. No client may be answered from
+    /// the machine until [`Self::on_state_replaced`].
+    fn on_state_discarded(&mut self) {}
+
     /// Called after a snapshot has replaced the state. The outcomes of the entries that it covers
     /// are not reported.
     ///

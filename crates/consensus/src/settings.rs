@@ -27,8 +27,7 @@ pub struct ConsensusSettings {
     pub snapshot_install_timeout: Duration,
     /// The maximum rate of one snapshot transfer, so that it does not starve other traffic.
     pub snapshot_bytes_per_second: u64,
-    /// The time limit for confirming a read index with a majority. openraft waits for at most
-    /// [`Self::election_max`].
+    /// The time limit for confirming a read index with a majority.
     pub read_timeout: Duration,
     /// The time limit for a membership change, after which its outcome is reported as unknown.
     pub change_timeout: Duration,

@@ -26,7 +26,11 @@ pub trait PeerCalls: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::ForwardDownstream, Status>>, Status>>;
 
     /// Requests a read index from `leader`.
-    fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>>;
+    fn read_index(
+        &self,
+        leader: NodeId,
+        request: pb::ReadIndexRequest,
+    ) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>>;
 
     /// Opens a link to the node of `group` at `address`. The sessions of this node's clients share
     /// that stream.
@@ -151,16 +155,18 @@ impl PeerCalls for GrpcPeers {
         })
     }
 
-    fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
+    fn read_index(
+        &self,
+        leader: NodeId,
+        request: pb::ReadIndexRequest,
+    ) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
         let (client, calls) = (self.control_client(leader), self.read_indexes.clone());
         Box::pin(async move {
             let mut client = client?;
             let mut unary_client = client.clone();
             let open = move |requests| async move { client.read_indexes(requests).await };
             let unary = move |request| async move { unary_client.read_index(request).await };
-            calls
-                .call(leader, pb::ReadIndexRequest {}, open, unary)
-                .await
+            calls.call(leader, request, open, unary).await
         })
     }
 

@@ -122,9 +122,11 @@ impl Peer for PeerService {
 
     async fn read_index(
         &self,
-        _: Request<pb::ReadIndexRequest>,
+        request: Request<pb::ReadIndexRequest>,
     ) -> Result<Response<pb::ReadIndexReply>, Status> {
-        self.data_plane.read_index().await.map(Response::new)
+        let from = sender_node(request.metadata());
+        let reply = self.data_plane.read_index(from, request.into_inner());
+        reply.await.map(Response::new)
     }
 
     type ReadIndexesStream = BoxStream<'static, Result<pb::ReadIndexReply, Status>>;
@@ -133,13 +135,10 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<pb::ReadIndexRequest>>,
     ) -> Result<Response<Self::ReadIndexesStream>, Status> {
-        let data_plane = self.data_plane.clone();
+        let (data_plane, from) = (self.data_plane.clone(), sender_node(request.metadata()));
         let replies = request.into_inner().then(move |request| {
             let data_plane = data_plane.clone();
-            async move {
-                request?;
-                data_plane.read_index().await
-            }
+            async move { data_plane.read_index(from, request?).await }
         });
         Ok(Response::new(replies.boxed()))
     }

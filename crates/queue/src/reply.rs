@@ -1,6 +1,8 @@
 //! The output of the state machine: the replies and events that an entry produces.
 
-use trellis_types::{IncarnationId, JobId, NodeId, ResumeRefusal, SessionId, TubeName};
+use std::collections::BTreeSet;
+
+use trellis_types::{IncarnationId, JobId, NodeId, ResumeRefusal, SessionId, Timestamp, TubeName};
 
 use crate::{
     Change, TubeId, WriteReply,
@@ -28,6 +30,9 @@ pub struct Outcome {
     /// The number of deliveries that a cluster fault may have ended, and that therefore cost no
     /// attempt. It is used for metrics.
     pub excused_deliveries: u64,
+    /// Indexes that are no longer used. Freeing millions of entries takes a while, so the caller
+    /// should do it on another thread.
+    pub garbage: Vec<BTreeSet<(Timestamp, JobId)>>,
 }
 
 impl Outcome {
@@ -41,12 +46,14 @@ impl Outcome {
             timings,
             totals,
             excused_deliveries,
+            garbage,
         } = next;
         self.events.extend(events);
         self.changes.extend(changes);
         self.discarded.extend(discarded);
         self.paused.extend(paused);
         self.timings.extend(timings);
+        self.garbage.extend(garbage);
         self.totals = self.totals.plus(&totals);
         self.excused_deliveries = self.excused_deliveries.saturating_add(excused_deliveries);
     }

@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
-use trellis_types::NodeId;
+use trellis_types::{NodeId, limits::READ_ROUNDS_IN_FLIGHT_MAX};
 
 /// No stream is reused after this time. The receiver checks the sender's identity only when a
 /// stream opens, and the receiver's address may have changed.
 const STREAM_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The number of streams per node that are kept for reuse.
-const IDLE_STREAMS_MAX: usize = 4;
+const IDLE_STREAMS_MAX: usize = READ_ROUNDS_IN_FLIGHT_MAX;
 
 /// How long a node that lacks the streaming method gets unary calls before the method is tried
 /// again.

@@ -51,7 +51,7 @@ pub use peer::serve_forwarded;
 pub use pipeline::QueueService;
 pub use queues::delete::delete_queue_and_messages;
 pub use queues::page::{QueueFilter, QueueOrder, QueuePage, list_page};
-pub use queues::settings::{check_dead_letter_queue, update_queue};
+pub use queues::settings::{check_dead_letter_queue, update_queue, wait_for_settings};
 pub use queues::status::add_statuses;
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
 pub use routing::forward::{Forwarding, RequestKind};

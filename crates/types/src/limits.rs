@@ -58,6 +58,15 @@ pub const BACKLOG_TIMERS_PER_CLIENT_ENTRY: usize = 50;
 /// new feature level.
 pub const BACKLOG_TIMERS_PER_COMMAND: usize = 2;
 
+/// The number of messages to which one step applies new settings, which takes a few milliseconds.
+pub const REINDEXED_PER_STEP_MAX: u32 = 10_000;
+
+/// The cluster time between two such steps, in milliseconds.
+pub const REINDEXING_INTERVAL_MS: u64 = 10;
+
+/// The number of tubes that a scan examines before it releases the state machine.
+pub const TUBES_PER_READ: usize = 5_000;
+
 /// The maximum number of jobs that one kick command in the log moves, which is about half a
 /// millisecond of work. The node splits a larger `kick` into chunks, so that other clients'
 /// commands can run in between.
@@ -213,6 +222,10 @@ pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The maximum number of entries with batches that the leader has proposed and not yet applied.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+
+/// The number of rounds in which the leader confirms reads at the same time. Further reads share
+/// the next round.
+pub const READ_ROUNDS_IN_FLIGHT_MAX: usize = 32;
 
 /// Once the queued batches reach this size, the leader proposes them without waiting for more.
 /// Below it, they wait until they have as many commands as the entries in flight.

@@ -154,11 +154,16 @@ impl PeerCalls for PeerEndpoint {
         .boxed()
     }
 
-    fn read_index(&self, leader: NodeId) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
+    fn read_index(
+        &self,
+        leader: NodeId,
+        request: pb::ReadIndexRequest,
+    ) -> BoxFuture<'static, Result<pb::ReadIndexReply, Status>> {
         let this = self.clone();
         async move {
             this.peers.wait_until_reachable(this.from, leader).await;
-            let reply = this.peers.data_plane(leader)?.read_index().await;
+            let data_plane = this.peers.data_plane(leader)?;
+            let reply = data_plane.read_index(Some(this.from), request).await;
             this.peers.wait_until_reachable(leader, this.from).await;
             reply
         }

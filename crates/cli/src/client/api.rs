@@ -1,12 +1,17 @@
 //! Typed requests to the API.
 
-use std::marker::PhantomData;
+use std::{
+    marker::PhantomData,
+    sync::mpsc::{self, RecvTimeoutError},
+    thread,
+    time::Duration,
+};
 
 use serde::de::DeserializeOwned;
 use trellis_api::{
     Code, IDEMPOTENCY_KEY, Operation, Precondition, Problem, Request,
     queues::Queue,
-    routes::{PutQueue, ShowQueue},
+    routes::{PatchQueue, PutQueue, ShowQueue},
     settings::{ChangedSettings, Settings},
 };
 use trellis_types::TubeName;
@@ -18,8 +23,10 @@ use super::{
 };
 use crate::{
     exit::{Exit, Failure},
-    output::{print, print_stderr, unreachable_groups_warning},
+    output::{notice, print, print_stderr, unreachable_groups_warning},
 };
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A successful response. It is parsed on demand, so `--json` also works for values that this
 /// release does not know.
@@ -97,7 +104,46 @@ impl Client {
         settings: ChangedSettings,
     ) -> Result<Response<Queue>, ClientError> {
         let request = PutQueue::request(queue_name(name)?, settings);
-        self.call(&request.with_precondition(Precondition::Version(0)))
+        self.write_settings(name, &request.with_precondition(Precondition::Version(0)))
+    }
+
+    /// Changes some settings of a queue.
+    pub(crate) fn change_queue(
+        &self,
+        name: &str,
+        settings: ChangedSettings,
+    ) -> Result<Response<Queue>, ClientError> {
+        self.write_settings(name, &PatchQueue::request(queue_name(name)?, settings))
+    }
+
+    /// Sends a request with new settings, and reports the progress until they apply to all messages.
+    fn write_settings<O: Operation<Response = Queue>>(
+        &self,
+        name: &str,
+        request: &Request<O>,
+    ) -> Result<Response<Queue>, ClientError> {
+        thread::scope(|scope| {
+            let (_running, finished) = mpsc::channel::<()>();
+            scope.spawn(move || {
+                while finished.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    let queue = self.queue(name).ok().flatten();
+                    if let Some(left) = queue.and_then(|queue| queue.settings_pending) {
+                        notice(&format!(
+                            "{name}: applying the settings, about {left} messages and keys left"
+                        ));
+                    }
+                }
+            });
+            let mut response = self.call(request)?;
+            while response
+                .parse()
+                .is_ok_and(|queue| queue.settings_pending.is_some())
+            {
+                thread::sleep(PROGRESS_INTERVAL);
+                response = self.call(&ShowQueue::request(queue_name(name)?, ()))?;
+            }
+            Ok(response)
+        })
     }
 
     fn warn_if_partial(&self, text: &str) {

@@ -170,7 +170,7 @@ pub(super) fn apply(client: &Client, project: &Project, step: &mut Step) -> Resu
     }
     if !is_set && step.settings.keys().any(|key| key != CONSUMER) {
         client
-            .call(&PatchQueue::request(name.clone(), settings))
+            .change_queue(&step.name, settings)
             .map_err(ClientError::into_write_failure)?;
         is_set = true;
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use trellis_api::{
     Code, Operation as _,
     queues::{ProposedChange, Queue},
-    routes::{DeleteQueue, PatchQueue},
+    routes::DeleteQueue,
     settings::{ChangedSettings, Exhausted},
     sqs::SqsSettings,
 };
@@ -273,10 +273,7 @@ impl<'a> Plan<'a> {
                 created => return created,
             }
         }
-        self.client.call(&PatchQueue::request(
-            queue_name(&queue.name)?,
-            self.changes.clone(),
-        ))
+        self.client.change_queue(&queue.name, self.changes.clone())
     }
 
     /// Builds the error for a write that failed after the checks passed. It first tries to delete a

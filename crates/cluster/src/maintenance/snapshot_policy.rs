@@ -4,10 +4,10 @@
 //! The decisions are based on bytes, because entries differ in size by four orders of magnitude. A
 //! snapshot is normally taken when the log has grown by both [`SNAPSHOT_LOG_BYTES_MIN`] and half
 //! the state's size. It is taken sooner if the log exceeds its share of the volume, the disk is
-//! low, or a lagging member needs a smaller snapshot.
+//! low, a lagging member needs a smaller snapshot, or a backlog has drained.
 //!
 //! The log is purged only up to a durable snapshot. A bounded amount before that is retained for
-//! lagging members, so that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
+//! lagging and absent members, so that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -29,8 +29,16 @@ const GARBAGE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A snapshot is urgent when the log since the last one exceeds the volume's size divided by this.
 const LOG_SHARE_DIVISOR: u64 = 8;
 
-/// The most log that is retained for lagging members although a snapshot covers it.
-pub(crate) const RETAINED_LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// This much log is retained for lagging members although a snapshot covers it, even if the state
+/// is smaller.
+const RETAINED_LOG_BYTES: u64 = 256 * 1024 * 1024;
+
+/// The space of a drained backlog is reclaimed if the live data has shrunk by half and by this much.
+const DRAINED_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
+/// How long the live data must have stayed that small, so that a backlog that comes and goes causes
+/// few compactions.
+const RECLAIM_DELAY: Duration = Duration::from_secs(45);
 
 /// Remembers the snapshots, compactions and purges that it has requested. Times are durations since
 /// the node's start.
@@ -43,6 +51,23 @@ pub(crate) struct SnapshotPolicy {
     /// When the last compaction started, and the job bytes at that time.
     last_compaction: Option<(Duration, u64)>,
     purged: u64,
+    /// The most live data since space was last reclaimed. `None` before the first view.
+    peak_bytes: Option<u64>,
+    reclaim: Reclaim,
+}
+
+/// The steps that return the disk space of a drained backlog. Deletions are too small to cause a
+/// snapshot or a compaction by themselves.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Reclaim {
+    #[default]
+    Idle,
+    /// The backlog has been drained since this time.
+    Wait(Duration),
+    /// A snapshot must include this index. That writes the deletions, and lets the log be purged.
+    Snapshot(u64),
+    /// A compaction drops the deleted data, and the snapshot's links to it.
+    Compact,
 }
 
 /// The measurements that the policy decides from.
@@ -89,24 +114,47 @@ impl StorageView {
         }
     }
 
-    /// The bytes of log to retain for lagging members: 1/16 of the volume, or 1/64 if it is low, up
-    /// to [`RETAINED_LOG_BYTES_MAX`].
-    pub(crate) fn retained_log_bytes(volume_bytes: u64, low_on_disk: bool) -> u64 {
-        let divisor = if low_on_disk {
-            8 * LOG_SHARE_DIVISOR
+    /// The bytes of log to retain for lagging members. Beyond the state's size, a snapshot is
+    /// cheaper. The limit is 1/16 of the volume, or 1/64 if it is low.
+    pub(crate) fn retained_log_bytes(
+        volume_bytes: u64,
+        state_bytes: u64,
+        low_on_disk: bool,
+    ) -> u64 {
+        let (wanted, divisor) = if low_on_disk {
+            (RETAINED_LOG_BYTES, 8 * LOG_SHARE_DIVISOR)
         } else {
-            2 * LOG_SHARE_DIVISOR
+            (RETAINED_LOG_BYTES.max(state_bytes), 2 * LOG_SHARE_DIVISOR)
         };
         match volume_bytes {
-            0 => RETAINED_LOG_BYTES_MAX,
-            volume_bytes => RETAINED_LOG_BYTES_MAX.min(volume_bytes / divisor),
+            0 => wanted,
+            volume_bytes => wanted.min(volume_bytes / divisor),
         }
     }
 }
 
 impl SnapshotPolicy {
+    fn update_reclaim(&mut self, view: &StorageView) {
+        // The backlog may have drained before this process started.
+        let peak = self.peak_bytes.get_or_insert(view.state_bytes);
+        *peak = view.job_bytes.max(*peak);
+        let is_drained = *peak - view.job_bytes > view.job_bytes.max(DRAINED_BYTES_MIN);
+        self.reclaim = match self.reclaim {
+            Reclaim::Idle | Reclaim::Wait(_) if !is_drained => Reclaim::Idle,
+            Reclaim::Idle => Reclaim::Wait(view.now),
+            Reclaim::Wait(since) if view.now >= since + RECLAIM_DELAY => {
+                *peak = view.job_bytes;
+                Reclaim::Snapshot(view.applied)
+            }
+            Reclaim::Snapshot(index) if view.snapshot_index >= index => Reclaim::Compact,
+            unchanged => unchanged,
+        };
+    }
+
     /// Whether to take a snapshot now. If so, the policy assumes that the caller starts one.
     pub(crate) fn should_snapshot(&mut self, view: &StorageView) -> bool {
+        self.update_reclaim(view);
+        let reclaims = matches!(self.reclaim, Reclaim::Snapshot(_));
         let log_bytes_max = view.log_bytes_max();
         let log_is_large = view.log_bytes
             > SNAPSHOT_LOG_BYTES_MIN
@@ -138,7 +186,8 @@ impl SnapshotPolicy {
         }
         // A low disk triggers a snapshot even without new entries, because this function cannot
         // tell what has become purgeable meanwhile.
-        let due = (log_is_large && has_new_entries) || refresh_for_peer || view.low_on_disk;
+        let due =
+            ((log_is_large || reclaims) && has_new_entries) || refresh_for_peer || view.low_on_disk;
         if due {
             self.last_started = Some(view.now);
             self.requested.insert(view.applied, view.job_bytes);
@@ -149,8 +198,8 @@ impl SnapshotPolicy {
     /// Whether to compact the state now, which frees the space of deleted jobs and makes later
     /// snapshots smaller. If so, the policy assumes that the caller starts the compaction.
     ///
-    /// It compacts if a peer needs a snapshot and the state is mostly garbage. It also compacts to
-    /// free space, if the disk is low, or if history is being limited and the state is mostly
+    /// It compacts after a backlog has drained, or if a peer needs a snapshot and the state is mostly
+    /// garbage. It also compacts to free space, if the disk is low, or if history is being limited and the state is mostly
     /// garbage. That requires that an eighth of the live data has been deleted since the last
     /// compaction, or a minute has passed.
     pub(crate) fn should_compact(&mut self, view: &StorageView) -> bool {
@@ -165,7 +214,13 @@ impl SnapshotPolicy {
                 view.now >= last_started + SNAPSHOT_INTERVAL_URGENT
             });
         let needs_space = view.low_on_disk || (view.limits_history && is_mostly_garbage);
-        let due = (needs_space && is_worth_it) || (view.peer_needs_snapshot && is_mostly_garbage);
+        let reclaims = self.reclaim == Reclaim::Compact;
+        if reclaims {
+            self.reclaim = Reclaim::Idle;
+        }
+        let due = reclaims
+            || (needs_space && is_worth_it)
+            || (view.peer_needs_snapshot && is_mostly_garbage);
         if due {
             self.last_compaction = Some((view.now, view.job_bytes));
         }
@@ -315,13 +370,53 @@ mod tests {
             "a fast-growing log does not wait a minute"
         );
         assert_eq!(
-            StorageView::retained_log_bytes(1_024 * MIB, false),
+            StorageView::retained_log_bytes(1_024 * MIB, 0, false),
             64 * MIB
         );
-        assert_eq!(
-            StorageView::retained_log_bytes(1 << 40, true),
-            RETAINED_LOG_BYTES_MAX
-        );
+    }
+
+    #[test]
+    fn as_much_log_as_state_is_retained_unless_the_disk_is_low() {
+        let retained =
+            |state, low| StorageView::retained_log_bytes(1 << 40, state * MIB, low) / MIB;
+        assert_eq!(retained(1, false), 256);
+        assert_eq!(retained(2_000, false), 2_000);
+        assert_eq!(retained(2_000, true), 256);
+    }
+
+    /// Runs the policy once a second on these sizes of live data, in MiB. Returns the seconds of its
+    /// snapshots and compactions.
+    fn reclaim_steps(state_mib: u64, job_mib: impl Fn(u64) -> u64) -> Vec<(u64, &'static str)> {
+        let (mut policy, mut snapshot_index, mut steps) =
+            (SnapshotPolicy::default(), 0, Vec::new());
+        for second in 1..400 {
+            let view = StorageView {
+                state_bytes: state_mib * MIB,
+                job_bytes: job_mib(second) * MIB,
+                log_bytes: 0,
+                snapshot_index,
+                ..view_at(second, second)
+            };
+            if policy.should_snapshot(&view) {
+                snapshot_index = second;
+                steps.push((second, "snapshot"));
+            }
+            if policy.should_compact(&view) {
+                steps.push((second, "compact"));
+            }
+        }
+        steps
+    }
+
+    #[test]
+    fn the_space_of_a_drained_backlog_is_reclaimed_once() {
+        let drained = reclaim_steps(0, |second| if second < 100 { 900 } else { 1 });
+        assert_eq!(drained, [(145, "snapshot"), (146, "compact")]);
+        let restarted = reclaim_steps(900, |_| 1);
+        assert_eq!(restarted, [(46, "snapshot"), (47, "compact")]);
+        let recurring = reclaim_steps(0, |second| if second % 30 == 0 { 900 } else { 1 });
+        assert_eq!(recurring, []);
+        assert_eq!(reclaim_steps(900, |_| 450), [], "half of it is live");
     }
 
     #[test]
@@ -400,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn no_log_is_retained_without_live_members() {
+    fn no_log_is_retained_without_other_members() {
         let mut policy = SnapshotPolicy::default();
         let view = StorageView {
             snapshot_index: 890,

@@ -384,39 +384,22 @@ impl Maintenance {
         } = self;
         let metrics = consensus.metrics();
         let membership = consensus.membership();
-        // Log is retained for members with a recent report, unless they have been low on disk space
+        // Log is retained for all members, reachable or not, unless they have been low on disk space
         // for the whole grace period. Such a member catches up when it has space again, from a
         // snapshot if necessary.
-        let is_live = |id: NodeId| {
-            context
-                .member_table
-                .has_report_within(id, LIVE_REPORT_AGE_MAX)
-                && self
-                    .low_disk_periods
-                    .get(&id)
-                    .is_none_or(|period| time::since(period.since) < RECLAIM_GRACE)
+        let retains_log_for = |id: &&NodeId| {
+            let period = self.low_disk_periods.get(id);
+            **id != context.id() && period.is_none_or(|low| time::since(low.since) < RECLAIM_GRACE)
         };
-        // A member that may have no space for a snapshot in addition to its state can only catch up
-        // from the log, so log is retained for it even while it is down. A member that has not
-        // reported is assumed to have a disk like this node's.
-        let state_bytes = context.disk.state_bytes();
-        let disk = |id| {
-            context
-                .member_table
-                .get(id)
-                .and_then(|(report, _)| report.disk.if_known())
-        };
-        let depends_on_log = |id: NodeId| {
-            let space = disk(id).or_else(|| disk(context.id())).unwrap_or_default();
-            space.free / 2 < state_bytes && !self.disk_monitor.should_exclude(id)
-        };
-        let retains_log_for =
-            |id: &&NodeId| **id != context.id() && (is_live(**id) || depends_on_log(**id));
-        let matched = membership.members.keys().filter(retains_log_for).map(|id| {
+        // A new leader knows a member's position only from its reports.
+        let matched_of = |id: &NodeId| {
             let peer = metrics.peers.iter().find(|peer| peer.node == *id);
             let matched = peer.and_then(|peer| peer.matched);
             matched.unwrap_or_else(|| context.member_table.durable_progress(*id).flushed)
-        });
+        };
+        let members = membership.members.keys();
+        let matched = members.filter(retains_log_for).map(matched_of);
+        let state_bytes = context.disk.state_bytes();
         let snapshot = metrics.snapshot.map(|position| position.index);
         // openraft sends a snapshot to any member that lacks a purged entry.
         let purged = metrics.purged.unwrap_or_default();
@@ -424,7 +407,7 @@ impl Maintenance {
             context
                 .member_table
                 .has_report_within(peer.node, LIVE_REPORT_AGE_MAX)
-                && peer.matched.unwrap_or_default() < purged
+                && matched_of(&peer.node) < purged
         });
         let any_excluded =
             !self.disk_monitor.refuses_puts() && !self.disk_monitor.low_voters().is_empty();
@@ -444,7 +427,11 @@ impl Maintenance {
             log_bytes: context.disk.log_bytes_after(snapshot),
             retention_index: context
                 .disk
-                .log_index_keeping(StorageView::retained_log_bytes(volume_bytes, *low_on_disk)),
+                .log_index_keeping(StorageView::retained_log_bytes(
+                    volume_bytes,
+                    state_bytes,
+                    *low_on_disk,
+                )),
             state_bytes,
             applied: metrics.applied.unwrap_or_default(),
             snapshot_index: snapshot.unwrap_or_default(),

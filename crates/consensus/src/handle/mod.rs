@@ -19,24 +19,24 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use openraft::{
-    Instant, Raft, ReadPolicy,
-    async_runtime::watch::WatchReceiver,
-    errors::{LinearizableReadError, RaftError},
-};
+use openraft::{Instant, Raft, async_runtime::watch::WatchReceiver};
 use tokio::{sync::watch, time::timeout};
 use trellis_queue::Machine;
-use trellis_rpc::pb::raft_server::RaftServer;
+use trellis_rpc::pb::{self, raft_server::RaftServer};
 use trellis_types::NodeId;
 
 use crate::{
     ClockSource, ConsensusSettings, Elapsed, HeartbeatReply, Membership, Payload, PeerProgress,
     Position, Proposal, ProposeError, RaftInbound, RaftMetrics, RaftService, ReadError, Role,
     StateStore, UnsupportedLevelError, VoterClock,
-    acks::AckTracker,
     clocks::ElectionClocks,
     feature_level,
-    raft::{AddressBook, AppliedState, LeaderId, RaftVote, Responder, StateMachine, TypeConfig},
+    metrics::HeartbeatReplies,
+    raft::{
+        AddressBook, AppliedState, LeaderId, RaftVote, Responder, StateMachine, TypeConfig,
+        vote_to_pb,
+    },
+    read_index::ReadRounds,
 };
 
 mod membership;
@@ -55,7 +55,8 @@ struct Inner {
     applied: Arc<AppliedState>,
     store: Arc<dyn StateStore>,
     clocks: Arc<ElectionClocks>,
-    acks: Arc<AckTracker>,
+    heartbeats: HeartbeatReplies,
+    read_rounds: Arc<ReadRounds>,
     addresses: AddressBook,
     role: watch::Sender<Role>,
     /// What the log and the stored state contained at startup. openraft publishes no metrics until
@@ -182,7 +183,7 @@ impl Consensus {
     /// Returns the latest heartbeat reply of `member`, which may be from an earlier term. Releases
     /// before 0.4.0 report no progress, so they have none.
     pub fn last_heartbeat(&self, member: NodeId) -> Option<HeartbeatReply> {
-        *self.0.acks.heartbeats.lock().get(&member)?
+        *self.0.heartbeats.lock().get(&member)?
     }
 
     /// Appends one entry if this node is the leader of `term` and a majority has acknowledged it
@@ -208,59 +209,33 @@ impl Consensus {
     }
 
     /// Confirms this node's leadership with a majority, and returns the index that a node must
-    /// apply before it serves a linearizable read. Concurrent callers share a round of confirmation
-    /// that starts after their calls.
+    /// apply before it serves a linearizable read. `reader` is the node that asks, if it is
+    /// another, with its [`Self::vote`] from after its reads began.
     ///
     /// A confirmation that exceeds [`ConsensusSettings::read_timeout`] fails with
     /// [`ReadError::NoMajority`].
-    pub async fn read_index(&self) -> Result<u64, ReadError> {
+    pub async fn read_index(&self, reader: Option<(NodeId, pb::Vote)>) -> Result<u64, ReadError> {
         self.check_started().ok_or(ReadError::Stopped)?;
-        let read_start = tokio::time::Instant::now();
-        let confirmed = async {
-            loop {
-                // Boxed, because openraft's future would enlarge that of every request.
-                let result = self.openraft_read_index().boxed().await;
-                // A stale read would go unnoticed, so `AckTracker` must agree with openraft. If it
-                // does not, the next attempt shows whether this node still leads.
-                if result.is_err() || self.has_quorum_since(read_start) {
-                    return result;
-                }
-            }
-        };
-        timeout(self.0.settings.read_timeout, confirmed)
-            .await
-            .map_err(|_| ReadError::NoMajority)?
+        // Earlier releases renew the leader's lease at each message of a round. A leader that
+        // receives no replies would thus prevent its own replacement.
+        if self.quorum_ack_age() > Some(self.0.settings.election_max) {
+            return Err(ReadError::NoMajority);
+        }
+        self.0.read_rounds.read_index(reader).await
+    }
+
+    /// Returns this node's vote, or `None` if Raft is not running. Unlike [`Self::role`], it is
+    /// never out of date.
+    pub async fn vote(&self) -> Option<pb::Vote> {
+        self.check_started()?;
+        let vote = self.0.raft.with_raft_state(|state| *state.vote_ref());
+        vote.await.ok().map(vote_to_pb)
     }
 
     /// Tells the followers without delay that the entry at `index` is committed, because one of
     /// them will wait for it.
     pub fn announce_commit(&self, index: u64) {
         self.0.applied.needed_commits.raise(index, |_| true);
-    }
-
-    /// Returns whether a majority has acknowledged a message that was sent in the current term, at
-    /// or after `since`.
-    fn has_quorum_since(&self, since: tokio::time::Instant) -> bool {
-        let metrics = self.0.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let voters = metrics.membership_config.membership().get_joint_config();
-        let term = metrics.vote.leader_id.term;
-        self.0.acks.has_majority(voters, self.0.me, term, since)
-    }
-
-    async fn openraft_read_index(&self) -> Result<u64, ReadError> {
-        match self.0.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((read, _)) => Ok(read.index()),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadError::NotLeader {
-                    leader: forward.leader_id,
-                })
-            }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(ReadError::NoMajority)
-            }
-            Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
-        }
     }
 
     /// Waits until the entry at `index` has been applied, for at most `limit`.

@@ -16,11 +16,12 @@ use super::{Consensus, Inner, RecoveredState, watchers};
 use crate::{
     ApplyObserver, BuildError, ConsensusSettings, Membership, RaftInbound, Role, StateStore,
     Transport,
-    acks::AckTracker,
     clocks::ElectionClocks,
     committed::CommitGuard,
     feature_level,
+    metrics::HeartbeatReplies,
     raft::{AddressBook, NetworkFactory, StateMachine, TypeConfig},
+    read_index::ReadRounds,
 };
 
 impl Consensus {
@@ -54,7 +55,7 @@ impl Consensus {
 
         let applied = machine.applied();
         let clocks = Arc::new(ElectionClocks::default());
-        let acks = Arc::new(AckTracker::default());
+        let heartbeats = HeartbeatReplies::default();
         let addresses = AddressBook::default();
         // Members can announce new addresses before Raft runs, so the address book needs the
         // membership now. A new node has none yet.
@@ -66,9 +67,9 @@ impl Consensus {
         let network = NetworkFactory {
             me,
             settings,
-            transport,
+            transport: transport.clone(),
             clocks: clocks.clone(),
-            acks: acks.clone(),
+            heartbeats: heartbeats.clone(),
             addresses: addresses.clone(),
             state_diverged: state_diverged.clone(),
             needed_commits: applied.needed_commits.clone(),
@@ -96,6 +97,7 @@ impl Consensus {
             applied.clone(),
             settings.snapshot_stall_timeout,
         );
+        let read_rounds = ReadRounds::new(me, settings, raft.clone(), transport, addresses.clone());
         Ok(Self(Arc::new(Inner {
             me,
             settings,
@@ -104,7 +106,8 @@ impl Consensus {
             applied,
             store: state,
             clocks,
-            acks,
+            heartbeats,
+            read_rounds,
             addresses,
             role: watch::Sender::new(Role::Stopped),
             recovered,

@@ -1,20 +1,14 @@
 //! Sends openraft's RPCs through a [`Transport`].
 //!
-//! This module encodes the requests, applies timeouts, and converts the replies. It also extracts
-//! what openraft does not track:
-//! - It matches each accepted append or heartbeat with its request, to confirm read indexes
-//!   ([`AckTracker`]).
-//! - It stores the clock readings in replies to vote requests ([`ElectionClocks`]).
-//!
-//! Both are recorded before openraft sees the reply, so they are available when openraft reports a
-//! read index or a won election.
+//! This module encodes the requests, applies timeouts, and converts the replies. It also stores the
+//! clock readings in replies to vote requests ([`ElectionClocks`]) before openraft sees the reply,
+//! so they are available when openraft reports a won election.
 
 use std::{
-    collections::VecDeque,
     future::Future,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -30,7 +24,6 @@ use openraft::{
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
@@ -42,16 +35,17 @@ use trellis_types::NodeId;
 
 use super::{
     AddressBook, LogId, MemberInfo, RaftVote, SnapshotHandle, TypeConfig,
-    append_replies::{ReplyReader, SentRequest},
+    append_replies::ReplyReader,
     commit_notices::{self, FollowerHints, NeededCommits},
     convert, log_id_to_pb, vote_to_pb,
 };
 use crate::{
     ConsensusSettings, HeartbeatReply, Member, Transport, TransportError, TransportResult,
-    acks::AckTracker,
     clocks::ElectionClocks,
+    metrics::HeartbeatReplies,
     settings::ELECTION_TIME_MAX,
     snapshot::{handle::RaftSnapshot, send::read_parts},
+    time,
 };
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -62,7 +56,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) settings: ConsensusSettings,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) clocks: Arc<ElectionClocks>,
-    pub(crate) acks: Arc<AckTracker>,
+    pub(crate) heartbeats: HeartbeatReplies,
     pub(crate) addresses: AddressBook,
     /// Set if this node's state has diverged. It must then not send snapshots.
     pub(crate) state_diverged: Arc<AtomicBool>,
@@ -89,7 +83,7 @@ impl NetworkFactory {
             settings: self.settings,
             transport: self.transport.clone(),
             clocks: self.clocks.clone(),
-            acks: self.acks.clone(),
+            heartbeats: self.heartbeats.clone(),
             state_diverged: self.state_diverged.clone(),
             needed_commits: self.needed_commits.clone(),
             stream_floor: self.stream_floor.clone(),
@@ -128,7 +122,7 @@ pub(crate) struct PeerConnection {
     settings: ConsensusSettings,
     transport: Arc<dyn Transport>,
     clocks: Arc<ElectionClocks>,
-    acks: Arc<AckTracker>,
+    heartbeats: HeartbeatReplies,
     state_diverged: Arc<AtomicBool>,
     needed_commits: Arc<NeededCommits>,
     stream_floor: Arc<AtomicU64>,
@@ -222,7 +216,7 @@ impl PeerConnection {
     ) -> RpcResult<AppendResult<TypeConfig>> {
         let limit = self.settings.election_max;
         let request = encode_append_request(request);
-        let sent = SentRequest::now(&request);
+        let sent_at = time::now();
         let target = self.member();
         let call = self.transport.heartbeat(&target, request);
         let reply = self
@@ -230,33 +224,22 @@ impl PeerConnection {
             .await?;
         if let Some(Reply::Accepted(accepted)) = &reply.reply {
             let heartbeat = accepted.progress.map(|progress| HeartbeatReply {
-                sent_at: sent.sent_at.into_std(),
-                round_trip: sent.sent_at.elapsed(),
+                sent_at,
+                round_trip: time::since(sent_at),
                 received: progress.received,
                 applied: progress.applied,
             });
-            self.acks.heartbeats.lock().insert(self.target, heartbeat);
+            self.heartbeats.lock().insert(self.target, heartbeat);
         }
-        self.append_result(reply, sent)
+        self.append_result(reply)
     }
 
-    /// Converts the reply to the request `sent`, and records the acknowledgement if the request was
-    /// accepted.
-    fn append_result(
-        &self,
-        reply: pb::AppendReply,
-        sent: SentRequest,
-    ) -> RpcResult<AppendResult<TypeConfig>> {
+    fn append_result(&self, reply: pb::AppendReply) -> RpcResult<AppendResult<TypeConfig>> {
         match reply
             .reply
             .ok_or_else(|| self.invalid_reply("without a reply"))?
         {
-            Reply::Accepted(accepted) => {
-                // Record this before openraft counts the reply, so that `Consensus::read_index`
-                // finds it when openraft responds.
-                self.acks.record(self.target, sent.term, sent.sent_at);
-                Ok(Ok(convert::log_id_from_pb(accepted.matched)))
-            }
+            Reply::Accepted(accepted) => Ok(Ok(convert::log_id_from_pb(accepted.matched))),
             Reply::Conflict(conflict) => Ok(Err(AppendError::Conflict {
                 log_id: crate::Position::from(conflict).into(),
                 hint: None,
@@ -290,13 +273,13 @@ impl PeerConnection {
             encode_append_request(request)
         });
         let follower = watch::Sender::new(FollowerHints::default());
-        let inflight = Arc::new(Mutex::new(VecDeque::new()));
+        let inflight = Arc::new(AtomicUsize::new(0));
         let inflight_writer = inflight.clone();
         let needed = self.needed_commits.subscribe(self.target);
         let requests =
             commit_notices::coalesce(input, follower.subscribe(), needed).inspect(move |request| {
                 if !request.omit_reply {
-                    inflight_writer.lock().push_back(SentRequest::now(request));
+                    inflight_writer.fetch_add(1, Ordering::Relaxed);
                 }
             });
         let target = self.member();
@@ -313,8 +296,8 @@ impl PeerConnection {
         let results = stream::unfold(Some(reader), move |reader| async move {
             let mut reader = reader?;
             match reader.next(limit).await? {
-                Ok((reply, sent)) => {
-                    let result = self.append_result(reply, sent);
+                Ok(reply) => {
+                    let result = self.append_result(reply);
                     let floor = self.stream_floor.load(Ordering::Relaxed);
                     if matches!(result, Ok(Ok(Some(matched))) if matched.index < floor) {
                         let reason = "the follower is behind the retained log";
@@ -358,7 +341,7 @@ fn encode_append_request(request: AppendEntriesRequest<TypeConfig>) -> pb::Appen
         previous: log_id_to_pb(request.prev_log_id),
         committed: log_id_to_pb(request.leader_commit),
         entries: request.entries.iter().map(super::Entry::to_bytes).collect(),
-        omit_reply: false,
+        ..Default::default()
     }
 }
 

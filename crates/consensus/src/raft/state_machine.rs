@@ -5,8 +5,8 @@
 //! [`ApplyObserver`].
 //!
 //! Entries are applied in *rounds*. A round ends when no further entry is available, when the store
-//! has no capacity, or after [`ROUND_ENTRIES_MAX`] entries. The applied index is then published,
-//! and the observer sends its collected replies (ADR 0002).
+//! has no capacity, or after [`ROUND_ENTRIES_MAX`] entries or [`ROUND_TIME_MAX`]. The applied index
+//! is then published, and the observer sends its collected replies (ADR 0002).
 //!
 //! Invariants:
 //! - Readers of the machine see only whole entries, because each is applied under the machine's
@@ -26,6 +26,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use futures::{FutureExt, Stream, StreamExt};
@@ -48,11 +49,15 @@ use crate::{
         CHUNK_BYTES,
         handle::{RaftSnapshot, SnapshotBuilder, SnapshotHandle, to_raft_snapshot},
     },
+    time,
 };
 
 /// The maximum number of entries in a round, so that a long backlog does not delay the replies to
 /// its first entries.
 const ROUND_ENTRIES_MAX: usize = 64;
+/// No entry starts in a round that has lasted this long, so that a follower that is behind on slow
+/// entries still answers heartbeats.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// The state machine and its progress, shared between the apply task and readers.
 pub(crate) struct AppliedState {
@@ -176,6 +181,9 @@ impl StateMachine {
                     self.applied.needed_commits.raise(position.index, |node| {
                         audience::is_concerned(node, &machine_entries, &outcome)
                     });
+                    if !outcome.garbage.is_empty() {
+                        tokio::spawn(free(std::mem::take(&mut outcome.garbage)));
+                    }
                     let changes = std::mem::take(&mut outcome.changes);
                     self.store.record(position, None, &machine, changes)?;
                     let machine = RwLockWriteGuard::downgrade(machine);
@@ -195,7 +203,7 @@ impl StateMachine {
         &mut self,
         mut entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
     ) -> io::Result<()> {
-        let mut round_entries = 0;
+        let (mut round_entries, mut round_start) = (0, time::now());
         loop {
             let next = match entries.next().now_or_never() {
                 Some(next) => next,
@@ -223,12 +231,15 @@ impl StateMachine {
                     .await
                     .map_err(|error| stop_on_error("writing the state", error))?;
             }
+            if round_entries == 0 {
+                round_start = time::now();
+            }
             self.apply_one(entry)?;
             if let Some(responder) = responder {
                 responder.send(());
             }
             round_entries += 1;
-            if round_entries == ROUND_ENTRIES_MAX {
+            if round_entries == ROUND_ENTRIES_MAX || time::since(round_start) > ROUND_TIME_MAX {
                 self.end_round();
                 round_entries = 0;
                 yield_now().await;
@@ -294,6 +305,11 @@ impl StateMachine {
             SnapshotHandle::Local(snapshot) => self.copy_snapshot(snapshot).await?,
             SnapshotHandle::Empty => return Err(io::ErrorKind::InvalidData.into()),
         };
+        // Two states might not fit in memory. The old one stays on disk until the new one has
+        // loaded, and an error stops the process.
+        self.observer.get_mut().on_state_discarded();
+        let jobs = self.applied.machine.write().take_jobs();
+        free(jobs).await?;
         let loaded = self.store.install(received, expected).await?;
         if loaded.applied != Some(expected) {
             let found = loaded.applied.unwrap_or_default();
@@ -301,24 +317,28 @@ impl StateMachine {
                 "the snapshot's state is at {found}, expected {expected}"
             )));
         }
-        let old = {
+        {
             let mut machine = self.applied.machine.write();
+            *machine = loaded.machine;
             self.applied
                 .machine_index
                 .store(expected.index, Ordering::Relaxed);
-            std::mem::replace(&mut *machine, loaded.machine)
-        };
-        // Freeing millions of jobs takes a while, so it must not run on the apply task.
-        tokio::spawn(blocking(move || {
-            drop(old);
-            Ok(())
-        }));
+        }
         self.position = loaded.applied;
         self.membership = loaded.membership;
         self.notify_state_replaced();
         self.end_round();
         Ok(())
     }
+}
+
+/// Drops `garbage` on another thread, because freeing millions of items takes a while.
+async fn free(garbage: impl Send + 'static) -> io::Result<()> {
+    blocking(move || {
+        drop(garbage);
+        Ok(())
+    })
+    .await
 }
 
 /// An entry that can move more jobs than this may take longer than a few milliseconds.

@@ -62,7 +62,10 @@ async fn slow_disks_depose_no_leader_and_nothing_is_acknowledged_unsynced() {
             "the last acknowledgement is {age:?} old"
         );
     }
-    assert!(consensus.read_index().await.is_ok(), "a read needs no disk");
+    assert!(
+        consensus.read_index(None).await.is_ok(),
+        "a read needs no disk"
+    );
 
     for disk in &disks {
         disk.hold_syncs(false);
@@ -123,7 +126,7 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
     cluster.open_incarnation().await;
     let old = cluster.leader().await;
     let consensus = cluster.node(old).consensus.clone();
-    assert!(consensus.read_index().await.is_ok());
+    assert!(consensus.read_index(None).await.is_ok());
     let term = cluster.roles()[&old]
         .leader_term()
         .expect("the node is the leader");
@@ -136,7 +139,7 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
         }
     })
     .await;
-    let read = consensus.read_index().await;
+    let read = consensus.read_index(None).await;
     assert_eq!(read, Err(ReadError::NoMajority));
     let write = consensus
         .propose(term, put_batch(1, 1, b""))
@@ -161,7 +164,7 @@ async fn a_leader_without_a_majority_neither_reads_nor_writes() {
         }
     })
     .await;
-    let read = cluster.node(follower).consensus.read_index().await;
+    let read = cluster.node(follower).consensus.read_index(None).await;
     assert!(
         matches!(read, Err(ReadError::NotLeader { leader: Some(_) })),
         "{read:?}"

@@ -269,8 +269,11 @@ impl NodeContext {
     }
 
     /// Returns a read index and the current cluster time. Fails unless this node leads and a
-    /// majority confirms it.
-    pub(crate) async fn read_index(&self) -> Result<(u64, Timestamp), Status> {
+    /// majority confirms it. `reader` is as in [`Consensus::read_index`].
+    pub(crate) async fn read_index(
+        &self,
+        reader: Option<(NodeId, pb::Vote)>,
+    ) -> Result<(u64, Timestamp), Status> {
         let running = self
             .running
             .get()
@@ -279,7 +282,7 @@ impl NodeContext {
         let leader = leader.ok_or_else(|| Status::failed_precondition("not the leader"))?;
         let index = running
             .consensus
-            .read_index()
+            .read_index(reader)
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let timestamp = leader

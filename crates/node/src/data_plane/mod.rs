@@ -367,8 +367,12 @@ impl DataPlane {
 
     /// Serves the `ReadIndex` call. Fails with `FAILED_PRECONDITION` if this node does not lead,
     /// and with `UNAVAILABLE` if it is starting or no majority confirms it.
-    pub async fn read_index(&self) -> Result<pb::ReadIndexReply, Status> {
-        let (index, timestamp) = self.0.read_index().await?;
+    pub async fn read_index(
+        &self,
+        from: Option<NodeId>,
+        request: pb::ReadIndexRequest,
+    ) -> Result<pb::ReadIndexReply, Status> {
+        let (index, timestamp) = self.0.read_index(from.zip(request.vote)).await?;
         if let Some(consensus) = self.0.consensus() {
             consensus.announce_commit(index);
         }

@@ -12,7 +12,7 @@
 //! Lock order: state machine, then subscribers. See design 17.4 and ADR 0013.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashMap},
     time::{Duration, Instant},
 };
 
@@ -101,34 +101,25 @@ impl Notifier {
     ) {
         notified_jobs.retain(|_, until| *until > now);
         let mut subscribers = self.subscribers.lock();
-        let tubes = subscribers
-            .by_number
-            .values()
-            .flat_map(|subscriber| &subscriber.tubes);
-        let with_jobs: HashSet<TubeName> = tubes
-            .collect::<HashSet<_>>()
-            .into_iter()
-            .filter(|tube| machine.deliverable_jobs(tube).next().is_some())
-            .cloned()
-            .collect();
+        // One iterator for each tube, so that no subscriber skips the jobs of all earlier ones.
+        let mut jobs_by_tube = HashMap::new();
         let mut to_notify = Vec::new();
         for (number, subscriber) in &subscribers.by_number {
-            let has_job = subscriber.tubes.iter().any(|tube| {
-                let job = with_jobs.contains(tube).then(|| {
-                    machine
-                        .deliverable_jobs(tube)
-                        .find(|job| !notified_jobs.contains_key(job))
-                });
-                let job = job.flatten();
-                job.is_some_and(|job| notified_jobs.insert(job, now + RENOTIFY_DELAY).is_none())
+            let job = subscriber.tubes.iter().find_map(|tube| {
+                let jobs = jobs_by_tube
+                    .entry(tube)
+                    .or_insert_with(|| machine.deliverable_jobs(tube));
+                jobs.find(|job| !notified_jobs.contains_key(job))
             });
+            notified_jobs.extend(job.map(|job| (job, now + RENOTIFY_DELAY)));
             let deadline_soon_at = machine.deadline_soon_at(subscriber.session);
-            if has_job
+            if job.is_some()
                 || deadline_soon_at.is_some_and(|deadline_soon_at| deadline_soon_at <= cluster_time)
             {
                 to_notify.push(*number);
             }
         }
+        drop(jobs_by_tube);
         for number in to_notify {
             if let Some(subscriber) = subscribers.by_number.remove(&number) {
                 // The subscriber may just have left. The job is then announced to the next one

@@ -20,10 +20,10 @@ use tracing::{info, warn};
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
 use trellis_consensus::time;
 use trellis_queue::{
-    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable,
+    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable, TubeId,
 };
 use trellis_rpc::pb::{self, adopt_reply};
-use trellis_types::{GroupId, TubeName};
+use trellis_types::{GroupId, TubeName, limits};
 
 use super::table::{
     commit_table, decode_table, link_client, local_group_entry, member_addresses, with_machine,
@@ -186,15 +186,36 @@ pub(super) async fn serve_adopt(
         replaced_clusters: (machine.replaced_clusters().iter())
             .map(|&cluster| cluster.into())
             .collect(),
-        misplaced: machine
-            .first_misplaced_tube()
-            .map(|tube| adopt_reply::MisplacedTube {
-                tube: tube.name.as_str().to_owned().into_bytes().into(),
-                jobs: tube.jobs,
-                is_queue: tube.is_queue,
-            }),
+        misplaced: None,
     });
-    reply.ok_or_else(|| Status::unavailable("this node is still starting"))
+    let (Some(reply), Some(misplaced)) = (reply, first_misplaced_tube(context).await) else {
+        return Err(Status::unavailable("this node is still starting"));
+    };
+    let misplaced = misplaced.map(|tube| adopt_reply::MisplacedTube {
+        tube: tube.name.as_str().to_owned().into_bytes().into(),
+        jobs: tube.jobs,
+        is_queue: tube.is_queue,
+    });
+    Ok(pb::AdoptReply { misplaced, ..reply })
+}
+
+/// Finds a tube that prevents a pending rule, or returns `None` if this node is starting. The scan
+/// can take several reads, because the rule's tubes accept no new jobs.
+async fn first_misplaced_tube(context: &ClusterContext) -> Option<Option<MisplacedTube>> {
+    let is_pending = |table: &RoutingTable| table.rules().any(|rule| rule.from.is_some());
+    let is_pending = with_machine(context, |machine| machine.routing().is_some_and(is_pending))?;
+    let (mut next, mut misplaced) = (is_pending.then_some(TubeId(0)), None);
+    while let (Some(start), None) = (next, &misplaced) {
+        (next, misplaced) = with_machine(context, |machine| {
+            let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);
+            (
+                next,
+                tubes.iter().find_map(|tube| machine.misplaced_tube(tube)),
+            )
+        })?;
+        tokio::task::yield_now().await;
+    }
+    Some(misplaced)
 }
 
 /// Whether the group that sent `reply` has `table`. The version does not show that, because a group
@@ -276,7 +297,7 @@ async fn install_table(
 /// Sends `table` to all groups, and returns the first reason why its pending rules cannot be
 /// committed.
 async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Option<AdminError> {
-    let Some(local_misplaced) = with_machine(context, Machine::first_misplaced_tube) else {
+    let Some(local_misplaced) = first_misplaced_tube(context).await else {
         return Some(AdminError::retryable("this node is still starting"));
     };
     let groups = other_groups(table);

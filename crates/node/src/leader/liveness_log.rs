@@ -1,10 +1,12 @@
 //! Log messages about nodes that become unreachable or recover.
 
 use tracing::{info, warn};
-use trellis_consensus::Membership;
+use trellis_cluster::timeouts::LIVE_AGE_MAX;
+use trellis_consensus::Consensus;
 use trellis_queue::LeaderCommand;
 
-pub(crate) fn log_liveness_changes(commands: &[LeaderCommand], membership: &Membership) {
+pub(crate) fn log_liveness_changes(commands: &[LeaderCommand], consensus: &Consensus) {
+    let (membership, metrics) = (consensus.membership(), consensus.metrics());
     for command in commands {
         let (LeaderCommand::SuspendIncarnation(incarnation)
         | LeaderCommand::ResumeIncarnation(incarnation)
@@ -17,13 +19,19 @@ pub(crate) fn log_liveness_changes(commands: &[LeaderCommand], membership: &Memb
             || incarnation.node.to_string(),
             |member| member.name.clone(),
         );
+        let responds = metrics.peers.iter().any(|peer| {
+            peer.node == incarnation.node && peer.ack_age.is_some_and(|age| age < LIVE_AGE_MAX)
+        });
         match command {
+            LeaderCommand::ResumeIncarnation(_) => info!("{name} is reachable again"),
+            _ if responds && metrics.needs_snapshot(incarnation.node) => {
+                info!("{name} serves no clients until it has installed a snapshot")
+            }
             LeaderCommand::SuspendIncarnation(_) => {
                 warn!(
                     "{name} is unreachable: its waiting workers receive no jobs until it responds again"
                 )
             }
-            LeaderCommand::ResumeIncarnation(_) => info!("{name} is reachable again"),
             _ => warn!(
                 "{name} was unreachable for longer than node_lease_ms: ending its clients' sessions"
             ),

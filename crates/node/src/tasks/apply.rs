@@ -8,6 +8,7 @@ use trellis_types::Timestamp;
 
 use super::unrouted::close_unrouted_clients;
 use crate::{
+    CloseReason,
     context::NodeContext,
     session::{AppliedEntry, Effects, Phase},
 };
@@ -119,6 +120,14 @@ impl ApplyObserver for DataPlaneObserver {
 
     fn on_membership(&mut self, _: &Membership) {}
 
+    fn on_state_discarded(&mut self) {
+        self.context.with_sessions(|sessions| {
+            if matches!(sessions.phase(), Phase::Open(_)) {
+                sessions.fence(CloseReason::Fenced);
+            }
+        });
+    }
+
     fn on_state_replaced(&mut self, machine: &Machine, _: Option<Position>) {
         self.sync_puts_refused(machine);
         self.sync_feature_level(machine);
@@ -143,7 +152,7 @@ mod tests {
     use trellis_types::{Epoch, IncarnationId, NodeId};
 
     use super::*;
-    use crate::{CloseReason, DataPlane, NodeSettings, ServingState};
+    use crate::{DataPlane, NodeSettings, ServingState};
 
     /// An entry's effects run at the end of its round. If they published the phase that was current
     /// when the entry was applied, a node that was fenced in between would report that it is

@@ -1,11 +1,13 @@
 //! Requests a read index from the leader (design 8.1).
 
 use trellis_consensus::Role;
+use trellis_rpc::pb;
 use trellis_types::Timestamp;
 
 use crate::context::{NodeContext, RunningParts};
 
-/// Gets a read index and the cluster time from the leader, which may be this node.
+/// Gets a read index and the cluster time from the leader, which may be this node. The result is
+/// valid only for reads that began before this call, because it sends this node's current vote.
 pub(crate) async fn read_index(
     context: &NodeContext,
     running: &RunningParts,
@@ -14,7 +16,7 @@ pub(crate) async fn read_index(
     let role = *running.consensus.role().borrow();
     match role {
         Role::Leader { .. } => context
-            .read_index()
+            .read_index(None)
             .await
             .map_err(|status| status.message().to_owned()),
         Role::Follower {
@@ -24,12 +26,16 @@ pub(crate) async fn read_index(
         | Role::Learner {
             leader: Some(leader),
             ..
-        } => running
-            .peers
-            .read_index(leader)
-            .await
-            .map(|reply| (reply.index, Timestamp(reply.cluster_time_ms)))
-            .map_err(|status| status.message().to_owned()),
+        } => {
+            let vote = running.consensus.vote().await;
+            let reply = running
+                .peers
+                .read_index(leader, pb::ReadIndexRequest { vote })
+                .await;
+            reply
+                .map(|reply| (reply.index, Timestamp(reply.cluster_time_ms)))
+                .map_err(|status| status.message().to_owned())
+        }
         _ => Err("no leader".to_owned()),
     }
 }

@@ -11,13 +11,18 @@
 //! its session are unanswered. With `reads = "local"`, reads skip the read index, but polls do not.
 //! See design 6.2 and 8.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use tokio::sync::Semaphore;
 use tracing::debug;
 use trellis_consensus::{BodyStore, time};
-use trellis_queue::{Machine, TubeView};
-use trellis_types::{JobId, Timestamp, TubeName};
+use trellis_queue::{Machine, TubeId, TubeView};
+use trellis_types::{JobId, Timestamp, TubeName, limits};
 
 use super::{claims::await_holder, read_index::read_index, stats, unused_tubes::find_unused_tubes};
 use crate::{
@@ -26,9 +31,11 @@ use crate::{
     session::{PendingRead, ReadQuery},
 };
 
-/// The maximum number of batches of reads that are served concurrently. Each has its own read index
-/// request.
-const READ_BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// Queued reads wait only while this many times as many are in flight. Most reads thus take one
+/// round trip, and the number of requests grows only with the logarithm of the number of readers.
+const IN_FLIGHT_PER_QUEUED_READ: usize = 8;
+/// A poll may name a thousand tubes, so only this many are executed in one piece.
+const POLLS_PER_READ: usize = 128;
 /// The timeout of one read index request.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(5);
@@ -36,35 +43,21 @@ const BACKOFF_MAX: Duration = Duration::from_millis(200);
 
 /// Takes reads from the queue and serves them in batches, until the data plane shuts down.
 pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts) {
-    let permits = Arc::new(Semaphore::new(READ_BATCHES_IN_FLIGHT_MAX));
+    let in_flight = Arc::new(AtomicUsize::new(0));
     loop {
         context.reads.wakeup.notified().await;
         let reads = serve_local_reads(&context, &running, context.reads.take());
-        if reads.is_empty() {
+        let count = reads.len();
+        if count == 0 || count * IN_FLIGHT_PER_QUEUED_READ < in_flight.load(Ordering::Relaxed) {
+            context.reads.pending.lock().extend(reads);
             continue;
         }
-        context.reads.pending.lock().extend(reads);
-        let permit = loop {
-            tokio::select! {
-                biased;
-                permit = permits.clone().acquire_owned() => break permit,
-                // Without a leader, polls can hold every permit, and local reads must not wait for
-                // them.
-                () = context.reads.wakeup.notified(), if context.settings.reads == ReadConsistency::Local => {
-                    let polls = serve_local_reads(&context, &running, context.reads.take());
-                    context.reads.pending.lock().extend(polls);
-                }
-            }
-        };
-        let Ok(permit) = permit else {
-            return;
-        };
-        // Include the reads that arrived while this task waited for a permit.
-        let reads = serve_local_reads(&context, &running, context.reads.take());
-        let (context, running) = (context.clone(), running.clone());
+        in_flight.fetch_add(count, Ordering::Relaxed);
+        let (context, running, in_flight) = (context.clone(), running.clone(), in_flight.clone());
         tokio::spawn(async move {
             serve_read_batch(&context, &running, reads).await;
-            drop(permit);
+            in_flight.fetch_sub(count, Ordering::Relaxed);
+            context.reads.wakeup.notify_one();
         });
     }
 }
@@ -116,12 +109,17 @@ async fn serve_read_batch(
                     Ok(()) => {
                         let polls =
                             |pending: &mut PendingRead| matches!(pending.query, ReadQuery::Poll(_));
-                        let polls: Vec<_> = reads.extract_if(.., polls).collect();
+                        let mut polls: Vec<_> = reads.extract_if(.., polls).collect();
                         execute_reads(context, running, reads, timestamp);
                         if !polls.is_empty() {
                             wait_for_closing_sessions(context, running).await;
-                            execute_reads(context, running, polls, timestamp);
                         }
+                        while polls.len() > POLLS_PER_READ {
+                            let first = polls.drain(..POLLS_PER_READ).collect();
+                            execute_reads(context, running, first, timestamp);
+                            tokio::task::yield_now().await;
+                        }
+                        execute_reads(context, running, polls, timestamp);
                         return;
                     }
                     Err(_) => "timed out waiting for entries to be applied".to_owned(),
@@ -255,12 +253,17 @@ async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec
     // Each reply lists every tube, and only the reply budget limits their total size, so they are
     // built and delivered one at a time.
     for pending in reads {
-        let tubes = running.consensus.with_machine(|machine| {
-            let visible = machine.tubes().filter(|tube| !unused.hides(machine, tube));
-            visible.cloned().collect()
-        });
+        let (mut tubes, mut next) = (Vec::new(), Some(TubeId(0)));
+        while let Some(start) = next {
+            next = running.consensus.with_machine(|machine| {
+                let (page, next) = machine.tube_page(start, limits::TUBES_PER_READ);
+                let visible = page.into_iter().filter(|tube| !unused.hides(machine, tube));
+                tubes.extend(visible.cloned());
+                next
+            });
+            tokio::task::yield_now().await;
+        }
         complete_reads(&context, [(pending, SessionReply::Tubes(tubes))]);
-        tokio::task::yield_now().await;
     }
 }
 

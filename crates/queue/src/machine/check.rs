@@ -47,6 +47,10 @@ impl Machine {
                 self.tube_ids == rebuilt.tube_ids,
             ),
             (
+                "the sets of queues differ from the tubes",
+                self.queue_ids == rebuilt.queue_ids && self.reindexing == rebuilt.reindexing,
+            ),
+            (
                 "the highest epochs differ from their rows",
                 self.highest_epochs == rebuilt.highest_epochs,
             ),

@@ -6,7 +6,10 @@ use super::{
     Machine,
     state::{Job, ManagedQueue, PackedState, Reservation, Session, Tube},
 };
-use crate::{Feature, JobState, TubeId, managed::MessageGroupId};
+use crate::{
+    Feature, JobState, TubeId,
+    managed::{MessageGroupId, Reindexing},
+};
 
 impl Machine {
     pub(super) fn tube_by_name(&self, name: &TubeName) -> Option<&Tube> {
@@ -76,5 +79,10 @@ impl Machine {
             .get(&id)
             .copied()
             .filter(|reservation| reservation.holder == session)
+    }
+
+    pub(crate) fn reindexing_of(&self, tube: TubeId) -> Reindexing {
+        self.managed(tube)
+            .map_or_else(Reindexing::default, |managed| managed.counters.reindexing)
     }
 }

@@ -43,6 +43,7 @@ use crate::{
 };
 
 pub use load::error::LoadError;
+pub use state::WaitingCursor;
 
 /// The replicated state machine: all jobs, tubes, sessions and managed queues, but no job bodies
 /// (design 3 to 7).
@@ -84,6 +85,10 @@ pub struct Machine {
     /// The queue of each history segment, by segment number and thus oldest first.
     history_segments: BTreeMap<u64, TubeId>,
     report: EntryReport,
+    /// The tubes that are managed queues.
+    queue_ids: BTreeSet<TubeId>,
+    /// The queues whose settings have not reached all their messages yet.
+    reindexing: BTreeSet<TubeId>,
     /// The queues that may have a consumer, such as a webhook. Most queues have none, so this
     /// avoids scanning all tubes.
     queues_with_consumers: BTreeSet<TubeId>,
@@ -154,6 +159,8 @@ impl Machine {
             documents: DocumentTable::default(),
             history_segments: BTreeMap::new(),
             report: EntryReport::default(),
+            queue_ids: BTreeSet::new(),
+            reindexing: BTreeSet::new(),
             queues_with_consumers: BTreeSet::new(),
             routing: None,
             changed_message_groups: BTreeSet::new(),
@@ -164,6 +171,22 @@ impl Machine {
             digest: 0,
             dirty: BTreeSet::new(),
         }
+    }
+
+    /// Returns the tubes and jobs for the caller to free, so that a snapshot's state need not be
+    /// loaded beside them. What remains still answers queries about the cluster, its settings and
+    /// its documents, but must not apply entries or be stored.
+    #[must_use]
+    pub fn take_jobs(&mut self) -> Self {
+        let rest = Self {
+            highest_epochs: std::mem::take(&mut self.highest_epochs),
+            incarnations: std::mem::take(&mut self.incarnations),
+            documents: std::mem::take(&mut self.documents),
+            routing: self.routing.take(),
+            digest: self.digest,
+            ..Self::empty(self.meta.clone())
+        };
+        std::mem::replace(self, rest)
     }
 
     /// Announces a change of the row `key`. Call it before making the change.

@@ -24,8 +24,9 @@ pub use reply::{ManagedReply, PulledMessage, QueueError, SendOutcome, SettleOutc
 pub use row::{
     Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo, DeadLetterReason,
     DedupItem, DedupMode, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
-    FailureRecord, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow, Resolution,
-    SqsRedeliveries, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+    FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow,
+    Reindexing, Resolution, SqsRedeliveries, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket,
+    Totals,
 };
 pub use view::{
     DeadLetterCounts, DeliveryBlocker, KeyView, ManagedView, MessageView, QueueActivity, QueueView,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 
-use super::Policy;
+use super::{PerKeyPolicy, Policy};
 use crate::{TubeId, WorkerInfo};
 
 /// The stored form of a queue's configuration.
@@ -78,6 +78,39 @@ pub struct Counters {
     /// failure only once it has attributes. 0 if the tube had no jobs, or was converted below
     /// feature level 4.
     pub converted_before: u64,
+    pub reindexing: Reindexing,
+}
+
+/// The work that remains before a queue's settings apply to all its messages (ADR 0028). It has the
+/// default value if there is none, and below feature level 5.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reindexing {
+    /// The number of steps so far, which determines the size of the next.
+    pub steps: u32,
+    /// An upper bound of the messages that the index by age has yet to scan. The retention period
+    /// takes effect when this reaches 0.
+    pub messages: u64,
+    pub keys: Option<KeyChange>,
+}
+
+/// A change of the per-key policy that has reached some of a queue's message groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The message groups with a lower ID follow `new`, and the others `old`.
+    pub next: MessageGroupId,
+    pub old: PerKeyPolicy,
+    /// If the queue's policy has changed again, another change follows this one.
+    pub new: PerKeyPolicy,
+    /// The approximate number of keys that follow `old`.
+    pub remaining: u64,
+}
+
+impl Reindexing {
+    /// Returns the approximate number of messages and keys left, which is 0 only if none is.
+    pub fn remaining(&self) -> u64 {
+        let keys = self.keys.map_or(0, |change| change.remaining.max(1));
+        self.messages.saturating_add(keys)
+    }
 }
 
 /// A queue's latest delivery that failed or was rejected. It outlasts the message, so that a status

@@ -99,6 +99,8 @@ pub struct ManagedView {
     pub dead_letter_sources: u32,
     /// Whether the queue is being deleted.
     pub deleting: bool,
+    /// See [`Reindexing::remaining`](super::Reindexing::remaining).
+    pub reindexing: u64,
 }
 
 /// The state of a message, or of a job in a plain tube, at one point in time.

@@ -9,6 +9,12 @@ use trellis_types::{GroupId, JobId};
 
 use crate::fixture::{Fixture, name, put};
 
+fn first_misplaced(machine: &Machine) -> Option<MisplacedTube> {
+    machine
+        .tubes()
+        .find_map(|tube| machine.misplaced_tube(tube))
+}
+
 fn rule(pattern: &str, to: u16, from: Option<u16>) -> RoutingRule {
     RoutingRule {
         pattern: pattern.to_owned(),
@@ -60,7 +66,7 @@ fn a_group_rejects_puts_to_foreign_tubes_but_serves_existing_jobs() {
     let refused = fixture.request(alice, put("mail.a", 0, 0, 60, "x"));
     assert_eq!(refused, CommandReply::WrongGroup, "the rule is pending");
     assert_eq!(
-        fixture.machine.first_misplaced_tube(),
+        first_misplaced(&fixture.machine),
         Some(MisplacedTube {
             name: name("mail.a"),
             jobs: 1,
@@ -69,7 +75,7 @@ fn a_group_rejects_puts_to_foreign_tubes_but_serves_existing_jobs() {
     );
     assert_eq!(fixture.try_reserve(alice, &["mail.a"]), Some(job));
     assert_eq!(fixture.delete(alice, job), CommandReply::Deleted);
-    assert_eq!(fixture.machine.first_misplaced_tube(), None);
+    assert_eq!(first_misplaced(&fixture.machine), None);
     set_routing(&mut fixture, 2, vec![rule("mail*", 1, None)]);
     assert_eq!(
         fixture.request(alice, put("mail.a", 0, 0, 60, "x")),
@@ -109,10 +115,7 @@ fn only_the_owning_group_creates_a_queue() {
     assert_eq!(fixture.request(alice, set("mail")), refused);
     fixture.request(alice, set("fax"));
     set_routing(&mut fixture, 2, vec![rule("fax", 1, Some(0))]);
-    let misplaced = fixture
-        .machine
-        .first_misplaced_tube()
-        .expect("a queue cannot move");
+    let misplaced = first_misplaced(&fixture.machine).expect("a queue cannot move");
     assert!(misplaced.is_queue && misplaced.jobs == 0);
 }
 
@@ -134,11 +137,7 @@ fn lost_rules_can_be_recreated_one_at_a_time() {
         let new_rule = rules.last_mut().expect("a rule");
         new_rule.from = Some(Vec::new());
         set_routing(&mut fixture, version, rules);
-        assert_eq!(
-            fixture.machine.first_misplaced_tube(),
-            None,
-            "version {version}"
-        );
+        assert_eq!(first_misplaced(&fixture.machine), None, "version {version}");
     }
     set_routing(&mut fixture, 6, all_rules());
     fixture.put(alice, "fax");
@@ -148,6 +147,6 @@ fn lost_rules_can_be_recreated_one_at_a_time() {
         7,
         vec![rule("mail", 1, None), rule("fax", 0, Some(1))],
     );
-    let misplaced = fixture.machine.first_misplaced_tube().expect("it has jobs");
+    let misplaced = first_misplaced(&fixture.machine).expect("it has jobs");
     assert_eq!((misplaced.name, misplaced.jobs), (name("fax"), 2));
 }

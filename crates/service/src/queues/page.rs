@@ -5,13 +5,10 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 use trellis_api::queues::{QueueSummary, QueueTotals};
 use trellis_node::{ClusterHandle, Node, UnusedTubes};
-use trellis_queue::{Machine, TubeView};
-use trellis_types::{Timestamp, TubeName};
+use trellis_queue::{Machine, TubeId, TubeView};
+use trellis_types::{Timestamp, TubeName, limits};
 
 use super::status::last_failure;
-
-/// The number of tubes read in one scan. A scan locks the state machine, which blocks `apply`.
-const TUBES_PER_SCAN: usize = 5_000;
 
 /// The order in which tubes are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,10 +144,10 @@ pub fn list_page(
     let mut queues: Vec<QueueSummary> = Vec::new();
     let mut has_more = false;
     let mut scanned = ScanTotals::default();
-    for offset in (0..).step_by(TUBES_PER_SCAN) {
-        let Some(mut found) = scan(cluster, offset, filter, order, now, &mut scanned) else {
-            break;
-        };
+    let mut next = Some(TubeId(0));
+    while let Some(start) = next {
+        let mut found;
+        (found, next) = scan(cluster, start, filter, order, now, &mut scanned).unwrap_or_default();
         if let Some(retain) = filter.retain {
             retain(&mut found);
         }
@@ -196,20 +193,19 @@ struct ScanTotals {
     skipped_tubes: u64,
 }
 
-/// Scans up to [`TUBES_PER_SCAN`] tubes from `offset` on, updates `scanned`, and returns those that
-/// match. Returns `None` if `offset` is past the last tube.
+/// Scans one page of tubes from `start` on, and updates `scanned`. Returns those that match, and the
+/// start of the next page.
 fn scan(
     cluster: &ClusterHandle,
-    offset: usize,
+    start: TubeId,
     filter: QueueFilter<'_>,
     order: QueueOrder,
     now: Timestamp,
     scanned: &mut ScanTotals,
-) -> Option<Vec<QueueSummary>> {
+) -> Option<(Vec<QueueSummary>, Option<TubeId>)> {
     cluster.with_machine(|machine| {
         let now = now.max(machine.now());
-        let mut tubes = machine.tubes().skip(offset).take(TUBES_PER_SCAN).peekable();
-        tubes.peek()?;
+        let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);
         let mut summaries = Vec::new();
         for tube in tubes {
             if belongs_to_other_group(machine, tube) || filter.unused.hides(machine, tube) {
@@ -232,8 +228,8 @@ fn scan(
             });
             summaries.extend(queue);
         }
-        Some(summaries)
-    })?
+        (summaries, next)
+    })
 }
 
 /// Whether another group owns the tube and this group has none of its jobs. The tube then exists

@@ -6,7 +6,7 @@
 use trellis_api::{Code, Problem, Request, queues::Preview, routes};
 use trellis_push::{Annotations, Secret};
 use trellis_queue::{
-    Feature,
+    Feature, WaitingCursor,
     managed::{Policy, QueueError, SetQueue},
 };
 use trellis_types::{Seconds, limits};
@@ -21,6 +21,8 @@ use crate::context::Context;
 /// A preview also counts the messages that would expire within this time. That exposes a retention
 /// given in the wrong unit, even if no message is old enough yet.
 const EXPIRY_LOOKAHEAD: Seconds = Seconds(60);
+/// The number of messages that are counted before other tasks get their turn.
+const MESSAGES_PER_READ: usize = 2_000;
 
 pub(crate) async fn preview(
     cx: &Context<'_>,
@@ -96,21 +98,31 @@ pub(crate) async fn preview(
     };
     let (old, new) = (history_limits(&before), history_limits(&policy));
     let has_less_history = new.0 < old.0 || new.1 < old.1;
-    let counted = cx.local.read_linearizable(move |replica| {
-        let (machine, soon) = (replica.machine, replica.now.after(EXPIRY_LOOKAHEAD));
-        let expiring = |at| retention.map_or(0, |value| machine.count_expired(&name, value, at));
-        let discards = expiring(replica.now);
-        Preview {
-            discards,
-            discards_soon: expiring(soon).saturating_sub(discards),
-            discards_history: if has_less_history {
-                machine.count_history_over_limits(&name, &policy, soon)
-            } else {
-                0
-            },
-            starts_dropping,
-            same_headers,
-        }
-    });
-    counted.await
+    let now = cx.local.catch_up().await?;
+    let soon = now.after(EXPIRY_LOOKAHEAD);
+    let mut preview = Preview {
+        starts_dropping,
+        same_headers,
+        ..Preview::default()
+    };
+    if has_less_history {
+        preview.discards_history = (cx.local).read_local(|replica| {
+            replica
+                .machine
+                .count_history_over_limits(&name, &policy, soon)
+        })?;
+    }
+    let mut next = Some(WaitingCursor::FIRST);
+    while let Some((start, retention)) = next.zip(retention) {
+        next = cx.local.read_local(|replica| {
+            let mut messages = replica.machine.expiry_times(&name, retention, start);
+            for (_, at) in messages.by_ref().take(MESSAGES_PER_READ) {
+                preview.discards += u64::from(at <= now);
+                preview.discards_soon += u64::from(now < at && at <= soon);
+            }
+            messages.next().map(|(position, _)| position)
+        })?;
+        tokio::task::yield_now().await;
+    }
+    Ok(preview)
 }

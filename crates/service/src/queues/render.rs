@@ -54,6 +54,9 @@ pub(crate) fn queue(
         managed: managed.is_some(),
         version: managed.map(|managed| managed.version),
         settings: managed.map(|managed| Settings::from(&managed.policy)),
+        settings_pending: managed
+            .map(|managed| managed.reindexing)
+            .filter(|left| *left > 0),
         consumer,
         sqs: managed.and_then(|managed| sqs_settings(&view.name, managed)),
         dead_letter_sources: Some(managed.map_or(0, |managed| managed.dead_letter_sources)),

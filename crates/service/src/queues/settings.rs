@@ -1,13 +1,16 @@
 //! Creating, showing, changing and pausing a queue.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use tokio::time::{Instant, sleep};
 use trellis_api::{
     Code, Precondition, Problem, Request, fields::check_range, queues::Queue, routes,
     sqs::has_fifo_name,
 };
 use trellis_push::Annotations;
 use trellis_queue::managed::{ManagedView, Policy, QueueError, QueueView, SetQueue};
-use trellis_types::{Seconds, Timestamp, TubeName};
+use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
     change::{self, Omitted},
@@ -16,12 +19,14 @@ use super::{
 use crate::{
     auth::access::Caller,
     context::{Context, Reply},
-    local::LocalQueues,
+    local::{LocalQueues, StateView},
     routing::placement::check_same_group,
 };
 
 /// The maximum number of attempts at a change that conflicts with concurrent ones.
 pub(crate) const ATTEMPTS_MAX: usize = 5;
+/// Load balancers and SDKs commonly give up on a response after a minute.
+const SETTINGS_WAIT_MAX: Duration = Duration::from_secs(45);
 
 pub(crate) async fn show(
     cx: &Context<'_>,
@@ -153,6 +158,7 @@ async fn change(
         Ok((policy, annotations))
     });
     changed.await?;
+    wait_for_settings(local, name).await?;
     // A node replies only after it has applied the command, so a local read sees it.
     respond(
         local,
@@ -160,6 +166,20 @@ async fn change(
         name,
         local.read_local(|replica| (replica.machine.queue(name, replica.now), replica.now))?,
     )
+}
+
+/// Waits until the queue's settings apply to all its messages, for at most [`SETTINGS_WAIT_MAX`].
+pub async fn wait_for_settings(local: &LocalQueues, name: &TubeName) -> Result<(), Problem> {
+    let deadline = Instant::now() + SETTINGS_WAIT_MAX;
+    let is_pending = |replica: &StateView<'_>| {
+        let view = replica.machine.queue(name, replica.now);
+        view.and_then(|view| view.managed)
+            .is_some_and(|queue| queue.reindexing > 0)
+    };
+    while local.read_local(is_pending)? && Instant::now() < deadline {
+        sleep(Duration::from_millis(limits::REINDEXING_INTERVAL_MS)).await;
+    }
+    Ok(())
 }
 
 /// Reads, modifies and writes a queue's policy and annotations. After a concurrent change it tries

@@ -20,8 +20,8 @@ use crate::{
     local::LocalQueues,
 };
 
-/// The number of tubes per read, which limits how long a read blocks `apply`.
-const TUBES_PER_READ: usize = 5_000;
+/// The number of queues per read, which limits how long a read blocks `apply`.
+const QUEUES_PER_READ: usize = 5_000;
 /// Only this many queues are listed, those with the most operations.
 const QUEUES_LISTED_MAX: usize = 1_000;
 /// How long to wait for another group. It exceeds the timeout for lists, because counting many
@@ -78,13 +78,13 @@ async fn local_usage(
 ) -> Result<(BTreeMap<String, u64>, Vec<(String, u64)>), Problem> {
     let mut by_day = BTreeMap::new();
     let mut queues = Vec::new();
-    for offset in (0..).step_by(TUBES_PER_READ) {
+    for offset in (0..).step_by(QUEUES_PER_READ) {
         let caller = caller.clone();
         // The sums are computed inside the read, because returning the daily totals of all its
         // queues would take 25 MB.
         let result = local.read_linearizable(move |replica| {
-            let tubes = replica.machine.tubes().skip(offset).take(TUBES_PER_READ);
-            let mut tubes = tubes.peekable();
+            let queues = replica.machine.queues().skip(offset).take(QUEUES_PER_READ);
+            let mut tubes = queues.map(|(name, _)| name).peekable();
             tubes.peek()?;
             let may_read =
                 |name: &&TubeName| caller.may(Permission::Queue(Access::Read, name.as_str()));

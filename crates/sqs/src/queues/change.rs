@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use trellis_api::{Problem, tokens::Access};
 use trellis_queue::managed::ManagedView;
-use trellis_service::update_queue;
+use trellis_service::{update_queue, wait_for_settings};
 use trellis_types::TubeName;
 
 use super::{attributes, lookup, redrive, settings::SettingsDraft};
@@ -87,5 +87,7 @@ pub(super) async fn update(
         redrive::check_target(cx, Some(before), &draft.settings)?;
         Ok(draft.into_stored())
     };
-    update_queue(cx.local, name, change).await.map(|()| None)
+    update_queue(cx.local, name, change).await?;
+    wait_for_settings(cx.local, name).await?;
+    Ok(None)
 }

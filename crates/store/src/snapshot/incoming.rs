@@ -199,7 +199,7 @@ impl SnapshotReceiver for IncomingSnapshot {
         data_dir::sync_dir(&data_path_of(path))?;
         data_dir::sync_dir(path)?;
         // A file that was damaged before the sender computed its checksum passes the checks above,
-        // so load the state once. If the damage were found only during the install, it would stop
+        // so read the state once. If the damage were found only during the install, it would stop
         // this node, and do so again after every restart.
         verify_state(&data_path_of(path))?;
         self.finished = true;

@@ -21,11 +21,16 @@ impl BlobStats {
     /// blob files, oldest first, that compactions rewrite.
     ///
     /// It is 0 until the garbage exceeds either the free space or a quarter of the files' size. It
-    /// then covers as many files as fit in a quarter of the free space, but at least one file and
-    /// at most a quarter of them.
+    /// is 1 if most of that size is garbage, and the rest fits in a quarter of the free space.
+    /// Otherwise it covers as many files as fit there, but at least one file and at most a quarter
+    /// of them.
     pub(super) fn gc_age_cutoff(self) -> String {
         if self.files == 0 || self.garbage_bytes <= self.free_bytes.min(self.bytes / 4) {
             return "0".to_owned();
+        }
+        let live_bytes = self.bytes.saturating_sub(self.garbage_bytes);
+        if live_bytes <= self.garbage_bytes.min(self.free_bytes / 4) {
+            return "1".to_owned();
         }
         let average = (self.bytes / self.files).max(1);
         let count = (self.free_bytes / 4 / average).clamp(1, self.files.div_ceil(4));
@@ -68,6 +73,8 @@ mod tests {
         // the files the second.
         assert_eq!(files_rewritten(400, 80 * GIB, 30 * GIB, 20 * GIB), 25);
         assert_eq!(files_rewritten(400, 80 * GIB, 30 * GIB, 1_000 * GIB), 100);
+        // A drained backlog has left a few jobs in each file.
+        assert_eq!(files_rewritten(400, 80 * GIB, 79 * GIB, 20 * GIB), 400);
         // The disk is nearly full.
         assert_eq!(files_rewritten(400, 80 * GIB, 3 * GIB, 2 * GIB), 2);
         assert_eq!(files_rewritten(8, GIB, GIB / 8, GIB / 16), 1);

@@ -93,6 +93,8 @@ const EXTRA_ENCODES_PER_ENTRY: usize = 16;
 /// real size in order to limit the number of rows, because encoding each one blocks `apply` for
 /// about 1 µs.
 const ROW_COST_BYTES: usize = 512;
+/// Rows other than jobs count this many times as much, because none is encoded ahead.
+const OTHER_ROW_WEIGHT: usize = 4;
 
 /// The typical size of an encoded row, for reserving buffer space.
 const ENCODED_ROW_BYTES: usize = 48;
@@ -195,7 +197,8 @@ impl DirtySet {
 
     /// Returns the size that the open window counts toward its limit.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + self.encoded_rows.len() + (self.jobs.len() + self.rows.len()) * ROW_COST_BYTES
+        let rows = self.jobs.len() + self.rows.len() * OTHER_ROW_WEIGHT;
+        self.bytes + self.encoded_rows.len() + rows * ROW_COST_BYTES
     }
 
     pub(super) fn has_records(&self) -> bool {

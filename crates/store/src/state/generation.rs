@@ -14,8 +14,8 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BoundColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, IteratorMode, Options, WriteBatch,
-    WriteOptions,
+    BottommostLevelCompaction, BoundColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
+    FlushOptions, IteratorMode, Options, WriteBatch, WriteOptions,
 };
 use trellis_consensus::{LoadedState, Membership, Position};
 use trellis_queue::{Key, Row};
@@ -323,8 +323,7 @@ impl Generation {
         self.sum_properties(&["rocksdb.total-sst-files-size"])
     }
 
-    /// Compacts all column families to free the space of deleted rows. This is for a disk that is
-    /// nearly full.
+    /// Compacts all column families to free the space of deleted rows.
     pub(crate) fn compact(&self) -> io::Result<()> {
         self.update_blob_gc()?;
         let _family_list = self.family_list_lock.read();
@@ -332,7 +331,17 @@ impl Generation {
             self.db
                 .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
         }
-        Ok(())
+        // Only now does RocksDB know which bodies are deleted. The others keep their blob files
+        // until they are copied.
+        self.update_blob_gc()?;
+        if *self.gc_age_cutoff.lock() == "1" {
+            let mut options = CompactOptions::default();
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+            let bodies = rocks::family(&self.db, BODIES_CF)?;
+            self.db
+                .compact_range_cf_opt(&bodies, None::<&[u8]>, None::<&[u8]>, &options);
+        }
+        self.update_blob_gc()
     }
 
     /// Stores a raw row, to simulate a kind of row that only a newer version knows.

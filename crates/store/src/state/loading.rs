@@ -17,18 +17,23 @@ use crate::rocks;
 /// The maximum number of open files for a database that is only inspected, such as a snapshot.
 const READ_ONLY_OPEN_FILES_MAX: i32 = 64;
 
-/// Checks that the state in the directory `path` can be loaded, without modifying it. Bodies and
-/// history are not read.
+/// Checks that the rows of the state in the directory `path` match its digest, without modifying it
+/// or keeping them in memory. Bodies and history are not read.
 ///
 /// # Errors
 ///
 /// `InvalidData` if the state is damaged.
 pub(crate) fn verify_state(path: &Path) -> io::Result<()> {
-    load_state(&open_read_only(path)?).map(drop)
+    verify_rows(&open_read_only(path)?)
+}
+
+fn verify_rows(db: &DB) -> io::Result<()> {
+    read_position(db)?;
+    check_digest(db, with_rows(db, |rows| Machine::digest_of(rows))?)
 }
 
 /// Reads every value of the state in the directory `path`, including bodies and history, so that
-/// RocksDB verifies their checksums. Unlike [`verify_state`], it needs no memory for the state.
+/// RocksDB verifies their checksums.
 ///
 /// # Errors
 ///
@@ -57,7 +62,7 @@ pub(crate) fn verify_state_and_inspect<T>(
     inspect: impl FnOnce() -> T,
 ) -> io::Result<T> {
     let db = open_read_only(path)?;
-    load_state(&db)?;
+    verify_rows(&db)?;
     Ok(inspect())
 }
 
@@ -95,6 +100,21 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
             membership,
         });
     }
+    let machine = with_rows(db, |rows| Machine::load(rows))?;
+    let machine = machine.map_err(|load_error| codec::invalid_data(load_error.0))?;
+    check_digest(db, machine.digest())?;
+    Ok(LoadedState {
+        machine,
+        applied,
+        membership,
+    })
+}
+
+/// Passes all rows of the state machine to `consume`.
+fn with_rows<T>(
+    db: &DB,
+    consume: impl FnOnce(&mut dyn Iterator<Item = Row>) -> T,
+) -> io::Result<T> {
     let mut rows: Vec<io::Result<Row>> = Vec::new();
     let meta = &rocks::family(db, META_CF)?;
     if let Some(row) = db.get_cf(meta, META_ROW_KEY).map_err(rocks::io_error)? {
@@ -119,29 +139,22 @@ pub(super) fn load_state(db: &DB) -> io::Result<LoadedState> {
             let (_, row) = item.map_err(rocks::io_error)?;
             decode_row(&row).map_err(codec::invalid_data)
         }));
-    // `Machine::load` takes an infallible iterator, so the first error ends the iteration and is
-    // checked afterwards.
+    // The first error ends the iteration, and is checked afterwards.
     let mut first_error = None;
-    let machine =
-        Machine::load(rows.map_while(|row| row.map_err(|error| first_error = Some(error)).ok()));
-    if let Some(error) = first_error {
-        return Err(error);
-    }
-    let machine = machine.map_err(|load_error| codec::invalid_data(load_error.0))?;
+    let result =
+        consume(&mut rows.map_while(|row| row.map_err(|error| first_error = Some(error)).ok()));
+    first_error.map_or(Ok(result), Err)
+}
+
+fn check_digest(db: &DB, digest: u64) -> io::Result<()> {
+    let stored = db.get_cf(&rocks::family(db, META_CF)?, DIGEST_KEY);
     // A state that an older version wrote has no digest.
-    if let Some(digest) = db.get_cf(meta, DIGEST_KEY).map_err(rocks::io_error)?
-        && digest != machine.digest().to_be_bytes()
-    {
-        return Err(codec::invalid_data(format!(
-            "the state's digest is {:016x}, which differs from the stored digest",
-            machine.digest()
-        )));
+    match stored.map_err(rocks::io_error)? {
+        Some(stored) if stored != digest.to_be_bytes() => Err(codec::invalid_data(format!(
+            "the state's digest is {digest:016x}, which differs from the stored digest"
+        ))),
+        _ => Ok(()),
     }
-    Ok(LoadedState {
-        machine,
-        applied,
-        membership,
-    })
 }
 
 pub(super) fn read_position(db: &DB) -> io::Result<(Option<Position>, Membership)> {

@@ -47,7 +47,7 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
         if role.borrow_and_update().leader_term() != Some(term) {
             return;
         }
-        if let Ok(index) = consensus.read_index().await
+        if let Ok(index) = consensus.read_index(None).await
             && consensus
                 .wait_applied(index, Duration::from_secs(1))
                 .await

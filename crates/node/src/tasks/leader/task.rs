@@ -432,7 +432,7 @@ impl LeaderTask {
         *self.state.live.lock() = self.liveness.live_incarnations(now);
         *self.state.delays.lock() = self.liveness.delays(now, CHECK_INTERVAL * CHECKS_PER_PING);
         if !commands.is_empty() {
-            log_liveness_changes(&commands, &self.consensus.membership());
+            log_liveness_changes(&commands, &self.consensus);
             self.propose_commands(commands, None).await;
         }
         self.open_proposed_at

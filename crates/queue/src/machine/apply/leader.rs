@@ -26,7 +26,7 @@ impl Machine {
                 lag_ms,
             } => self.set_lag(*incarnation, *lag_ms, out),
             LeaderCommand::RetireNode(node) => self.retire_node(*node, out),
-            LeaderCommand::Set(setting) => self.apply_setting(*setting),
+            LeaderCommand::Set(setting) => self.apply_setting(*setting, out),
             LeaderCommand::JoinGroups(group) => self.join_groups(*group),
             LeaderCommand::SetRouting(table) => self.set_routing(table),
             LeaderCommand::RecordFault => self.record_fault(),
@@ -49,7 +49,7 @@ impl Machine {
 
     /// Changes a setting. Lowering a limit on jobs or tubes does not remove those that already
     /// exceed it.
-    fn apply_setting(&mut self, setting: Setting) {
+    fn apply_setting(&mut self, setting: Setting, out: &mut Outcome) {
         match setting {
             Setting::PutsRefused(refused) => self.meta.puts_refused = refused,
             Setting::JobsMax(max) => self.meta.jobs_max = max,
@@ -82,7 +82,7 @@ impl Machine {
                 {
                     self.reindex_queues();
                 }
-                self.reindex_all_ages();
+                self.reindex_all_ages(out);
             }
         }
     }

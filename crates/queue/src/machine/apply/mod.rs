@@ -42,13 +42,17 @@ impl Machine {
         self.mark_dirty(Key::Meta);
         // A timer that is due before time advances was left over by the previous entry.
         let has_backlog = self.next_due().is_some_and(|at| at <= self.meta.now);
+        let reindex_at = self.next_reindexing_step();
         // A new leader's clock may lag behind its predecessor's, but cluster time never goes
         // backward.
         self.meta.now = self.meta.now.max(entry.timestamp);
         if self.meta.resume_retention(self.meta.now) {
-            self.reindex_all_ages();
+            self.reindex_all_ages(&mut out);
         }
         self.fire_timers(timer_budget(&entry.content, has_backlog), &mut out);
+        if reindex_at.is_some_and(|at| at <= self.meta.now) {
+            self.continue_reindexing(&mut out);
+        }
         match &entry.content {
             EntryContent::Batches(batches) => {
                 for batch in batches {

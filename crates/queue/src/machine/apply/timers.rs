@@ -28,6 +28,7 @@ impl Machine {
             .map(|(at, _)| at)
             .into_iter()
             .chain(self.next_dedup_sweep())
+            .chain(self.next_reindexing_step())
             .chain(self.resumable.next_expiry().map(|(at, _)| at))
             .min()
     }

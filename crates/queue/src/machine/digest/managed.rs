@@ -11,8 +11,8 @@ use crate::{
     machine::hash::RowHasher,
     managed::{
         Attributes, Counters, DeadLetterReason, DedupMode, DedupRecord, Document, DocumentKind,
-        ExhaustedAction, ExitReason, HistoryRecord, HistorySegment, MessageGroupRow, Policy,
-        PullOptions, QueueConfig, Resolution, TimeSeries, Totals,
+        ExhaustedAction, ExitReason, HistoryRecord, HistorySegment, MessageGroupRow, PerKeyPolicy,
+        Policy, PullOptions, QueueConfig, Resolution, TimeSeries, Totals,
     },
 };
 
@@ -140,8 +140,7 @@ fn hash_policy(policy: &Policy, hash: &mut RowHasher) {
         hash.write_pair(rate.deliveries, rate.burst);
         hash.write_u64(rate.per.0.into());
     }
-    hash_optional(per_key.concurrency.map(u64::from), hash);
-    hash.write_pair(per_key.ordered.into(), per_key.fair.into());
+    hash_per_key(per_key, hash);
     hash.write_u64(u64::from(*closed));
     hash.write_tagged_option(1, history.map(|age| age.0.into()));
     hash.write_tagged_option(2, *history_bytes);
@@ -172,6 +171,19 @@ fn hash_counters(counters: &Counters, hash: &mut RowHasher) {
         hash.write_u64(failure.streak);
     }
     hash.write_tagged(5, counters.converted_before);
+    hash.write_tagged(6, counters.reindexing.steps.into());
+    hash.write_tagged(7, counters.reindexing.messages);
+    if let Some(change) = counters.reindexing.keys {
+        hash.write_tagged_option(8, Some(change.next.0));
+        hash_per_key(&change.old, hash);
+        hash_per_key(&change.new, hash);
+        hash.write_u64(change.remaining);
+    }
+}
+
+fn hash_per_key(per_key: &PerKeyPolicy, hash: &mut RowHasher) {
+    hash_optional(per_key.concurrency.map(u64::from), hash);
+    hash.write_pair(per_key.ordered.into(), per_key.fair.into());
 }
 
 fn hash_time_series(series: &TimeSeries, hash: &mut RowHasher) {

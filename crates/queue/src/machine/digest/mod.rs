@@ -9,10 +9,10 @@
 
 pub(super) mod managed;
 
-use trellis_types::{GroupId, Timestamp};
+use trellis_types::{GroupId, Timestamp, TubeName};
 
-use super::{Machine, hash::RowHasher};
-use crate::{JobState, Key, ResumableRow, RoutingTable, Row, SessionOwner};
+use super::{Machine, hash::RowHasher, state::Tube};
+use crate::{JobState, Key, ResumableRow, RoutingTable, Row, SessionOwner, TubeId};
 
 impl Machine {
     /// Returns the digest of the state (P7). Job bodies are covered by their checksums.
@@ -27,8 +27,19 @@ impl Machine {
 
     /// Computes the digest from scratch, by reading all rows.
     pub(super) fn compute_digest(&self) -> u64 {
-        self.rows()
-            .fold(0, |sum, row| sum.wrapping_add(fingerprint(&row)))
+        Self::digest_of(self.rows())
+    }
+
+    /// Returns the digest that [`Self::load`] would give `rows`, without the memory for them.
+    pub fn digest_of(rows: impl IntoIterator<Item = Row>) -> u64 {
+        // The tube `default` may have no stored row until it first changes.
+        let unchanged = Tube::new(TubeName::default_tube()).row(TubeId(1));
+        let mut implied = Some(Row::Tube(unchanged));
+        let sum = rows.into_iter().fold(0_u64, |sum, row| {
+            implied.take_if(|_| matches!(&row, Row::Tube(tube) if tube.name.is_default()));
+            sum.wrapping_add(fingerprint(&row))
+        });
+        sum.wrapping_add(implied.as_ref().map_or(0, fingerprint))
     }
 }
 

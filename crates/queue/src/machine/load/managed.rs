@@ -102,8 +102,11 @@ impl Machine {
             if managed.config.may_have_consumer() {
                 self.queues_with_consumers.insert(id);
             }
+            if managed.counters.reindexing.remaining() > 0 {
+                self.reindexing.insert(id);
+            }
             tube.managed = Some(Box::new(managed));
-            self.counts.queues = self.counts.queues.saturating_add(1);
+            self.queue_ids.insert(id);
         }
         ensure(counters.is_empty() && time_series.is_empty(), || {
             "there are counters for a tube that is not a queue".to_owned()
@@ -175,7 +178,7 @@ impl Machine {
             let (tube, order) = (message_group.tube, message_group.order);
             let fair = self
                 .managed(tube)
-                .is_some_and(|managed| managed.config.policy.per_key.fair);
+                .is_some_and(|managed| managed.per_key_of(id).fair);
             let head = self.eligible_head(id).map(|ready_key| {
                 if fair {
                     ReadyKey { order, ..ready_key }

@@ -167,7 +167,9 @@ impl Loader {
         self.machine.load_queues(std::mem::take(&mut self.queues))?;
         self.index_jobs()?;
         self.machine.finish_loading_queues()?;
-        self.machine.reindex_all_ages();
+        for tube in self.machine.queue_ids.clone() {
+            self.machine.build_age_index(tube);
+        }
         self.index_blocked_reserves()?;
         let mut machine = self.machine;
         for WorkerRow { session, worker } in self.workers {

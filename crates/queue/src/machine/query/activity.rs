@@ -32,7 +32,10 @@ impl Machine {
                 .filter(|_| managed.counters.token_bucket.empty_until != Timestamp(0));
             (concurrency.map(DeliveryBlocker::Concurrency))
                 .or(rate.map(DeliveryBlocker::Rate))
-                .or_else(|| tube.ready.is_empty().then(|| self.blocked_key(managed))?)
+                .or_else(|| {
+                    (tube.ready.is_empty() && managed.heads.is_empty())
+                        .then(|| self.blocked_key(managed))?
+                })
         });
         let next = self.peek_ready(name).and_then(|job| self.jobs.get(job));
         Some(QueueActivity {

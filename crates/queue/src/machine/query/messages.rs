@@ -210,21 +210,9 @@ impl Machine {
             secondary: ready_key.order,
             job: ready_key.job.0,
         };
-        // The ready set also contains the heads of message groups, which are listed later. Skipping
-        // one takes time, so it counts as examined.
-        let unkeyed = state.ready.range(start..).map(|ready_key| {
-            let job = self
-                .message_group_of(ready_key.job)
-                .is_none()
-                .then_some(ready_key.job);
-            (cursor_of(0, ready_key), job)
-        });
-        let head_count = state
-            .managed
-            .as_ref()
-            .map_or(0, |managed| managed.head_count);
-        let has_unkeyed = message_group == 0 && state.ready.len() > head_count;
-        let unkeyed = has_unkeyed.then_some(unkeyed).into_iter().flatten();
+        let unkeyed = (message_group == 0).then(|| state.ready.range(start..));
+        let unkeyed = (unkeyed.into_iter().flatten())
+            .map(|ready_key| (cursor_of(0, ready_key), Some(ready_key.job)));
         let keyed = state.managed.iter().flat_map(|managed| {
             managed
                 .keyed_ready
@@ -304,18 +292,16 @@ impl Machine {
         name: &TubeName,
     ) -> impl DoubleEndedIterator<Item = (JobId, u32)> {
         let tube = self.tube_by_name(name);
-        let ready_set = tube.into_iter().flat_map(|tube| &tube.ready);
         let managed = tube.and_then(|tube| tube.managed.as_ref());
-        let keyed = managed.into_iter().flat_map(|managed| {
-            if managed.config.policy.per_key.ordered {
-                managed
-                    .keyed_ready
-                    .range(..(MessageGroupId(1), ReadyKey::FIRST))
-            } else {
-                managed.keyed_ready.range(..)
-            }
-        });
-        let all = ready_set.chain(keyed.map(|(_, ready_key)| ready_key));
+        let heads = managed.into_iter().flat_map(|managed| &managed.heads);
+        let unkeyed = tube.into_iter().flat_map(|tube| &tube.ready);
+        let unordered = managed.filter(|managed| !managed.config.policy.per_key.ordered);
+        let keyed = unordered
+            .into_iter()
+            .flat_map(|managed| &managed.keyed_ready);
+        let all = heads
+            .chain(unkeyed)
+            .chain(keyed.map(|(_, ready_key)| ready_key));
         all.filter_map(|ready_key| Some((ready_key.job, self.jobs.get(ready_key.job)?.reserves)))
     }
 }

@@ -12,12 +12,14 @@ mod references;
 mod routing;
 mod workers;
 
+use std::ops::Bound;
+
 use trellis_types::{
     IncarnationId, JobId, NodeId, Priority, SessionId, Timestamp, TubeName, limits,
 };
 
 use super::{Machine, state::PackedState};
-use crate::{Feature, IncarnationView, JobView, ServerView, TubeView};
+use crate::{Feature, IncarnationView, JobView, ServerView, TubeId, TubeView};
 
 impl Machine {
     /// Returns the cluster time of the last applied entry.
@@ -143,6 +145,14 @@ impl Machine {
         self.tubes.values().map(|tube| &tube.name)
     }
 
+    /// Returns the names of up to `limit` tubes from `start` on, and where the next page starts.
+    /// The first page starts at ID 0.
+    pub fn tube_page(&self, start: TubeId, limit: usize) -> (Vec<&TubeName>, Option<TubeId>) {
+        let mut tubes = self.tubes.starting_at(start);
+        let names = tubes.by_ref().take(limit).map(|(_, tube)| &tube.name);
+        (names.collect(), tubes.next().map(|(id, _)| id))
+    }
+
     /// Returns since when the tube's longest-waiting ready job has waited, rounded up to a second.
     /// A wait begins when the job becomes ready, and again when a pause of the tube ends.
     pub fn oldest_ready(&self, tube: &TubeName) -> Option<Timestamp> {
@@ -160,7 +170,9 @@ impl Machine {
     pub fn peek_ready(&self, tube: &TubeName) -> Option<JobId> {
         let tube = self.tube_by_name(tube)?;
         let first_in_message_group = || Some(tube.managed.as_ref()?.keyed_ready.first()?.1);
-        let first = tube.ready.first().copied().or_else(first_in_message_group);
+        let first = tube
+            .first_ready(Bound::Unbounded)
+            .or_else(first_in_message_group);
         first.map(|key| key.job)
     }
 
@@ -197,9 +209,9 @@ impl Machine {
     /// Returns the tube's ready jobs in delivery order, or nothing if the tube cannot deliver now.
     pub fn deliverable_jobs(&self, tube: &TubeName) -> impl Iterator<Item = JobId> + '_ {
         let tube = self.tube_by_name(tube);
-        let tube = tube.filter(|tube| self.next_to_deliver(tube).is_some());
-        tube.into_iter()
-            .flat_map(|tube| tube.ready.iter().map(|key| key.job))
+        let first = tube.and_then(|tube| self.next_to_deliver(tube));
+        std::iter::successors(first, move |key| tube?.first_ready(Bound::Excluded(*key)))
+            .map(|key| key.job)
     }
 
     /// Returns when a blocked reserve of the session gets `DEADLINE_SOON`, or `None` if the session

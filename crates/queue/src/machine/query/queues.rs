@@ -31,6 +31,7 @@ impl Machine {
                 operations_today: self.operations_today(id, now),
                 dead_letter_sources: managed.dead_letter_sources,
                 deleting: managed.config.deleting,
+                reindexing: managed.counters.reindexing.remaining(),
             }),
             ready: tube_view.ready,
             delayed: tube_view.delayed,
@@ -60,9 +61,13 @@ impl Machine {
         self.queue_named(name).is_some()
     }
 
+    pub(crate) fn queue_count(&self) -> u64 {
+        super::count(self.queue_ids.len())
+    }
+
     /// Returns all queues, in the order in which their tubes were created.
     pub fn queues(&self) -> impl Iterator<Item = (&TubeName, &QueueConfig)> + '_ {
-        let tubes = self.tubes.values();
+        let tubes = self.queue_ids.iter().filter_map(|id| self.tubes.get(*id));
         tubes.filter_map(|tube| Some((&tube.name, &tube.managed.as_ref()?.config)))
     }
 

@@ -5,6 +5,8 @@ use trellis_types::{IncarnationId, TubeName};
 use super::count;
 use crate::machine::{Machine, state::Tube};
 
+const EXAMINED_MAX: usize = 10_000;
+
 impl Machine {
     /// Returns whether `incarnation` has a reference to `tube`.
     pub fn has_reference(&self, incarnation: IncarnationId, tube: &TubeName) -> bool {
@@ -19,11 +21,13 @@ impl Machine {
         tube.needs_references().then_some(&tube.references)
     }
 
-    /// Returns the incarnations that have a reference to a tube that only references keep.
+    /// Returns the incarnations that have a reference to a tube that only references keep. To bound
+    /// the work, it includes all that have very many references.
     pub fn incarnations_keeping_tubes(&self) -> Vec<IncarnationId> {
         let keeping = self.incarnations.iter().filter(|(_, state)| {
             let mut tubes = state.references.iter();
-            tubes.any(|id| self.tubes.get(*id).is_some_and(Tube::needs_references))
+            tubes.len() > EXAMINED_MAX
+                || tubes.any(|id| self.tubes.get(*id).is_some_and(Tube::needs_references))
         });
         keeping.map(|(incarnation, _)| *incarnation).collect()
     }

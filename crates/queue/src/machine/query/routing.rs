@@ -1,6 +1,6 @@
 //! Queries about this cluster's group number and routing table (design 17).
 
-use trellis_types::{GroupId, limits};
+use trellis_types::{GroupId, TubeName, limits};
 
 use crate::{MisplacedTube, ReplacedCluster, RoutingTable, machine::Machine};
 
@@ -30,26 +30,22 @@ impl Machine {
         self.meta.total_jobs == 0 && self.meta.next_job & limits::JOB_ID_MAX == 1
     }
 
-    /// Returns the first tube that a pending rule would move to another group, although it has jobs
-    /// or is a managed queue. This scans all tubes.
+    /// Returns whether a pending rule would move the tube to another group, although it has jobs or
+    /// is a managed queue.
     ///
     /// A tube that the table already assigns to another group is not reported. Such tubes exist
     /// after group 0 was restored from an old backup, and must not prevent the lost rules from
     /// being created again.
-    pub fn first_misplaced_tube(&self) -> Option<MisplacedTube> {
-        let table = self.routing.as_ref()?;
-        let own_group = self.group();
-        self.tubes
-            .values()
-            .filter(|tube| tube.has_jobs() || tube.managed.is_some())
-            .find(|tube| {
-                let next_owner = table.next_owner(&tube.name);
-                next_owner != own_group && next_owner != table.owner(&tube.name)
-            })
-            .map(|tube| MisplacedTube {
-                name: tube.name.clone(),
-                jobs: tube.job_count(),
-                is_queue: tube.managed.is_some(),
-            })
+    pub fn misplaced_tube(&self, name: &TubeName) -> Option<MisplacedTube> {
+        let (table, tube) = (self.routing.as_ref()?, self.tube_by_name(name)?);
+        let is_moved = || {
+            let next_owner = table.next_owner(name);
+            next_owner != self.group() && next_owner != table.owner(name)
+        };
+        ((tube.has_jobs() || tube.managed.is_some()) && is_moved()).then(|| MisplacedTube {
+            name: name.clone(),
+            jobs: tube.job_count(),
+            is_queue: tube.managed.is_some(),
+        })
     }
 }

@@ -13,7 +13,6 @@ pub(crate) struct Counts {
     /// The number of blocked reserves and pulls.
     pub(crate) waiting: u64,
     pub(crate) job_bytes: u64,
-    pub(crate) queues: u64,
     /// The memory of attributes, deduplication records and documents, in units of one ready job.
     /// Below feature level 3, commands that add such state count it toward the job limit.
     pub(crate) extra_job_equivalents: u64,

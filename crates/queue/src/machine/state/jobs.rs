@@ -59,6 +59,25 @@ impl ReadyKey {
     };
 }
 
+/// A position in a scan of the jobs of a tube that are not reserved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WaitingCursor {
+    /// The number of the tube's index: ready without a key, ready with a key, delayed or buried.
+    pub(crate) index: u8,
+    /// The message group, due time or burial sequence number.
+    pub(crate) major: u64,
+    pub(crate) key: ReadyKey,
+}
+
+impl WaitingCursor {
+    /// The start of a scan.
+    pub const FIRST: Self = Self {
+        index: 0,
+        major: 0,
+        key: ReadyKey::FIRST,
+    };
+}
+
 impl Job {
     pub(crate) fn ready_key(&self) -> ReadyKey {
         ReadyKey {

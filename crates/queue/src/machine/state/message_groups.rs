@@ -11,15 +11,12 @@ use crate::{
     managed::{MessageGroupId, MessageGroupRow},
 };
 
-/// The message group ID under which messages without a key are indexed. Real IDs start at 1.
-pub(crate) const UNKEYED: MessageGroupId = MessageGroupId(0);
-
 /// The messages of one key in one queue.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct MessageGroup {
     pub(crate) tube: TubeId,
     pub(crate) key: String,
-    /// In a fair queue, the order number under which the head is in the ready set. 0 if the queue
+    /// In a fair queue, the order number under which the head is sorted. 0 if the queue
     /// is not fair or there is no head.
     pub(crate) order: u64,
     /// The number of its messages, in any state.
@@ -27,7 +24,7 @@ pub(crate) struct MessageGroup {
     pub(crate) in_flight: u32,
     /// The number of delayed messages that have been delivered before.
     pub(crate) in_backoff: u32,
-    /// The message that may be delivered next, as it is stored in the tube's ready set.
+    /// The message that may be delivered next, as it is stored in the queue's heads.
     pub(crate) head: Option<ReadyKey>,
 }
 

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_types::{JobId, Timestamp};
 
-use super::{jobs::ReadyKey, message_groups::ArrivalOrder};
+use super::{
+    jobs::{ReadyKey, WaitingCursor},
+    message_groups::ArrivalOrder,
+};
 use crate::managed::{
-    Counters, HistorySegment, MessageGroupId, QueueConfig, Resolution, TimeSeries,
+    Counters, HistorySegment, MessageGroupId, PerKeyPolicy, QueueConfig, Resolution, TimeSeries,
 };
 
 /// The state that a managed queue has in addition to its tube.
@@ -18,16 +21,14 @@ pub(crate) struct ManagedQueue {
     pub(crate) history: QueueHistory,
     /// The message group of each key that has messages.
     pub(crate) message_group_ids: BTreeMap<String, MessageGroupId>,
-    /// The ready messages that have a key, by message group. If a message group may deliver, its
-    /// first ready message, the *head*, is also in the tube's ready set.
+    /// The ready messages that have a key, by message group.
     pub(crate) keyed_ready: BTreeSet<(MessageGroupId, ReadyKey)>,
-    /// The number of heads in the tube's ready set, including `unkeyed_head`.
-    pub(crate) head_count: usize,
+    /// The first ready message of each message group that may deliver, and `unkeyed_head`.
+    pub(crate) heads: BTreeSet<ReadyKey>,
     pub(crate) arrival_order: ArrivalOrder,
-    /// Whether the ready messages without a key share one round-robin turn. They are then in
-    /// `keyed_ready`, under [`UNKEYED`](super::message_groups::UNKEYED).
+    /// Whether the ready messages without a key share one round-robin turn.
     pub(crate) shares_turn: bool,
-    /// The first message of that shared turn, as it is stored in the tube's ready set.
+    /// The first message of that shared turn, as it is stored in `heads`.
     pub(crate) unkeyed_head: Option<ReadyKey>,
     /// Present from feature level 4, if the queue has a retention period.
     pub(crate) age_index: Option<AgeIndex>,
@@ -44,12 +45,22 @@ impl ManagedQueue {
             history: QueueHistory::default(),
             message_group_ids: BTreeMap::new(),
             keyed_ready: BTreeSet::new(),
-            head_count: 0,
+            heads: BTreeSet::new(),
             arrival_order: ArrivalOrder::default(),
             shares_turn: false,
             unkeyed_head: None,
             age_index: None,
             dead_letter_sources: 0,
+        }
+    }
+
+    /// Returns the rules that a message group follows. They lag behind the queue's policy while a
+    /// change is being applied.
+    pub(crate) fn per_key_of(&self, id: MessageGroupId) -> PerKeyPolicy {
+        match self.counters.reindexing.keys {
+            Some(change) if id < change.next => change.new,
+            Some(change) => change.old,
+            None => self.config.policy.per_key,
         }
     }
 
@@ -101,10 +112,20 @@ pub(crate) struct QueueHistory {
 }
 
 /// Indexes a queue's waiting messages by age, so that they can be expired.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct AgeIndex {
     /// Sorted by the start of their retention period.
     pub(crate) messages: BTreeSet<(Timestamp, JobId)>,
     /// When the oldest message expires.
     pub(crate) timer: Option<Timestamp>,
+    /// Where the scan that builds the index continues, or `None` if it is complete. Loading builds
+    /// the whole index, so nodes differ in this, and no outcome may depend on an incomplete index.
+    pub(crate) scan: Option<WaitingCursor>,
+}
+
+impl PartialEq for AgeIndex {
+    fn eq(&self, other: &Self) -> bool {
+        let is_incomplete = self.scan.is_some() || other.scan.is_some();
+        self.timer == other.timer && (is_incomplete || self.messages == other.messages)
+    }
 }

@@ -1,11 +1,17 @@
 //! The in-memory form of a tube.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use trellis_types::{IncarnationId, JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 
 use super::{
-    counts::reduce, jobs::ReadyKey, message_groups::UNKEYED, queue::ManagedQueue,
+    counts::reduce,
+    jobs::{ReadyKey, WaitingCursor},
+    queue::ManagedQueue,
     ready_times::ReadyTimes,
 };
 use crate::{JobState, TubeId, TubeRow, managed::MessageGroupId};
@@ -30,8 +36,7 @@ pub(crate) struct Tube {
     pub(crate) total_jobs: u64,
     pub(crate) deletes: u64,
     pub(crate) pauses: u64,
-    /// The ready jobs in delivery order. Of the ready messages in a message group, at most the head
-    /// is here.
+    /// The ready jobs that have no key, in delivery order.
     pub(crate) ready: BTreeSet<ReadyKey>,
     pub(crate) ready_times: ReadyTimes,
     pub(crate) urgent: u64,
@@ -141,20 +146,59 @@ impl Tube {
         if self.is_paused() || self.managed.as_deref().is_some_and(is_delivery_blocked) {
             None
         } else {
-            self.ready.first().copied()
+            self.first_ready(Bound::Unbounded)
         }
+    }
+
+    /// Returns the first job in delivery order from `start` on. Of the ready messages of a message
+    /// group or a shared turn, only the head has a place in that order.
+    pub(crate) fn first_ready(&self, start: Bound<ReadyKey>) -> Option<ReadyKey> {
+        let first = |set: &BTreeSet<ReadyKey>| set.range((start, Bound::Unbounded)).next().copied();
+        let unkeyed = (!self.shares_turn()).then(|| first(&self.ready)).flatten();
+        let head = self
+            .managed
+            .as_ref()
+            .and_then(|managed| first(&managed.heads));
+        unkeyed.into_iter().chain(head).min()
+    }
+
+    /// Returns the jobs that are not reserved, from `start` on.
+    pub(crate) fn waiting(&self, start: WaitingCursor) -> impl Iterator<Item = WaitingCursor> {
+        let from = move |index: u8| match start.index.cmp(&index) {
+            Ordering::Less => Some((0, ReadyKey::FIRST)),
+            Ordering::Equal => Some((start.major, start.key)),
+            Ordering::Greater => None,
+        };
+        let at = |index, major, key| WaitingCursor { index, major, key };
+        let key_of = |job: &JobId| ReadyKey {
+            job: *job,
+            ..ReadyKey::FIRST
+        };
+        let unkeyed = (from(0).into_iter())
+            .flat_map(|(_, key)| self.ready.range(key..))
+            .map(move |key| at(0, 0, *key));
+        let keyed = (from(1).zip(self.managed.as_ref()).into_iter())
+            .flat_map(|((id, key), managed)| managed.keyed_ready.range((MessageGroupId(id), key)..))
+            .map(move |(id, key)| at(1, id.0, *key));
+        let delayed = (from(2).into_iter())
+            .flat_map(|(until, key)| self.delayed.range((Timestamp(until), key.job)..))
+            .map(move |(until, job)| at(2, until.0, key_of(job)));
+        let buried = (from(3).into_iter())
+            .flat_map(|(sequence, _)| self.buried.range(sequence..))
+            .map(move |(sequence, job)| at(3, *sequence, key_of(job)));
+        unkeyed.chain(keyed).chain(delayed).chain(buried)
     }
 
     /// Returns the first ready job of each priority, most urgent first.
     pub(crate) fn priority_heads(&self) -> impl Iterator<Item = JobId> + '_ {
-        let first = self.ready.first();
+        let first = self.first_ready(Bound::Unbounded);
         let heads = std::iter::successors(first, |key| {
             let next_priority = ReadyKey {
                 priority: Priority(key.priority.0.checked_add(1)?),
                 order: 0,
                 job: JobId(0),
             };
-            self.ready.range(next_priority..).next()
+            self.first_ready(Bound::Included(next_priority))
         });
         heads.map(|key| key.job)
     }
@@ -162,15 +206,8 @@ impl Tube {
     /// Returns the number of ready jobs, including the messages that wait for an earlier one in
     /// their message group.
     pub(crate) fn ready_count(&self) -> u64 {
-        let ready = match &self.managed {
-            None => self.ready.len(),
-            Some(managed) => self
-                .ready
-                .len()
-                .saturating_sub(managed.head_count)
-                .saturating_add(managed.keyed_ready.len()),
-        };
-        u64::try_from(ready).unwrap_or(u64::MAX)
+        let keyed = self.managed.as_ref().map(|queue| queue.keyed_ready.len());
+        u64::try_from(self.ready.len().saturating_add(keyed.unwrap_or(0))).unwrap_or(u64::MAX)
     }
 
     /// Returns the number of jobs in all states.
@@ -224,7 +261,6 @@ impl Tube {
                 .set_for_state(state)
                 .insert((message_group, key.order, key.job));
         }
-        let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
         match state {
             JobState::Ready => {
                 match (message_group, &mut self.managed) {
@@ -259,7 +295,6 @@ impl Tube {
                 .set_for_state(state)
                 .remove(&(message_group, key.order, key.job));
         }
-        let message_group = message_group.or(self.shares_turn().then_some(UNKEYED));
         match state {
             JobState::Ready => {
                 let was_ready = match (message_group, &mut self.managed) {

@@ -63,12 +63,21 @@ impl Tubes {
 
     /// Iterates by ID, which is the order of creation.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TubeId, &Tube)> {
-        self.pages.iter().flat_map(|(page, slots)| {
-            let first = page.saturating_mul(PAGE_IDS);
-            (0..PAGE_IDS).zip(slots).filter_map(move |(slot, tube)| {
-                Some((TubeId(first.saturating_add(slot)), tube.as_deref()?))
-            })
-        })
+        self.starting_at(TubeId(0))
+    }
+
+    /// Like [`Self::iter`], for the IDs from `start` on.
+    pub(crate) fn starting_at(&self, start: TubeId) -> impl Iterator<Item = (TubeId, &Tube)> {
+        let tubes = self
+            .pages
+            .range(page_of(start)..)
+            .flat_map(|(page, slots)| {
+                let first = page.saturating_mul(PAGE_IDS);
+                (0..PAGE_IDS).zip(slots).filter_map(move |(slot, tube)| {
+                    Some((TubeId(first.saturating_add(slot)), tube.as_deref()?))
+                })
+            });
+        tubes.skip_while(move |(id, _)| *id < start)
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &Tube> {

@@ -94,11 +94,11 @@ fn retention_starts_when_a_message_is_first_due() {
         change(&mut fixture, client, job);
         let queue = fixture.at(due + 19).tick().message(job).queue;
         assert_eq!(
-            [19, 20].map(|age| fixture.machine.count_expired(
-                &queue,
-                Seconds(age),
-                fixture.machine.now()
-            )),
+            [19, 20].map(|age| fixture
+                .machine
+                .expiry_times(&queue, Seconds(age), trellis_queue::WaitingCursor::FIRST)
+                .filter(|(_, at)| *at <= fixture.machine.now())
+                .count()),
             [1, 0]
         );
         assert_eq!(

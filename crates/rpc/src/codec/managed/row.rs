@@ -7,8 +7,9 @@ use trellis_queue::{
     managed::{
         Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo,
         DeadLetterReason, DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentRow,
-        FailureRecord, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow,
-        Resolution, SqsRedeliveries, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+        FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PerKeyPolicy, PullOptions,
+        QueueConfig, QueueRow, Reindexing, Resolution, SqsRedeliveries, TimeBucket, TimeSeries,
+        TimeSeriesRow, TokenBucket, Totals,
     },
 };
 use trellis_types::{
@@ -109,7 +110,38 @@ impl From<&CountersRow> for pb::CountersRow {
                     streak: failure.streak,
                 }),
             converted_before: row.counters.converted_before,
+            reindexing_steps: row.counters.reindexing.steps,
+            reindexing_messages: row.counters.reindexing.messages,
+            key_change: row.counters.reindexing.keys.map(encode_key_change),
         }
+    }
+}
+
+fn encode_key_change(change: KeyChange) -> pb::KeyChange {
+    let encode = |policy: PerKeyPolicy| pb::key_change::PerKeyPolicy {
+        concurrency: policy.concurrency,
+        ordered: policy.ordered,
+        fair: policy.fair,
+    };
+    pb::KeyChange {
+        next: change.next.0,
+        old: Some(encode(change.old)),
+        new: Some(encode(change.new)),
+        remaining: change.remaining,
+    }
+}
+
+fn decode_key_change(change: pb::KeyChange) -> KeyChange {
+    let decode = |policy: pb::key_change::PerKeyPolicy| PerKeyPolicy {
+        concurrency: policy.concurrency,
+        ordered: policy.ordered,
+        fair: policy.fair,
+    };
+    KeyChange {
+        next: MessageGroupId(change.next),
+        old: decode(change.old.unwrap_or_default()),
+        new: decode(change.new.unwrap_or_default()),
+        remaining: change.remaining,
     }
 }
 
@@ -138,6 +170,11 @@ pub(in super::super) fn decode_counters_row(row: &pb::CountersRow) -> CountersRo
                 })
             }),
             converted_before: row.converted_before,
+            reindexing: Reindexing {
+                steps: row.reindexing_steps,
+                messages: row.reindexing_messages,
+                keys: row.key_change.map(decode_key_change),
+            },
         },
     }
 }

@@ -25,6 +25,7 @@ fn empty_queue() -> QueueActivity {
                 operations_today: 0,
                 dead_letter_sources: 0,
                 deleting: false,
+                reindexing: 0,
             }),
             ready: 0,
             delayed: 0,

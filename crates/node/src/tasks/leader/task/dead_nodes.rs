@@ -50,7 +50,7 @@ impl LeaderTask {
             .into_iter()
             .map(LeaderCommand::SuspendIncarnation)
             .collect();
-        log_liveness_changes(&commands, &self.consensus.membership());
+        log_liveness_changes(&commands, &self.consensus);
         self.propose_commands(commands, None).await;
     }
 }

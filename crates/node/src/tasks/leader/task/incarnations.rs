@@ -113,6 +113,9 @@ impl LeaderTask {
 
     /// Proposes to open an incarnation that has a stream, unless the state machine has already
     /// opened this epoch or a later one, or the node is retired.
+    ///
+    /// A node that needs a snapshot must install it first. It could not apply the entry, so its
+    /// incarnation would expire, and that would count as a cluster fault each time.
     pub(super) async fn open_incarnation(&mut self, incarnation: IncarnationId) {
         let (is_new, retired) = self.consensus.with_machine(|machine| {
             let highest = machine
@@ -124,7 +127,7 @@ impl LeaderTask {
             )
         });
         let now = time::now();
-        if !is_new || retired {
+        if !is_new || retired || self.consensus.metrics().needs_snapshot(incarnation.node) {
             self.open_proposed_at.remove(&incarnation);
             return;
         }

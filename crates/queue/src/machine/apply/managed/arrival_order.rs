@@ -6,6 +6,7 @@ use trellis_types::{JobId, Timestamp};
 use crate::{
     Feature, TubeId,
     machine::{Machine, state::PackedState},
+    managed::MessageGroupId,
 };
 
 impl Machine {
@@ -16,6 +17,12 @@ impl Machine {
             && self
                 .managed(tube)
                 .is_some_and(|managed| managed.config.policy.per_key.ordered)
+    }
+
+    /// Like [`Self::is_fifo`], for one message group, which a change may not have reached yet.
+    pub(super) fn follows_arrival(&self, id: MessageGroupId) -> bool {
+        let managed = (self.message_groups.get(&id)).and_then(|group| self.managed(group.tube));
+        self.has(Feature::ArrivalOrder) && managed.is_some_and(|queue| queue.per_key_of(id).ordered)
     }
 
     /// Finds the latest message that has the same key as `id` and is not ready. If it is delayed
@@ -41,11 +48,12 @@ impl Machine {
     /// Returns the next ready message of the key of `previous`, for a pull that takes consecutive
     /// messages. The key has no head at this point, because `previous` is in flight.
     pub(super) fn next_consecutive(&self, tube: TubeId, previous: JobId) -> Option<JobId> {
-        let managed = self.managed(tube).filter(|_| self.is_fifo(tube))?;
+        let managed = self.managed(tube)?;
         if managed.is_delivery_blocked(self.tubes.get(tube)?.reserved) {
             return None;
         }
-        let message_group = self.message_group_of(previous)?;
+        let message_group =
+            (self.message_group_of(previous)).filter(|id| self.follows_arrival(*id))?;
         managed.arrival_order.first_ready(message_group)
     }
 }

@@ -39,7 +39,7 @@ impl Machine {
         if is_new && self.rejects_puts_to(&command.tube) {
             return Err(QueueError::WrongGroup);
         }
-        if is_new && self.counts.queues >= limits::QUEUES_MAX {
+        if is_new && self.queue_count() >= limits::QUEUES_MAX {
             return Err(QueueError::TooMany);
         }
         let size_before = queue.map_or(0, |managed| {
@@ -69,8 +69,8 @@ impl Machine {
 
     /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
     ///
-    /// The messages stay where they are. Changing the per-key policy or, from feature level 4,
-    /// enabling or disabling retention takes time that grows with the backlog.
+    /// The messages stay where they are. Changing the per-key policy or enabling retention takes
+    /// time that grows with the backlog. From feature level 5, this does only the first step.
     pub(crate) fn set_queue(&mut self, command: &SetQueue, out: &mut Outcome) -> ManagedReply {
         let (size_before, size) = match self.check_set_queue(command) {
             Ok(sizes) => sizes,
@@ -140,15 +140,20 @@ impl Machine {
             if old_policy.rate != command.policy.rate {
                 self.reset_token_bucket(tube);
             }
-            // Refreshing all heads can take seconds in a queue with very many keys, so do it only
-            // if the per-key policy has changed.
-            if old_policy.per_key != command.policy.per_key {
-                self.invalidate_all_heads(tube);
+            if !self.has(Feature::SteppedChanges) {
+                if old_policy.per_key != command.policy.per_key {
+                    self.invalidate_all_heads(tube);
+                }
+            } else if self.reindexing_of(tube).keys.is_none() {
+                self.start_key_change(tube, old_policy.per_key);
             }
         }
-        self.reindex_unkeyed(tube);
+        self.update_shared_turn(tube);
         self.schedule_retention_check(tube);
-        self.reindex_ages(tube);
+        self.reindex_ages(tube, out);
+        if self.reindexing_of(tube).steps == 0 {
+            self.reindex_step(tube, limits::REINDEXED_PER_STEP_MAX);
+        }
         self.refresh_heads();
         self.dispatch(tube, out);
         ManagedReply::QueueSet { version }
@@ -191,7 +196,7 @@ impl Machine {
             }
             tube.managed = Some(Box::new(managed));
         }
-        self.counts.queues = self.counts.queues.saturating_add(1);
+        self.queue_ids.insert(tube);
         if self.tubes.get(tube).is_some_and(|tube| tube.reserved > 0) {
             self.reindex_deadlines();
         }
@@ -205,7 +210,7 @@ impl Machine {
         first: &TubeName,
     ) -> Result<(), QueueError> {
         let mut next = Some(first.clone());
-        for _ in 0..=self.counts.queues {
+        for _ in 0..=self.queue_count() {
             let Some(name) = next else { return Ok(()) };
             if name == *queue {
                 return Err(QueueError::DeadLetterLoop);

@@ -2,19 +2,16 @@
 //!
 //! The command checks all conditions before it changes anything. It removes an empty queue at once.
 //! Otherwise it marks the queue as closed and being deleted, and the queue's retention timer then
-//! deletes the messages, a bounded number per log entry. Only those in flight are deleted all at
-//! once, in the last step. The mark and the timer are replicated, so the deletion finishes even if
-//! the node that requested it fails.
+//! deletes the messages, a bounded number per log entry. Those in flight come last, and below
+//! feature level 5 all at once. The mark and the timer are replicated, so the deletion finishes even
+//! if the node that requested it fails.
 
-use trellis_types::{Seconds, Timestamp};
+use trellis_types::{Seconds, Timestamp, limits};
 
 use super::settle::RemovalReason;
 use crate::{
     CommandReply, Event, Feature, Key, Outcome, TubeId,
-    machine::{
-        Machine,
-        state::{reduce, sizes::managed_bytes},
-    },
+    machine::{Machine, state::sizes::managed_bytes},
     managed::{DropQueue, ManagedReply, QueueError, Resolution},
 };
 
@@ -72,15 +69,24 @@ impl Machine {
             self.set_retention_check(tube, self.meta.now);
             return;
         }
+        let reserved = self.tubes.get(tube).map_or(0, |tube| tube.reserved);
+        let reserved = usize::try_from(reserved).unwrap_or(usize::MAX);
+        let count = if self.has(Feature::SteppedChanges) {
+            reserved.min(limits::TIMERS_PER_ENTRY_MAX)
+        } else {
+            reserved
+        };
         let in_flight = self.reservations.keys().copied();
-        let in_flight: Vec<_> = in_flight
-            .filter(|job| self.queue_of(*job) == Some(tube))
-            .collect();
-        for job in in_flight {
+        let in_flight = in_flight.filter(|job| self.queue_of(*job) == Some(tube));
+        for job in in_flight.take(count).collect::<Vec<_>>() {
             self.remove_message(job, RemovalReason::Deleted);
         }
         self.refresh_heads();
-        self.remove_queue(tube, out);
+        if count < reserved {
+            self.set_retention_check(tube, self.meta.now.after_ms(limits::REINDEXING_INTERVAL_MS));
+        } else {
+            self.remove_queue(tube, out);
+        }
     }
 
     fn remove_queue(&mut self, tube: TubeId, out: &mut Outcome) {
@@ -104,7 +110,8 @@ impl Machine {
             tube.managed = None;
         }
         self.queues_with_consumers.remove(&tube);
-        reduce(&mut self.counts.queues, 1);
+        self.queue_ids.remove(&tube);
+        self.reindexing.remove(&tube);
         for session in self.blocked_pulls(&name) {
             self.unblock(session);
             out.events.push(Event::DeferredReply {

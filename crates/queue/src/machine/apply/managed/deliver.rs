@@ -136,10 +136,9 @@ impl Machine {
     /// Returns whether a message is ready and its key allows it to be delivered. Does not check the
     /// limits of the whole queue.
     pub fn is_eligible(&self, id: JobId) -> bool {
-        let is_fifo = self.queue_of(id).is_some_and(|tube| self.is_fifo(tube));
         let may_start = |message_group| {
             self.eligible_head(message_group)
-                .is_some_and(|first| first.job == id || !is_fifo)
+                .is_some_and(|first| first.job == id || !self.follows_arrival(message_group))
         };
         self.jobs
             .get(id)

@@ -10,14 +10,14 @@
 //! The index and the timer are derived from the rows. A message must be removed from the index
 //! before its retention start changes.
 
-use trellis_types::{JobId, Seconds};
+use trellis_types::{JobId, Seconds, Timestamp};
 
 use super::settle::RemovalReason;
 use crate::{
     DiscardReason, Feature, Outcome, TubeId,
     machine::{
         Machine,
-        state::{AgeIndex, PackedState, ReadyKey, Tube},
+        state::{AgeIndex, PackedState, ReadyKey, Tube, WaitingCursor},
     },
 };
 
@@ -47,9 +47,11 @@ impl Machine {
         end().is_some_and(|end| end <= self.meta.now)
     }
 
+    /// Returns the retention period that is in effect, which requires a complete index.
     fn retention_of(&self, tube: TubeId) -> Option<Seconds> {
-        let retention = self.managed(tube)?.config.policy.retention?;
-        self.has(Feature::ExactRetention).then_some(retention)
+        let managed = self.managed(tube)?;
+        let is_indexed = managed.age_index.is_some() && managed.counters.reindexing.messages == 0;
+        managed.config.policy.retention.filter(|_| is_indexed)
     }
 
     pub(super) fn expire(&mut self, job: JobId, out: &mut Outcome) {
@@ -93,6 +95,10 @@ impl Machine {
             return;
         };
         let entry = (self.retention_start(job).unwrap_or_default(), job);
+        if present && self.reindexing_of(tube).messages > 0 {
+            // The message may be ahead of the scan, which then needs to go further.
+            self.update_reindexing(tube, |work| work.messages = work.messages.saturating_add(1));
+        }
         if let Some(age_index) = self.age_index_mut(tube) {
             if present {
                 age_index.messages.insert(entry)
@@ -103,37 +109,95 @@ impl Machine {
         self.set_expiry_timer(tube);
     }
 
-    /// Builds or drops the age index and resets the timer after the retention period has changed.
-    /// Building the index scans all waiting messages.
-    pub(super) fn reindex_ages(&mut self, id: TubeId) {
-        let has_retention = self.retention_of(id).is_some();
+    /// Creates or drops the age index and resets the timer after the retention period has changed.
+    /// Below feature level 5, this scans all waiting messages at once.
+    pub(super) fn reindex_ages(&mut self, id: TubeId, out: &mut Outcome) {
         self.set_expiry_timer(id);
-        let Some(tube) = self.tubes.get(id) else {
+        match (self.needs_age_index(id), self.age_index_mut(id).is_some()) {
+            (true, false) if self.has(Feature::SteppedChanges) => {
+                let messages = self.tubes.get(id).map_or(0, Tube::job_count);
+                self.update_reindexing(id, |work| work.messages = messages);
+                if let Some(managed) = self.managed_mut(id) {
+                    managed.age_index = Some(AgeIndex {
+                        scan: (messages > 0).then_some(WaitingCursor::FIRST),
+                        ..AgeIndex::default()
+                    });
+                }
+            }
+            (true, false) => self.build_age_index(id),
+            (false, true) => {
+                self.update_reindexing(id, |work| work.messages = 0);
+                let index = self
+                    .managed_mut(id)
+                    .and_then(|queue| queue.age_index.take());
+                out.garbage.extend(index.map(|index| index.messages));
+            }
+            (true, true) | (false, false) => {}
+        }
+    }
+
+    /// Calls [`Self::reindex_ages`] for every queue.
+    pub(crate) fn reindex_all_ages(&mut self, out: &mut Outcome) {
+        for tube in self.queue_ids.clone() {
+            self.reindex_ages(tube, out);
+        }
+    }
+
+    fn needs_age_index(&self, tube: TubeId) -> bool {
+        let managed = self
+            .managed(tube)
+            .filter(|_| self.has(Feature::ExactRetention));
+        managed.is_some_and(|managed| managed.config.policy.retention.is_some())
+    }
+
+    /// Builds the whole age index, if the queue needs one.
+    pub(crate) fn build_age_index(&mut self, id: TubeId) {
+        let Some(tube) = self.tubes.get(id).filter(|_| self.needs_age_index(id)) else {
             return;
         };
-        if tube
-            .managed
-            .as_ref()
-            .is_none_or(|queue| queue.age_index.is_some() == has_retention)
-        {
-            return;
-        }
-        let age_index = has_retention.then(|| AgeIndex {
-            messages: self.retention_starts(tube).collect(),
-            timer: None,
-        });
+        let messages = self.ages(tube.waiting(WaitingCursor::FIRST)).collect();
         if let Some(managed) = self.managed_mut(id) {
-            managed.age_index = age_index;
+            managed.age_index = Some(AgeIndex {
+                messages,
+                ..AgeIndex::default()
+            });
         }
         self.set_expiry_timer(id);
     }
 
-    /// Calls [`Self::reindex_ages`] for every queue.
-    pub(crate) fn reindex_all_ages(&mut self) {
-        let queues = self.tubes.iter().filter(|(_, tube)| tube.managed.is_some());
-        for tube in queues.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.reindex_ages(tube);
+    /// Adds up to `limit` more messages to an incomplete age index.
+    pub(super) fn continue_age_index(&mut self, id: TubeId, limit: u32) {
+        let scan = self.age_index_mut(id).and_then(|index| index.scan);
+        if let Some((tube, start)) = self.tubes.get(id).zip(scan) {
+            let mut waiting = tube.waiting(start);
+            let step = waiting
+                .by_ref()
+                .take(usize::try_from(limit).unwrap_or(usize::MAX));
+            let (ages, scan) = (self.ages(step).collect::<Vec<_>>(), waiting.next());
+            drop(waiting);
+            if let Some(index) = self.age_index_mut(id) {
+                index.messages.extend(ages);
+                index.scan = scan;
+            }
         }
+        self.update_reindexing(id, |work| {
+            work.messages = work.messages.saturating_sub(limit.into());
+        });
+        debug_assert!(
+            self.reindexing_of(id).messages > 0
+                || self
+                    .age_index_mut(id)
+                    .is_none_or(|index| index.scan.is_none()),
+            "the age index of {id:?} is incomplete"
+        );
+        self.set_expiry_timer(id);
+    }
+
+    fn ages(
+        &self,
+        positions: impl Iterator<Item = WaitingCursor>,
+    ) -> impl Iterator<Item = (Timestamp, JobId)> {
+        positions.filter_map(|at| Some((self.retention_start(at.key.job)?, at.key.job)))
     }
 
     fn set_expiry_timer(&mut self, tube: TubeId) {

@@ -59,7 +59,7 @@ impl Machine {
 
     /// Returns whether the leader must record cluster faults in the log.
     pub fn records_faults(&self) -> bool {
-        self.has(Feature::ExcusedFaults) && self.counts.queues > 0
+        self.has(Feature::ExcusedFaults) && self.queue_count() > 0
     }
 
     /// Returns the earliest delivery timeout, if it cannot fire until a

@@ -211,7 +211,7 @@ impl Machine {
     }
 
     fn queues_with_history(&self) -> Vec<TubeId> {
-        let tubes = self.tubes.iter().map(|(tube, _)| tube);
+        let tubes = self.queue_ids.iter().copied();
         tubes.filter(|tube| self.keeps_history(*tube)).collect()
     }
 

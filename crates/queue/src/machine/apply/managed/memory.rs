@@ -107,7 +107,7 @@ impl Machine {
 
     /// Returns whether the cluster has queues, and lacks the memory for even the smallest message.
     pub fn is_memory_full(&self) -> bool {
-        self.counts.queues > 0 && !self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
+        self.queue_count() > 0 && !self.has_free_bytes(message_bytes(), MemoryPurpose::Growth)
     }
 
     /// Returns the accounted memory of all jobs and all managed-queue state, including what is

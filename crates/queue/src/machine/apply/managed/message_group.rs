@@ -1,17 +1,16 @@
 //! Message groups, which implement ordering, concurrency limits and fairness per key (design 16.4).
 //!
-//! A message group consists of a queue's messages with one key. Its ready messages are kept in
-//! `keyed_ready`, outside the tube's ready set. Only the first of them, the *head*, is also in the
-//! ready set, and only while the message group is *open*. It is open if it has fewer messages in
-//! flight than the policy allows and, if keys are ordered, none in backoff. `reserve` and pulls
-//! take the first entry of the ready set, so they need not check these rules.
+//! A message group consists of a queue's messages with one key. Only the first of its ready
+//! messages, the *head*, competes with the other jobs of the tube, and only while the message group
+//! is *open*. It is open if it has fewer messages in flight than the policy allows and, if keys are
+//! ordered, none in backoff. `reserve` and pulls therefore need not check these rules.
 //!
 //! In a fair queue, each new head is sorted by a newly allocated order number instead of its own.
 //! That puts the key behind the other heads of the same priority, so the keys are served
 //! round-robin.
 //!
 //! Heads are updated lazily. A state change only marks the message group as changed, and
-//! [`Machine::refresh_heads`] must run before the ready set is used. It also removes message groups
+//! [`Machine::refresh_heads`] must run before the heads are used. It also removes message groups
 //! that have become empty.
 
 use crate::{
@@ -114,7 +113,7 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return;
         };
-        let fair = managed.config.policy.per_key.fair;
+        let fair = managed.per_key_of(id).fair;
         let first = self.eligible_head(id);
         let is_same = match (head, first) {
             // The key keeps its turn as long as its head is the same message with the same
@@ -165,7 +164,7 @@ impl Machine {
     pub(crate) fn eligible_head(&self, id: MessageGroupId) -> Option<ReadyKey> {
         let message_group = self.message_groups.get(&id)?;
         let managed = self.managed(message_group.tube)?;
-        let per_key = managed.config.policy.per_key;
+        let per_key = managed.per_key_of(id);
         let in_backoff = if per_key.ordered {
             message_group.in_backoff
         } else {
@@ -174,7 +173,7 @@ impl Machine {
         if message_group.in_flight.saturating_add(in_backoff) >= per_key.in_flight_max() {
             return None;
         }
-        if self.is_fifo(message_group.tube) {
+        if self.follows_arrival(id) {
             return Some(
                 self.jobs
                     .get(managed.arrival_order.first_ready(id)?)?
@@ -191,19 +190,12 @@ impl Machine {
         old: Option<ReadyKey>,
         new: Option<ReadyKey>,
     ) {
-        let Some(tube) = self.tubes.get_mut(tube) else {
-            return;
-        };
-        let Some(managed) = &mut tube.managed else {
+        let Some(managed) = self.managed_mut(tube) else {
             return;
         };
         if let Some(old) = old {
-            tube.ready.remove(&old);
-            reduce(&mut managed.head_count, 1);
+            managed.heads.remove(&old);
         }
-        if let Some(new) = new {
-            tube.ready.insert(new);
-            managed.head_count = managed.head_count.saturating_add(1);
-        }
+        managed.heads.extend(new);
     }
 }

@@ -32,6 +32,7 @@ mod memory;
 mod message_group;
 mod provisional;
 mod receipt_handles;
+mod reindexing;
 mod report;
 mod retention;
 mod send;
@@ -46,9 +47,8 @@ impl Machine {
     /// Rebuilds the indexes that differ between feature levels 2 and 3.
     pub(super) fn reindex_queues(&mut self) {
         self.reindex_deadlines();
-        let queues = self.tubes.iter().filter(|(_, tube)| tube.managed.is_some());
-        for tube in queues.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.reindex_unkeyed(tube);
+        for tube in self.queue_ids.clone() {
+            self.update_shared_turn(tube);
             if self.is_fifo(tube) {
                 self.invalidate_all_heads(tube);
             }

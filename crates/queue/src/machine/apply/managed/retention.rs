@@ -16,7 +16,7 @@ use crate::{
     machine::{
         Machine,
         hash::RowHasher,
-        state::{ReadyKey, Tube},
+        state::{ReadyKey, Tube, WaitingCursor},
     },
     managed::{Arrival, MessageGroupId},
 };
@@ -149,8 +149,15 @@ impl Machine {
     /// varies between calls at different times, but is the same on all nodes.
     fn sample_first_per_key<'a>(&'a self, tube: &'a Tube) -> impl Iterator<Item = JobId> + 'a {
         let keyed = tube.managed.as_ref().map(|managed| &managed.keyed_ready);
-        let id_range = keyed.and_then(|keyed| Some((keyed.first()?.0.0, keyed.last()?.0.0)));
-        let (first, last) = id_range.unwrap_or_default();
+        // A shared turn counts as message group 0.
+        let first_from = move |id: u64| match tube.ready.first() {
+            Some(unkeyed) if id == 0 && tube.shares_turn() => Some((MessageGroupId(0), *unkeyed)),
+            _ => (keyed?.range((MessageGroupId(id), ReadyKey::FIRST)..).next()).copied(),
+        };
+        let first = first_from(0).map_or(0, |(id, _)| id.0);
+        let last = keyed
+            .and_then(|keyed| keyed.last())
+            .map_or(0, |(id, _)| id.0);
         let mut hash = RowHasher::new(self.meta.now.0);
         hash.write_u64(first);
         let spread = last.saturating_sub(first).saturating_add(1);
@@ -158,9 +165,7 @@ impl Machine {
         let firsts_between = move |from: u64, to: u64| {
             let mut next = from;
             std::iter::from_fn(move || {
-                let (message_group, ready_key) = keyed?
-                    .range((MessageGroupId(next), ReadyKey::FIRST)..)
-                    .next()?;
+                let (message_group, ready_key) = first_from(next)?;
                 next = message_group.0.saturating_add(1);
                 (message_group.0 < to).then_some(ready_key.job)
             })
@@ -170,33 +175,19 @@ impl Machine {
             .take(SAMPLE_SIZE)
     }
 
-    /// Counts the messages of a queue or tube that would have expired at `now` under `retention`.
-    /// Scans all messages that are not in flight.
-    pub fn count_expired(&self, name: &TubeName, retention: Seconds, now: Timestamp) -> u64 {
-        let Some(tube) = self.tube_by_name(name) else {
-            return 0;
-        };
-        let expired = self
-            .retention_starts(tube)
-            .filter(|(since, _)| self.meta.retention_end(*since, retention) <= now);
-        u64::try_from(expired.count()).unwrap_or(u64::MAX)
-    }
-
-    /// Returns each message of a tube that is not in flight, with the start of its retention
-    /// period.
-    pub(super) fn retention_starts<'a>(
-        &'a self,
-        tube: &'a Tube,
-    ) -> impl Iterator<Item = (Timestamp, JobId)> + 'a {
-        let unkeyed = tube.ready.iter().map(|ready_key| ready_key.job);
-        let unkeyed =
-            unkeyed.filter(|job| !tube.shares_turn() && self.message_group_of(*job).is_none());
-        let keyed = tube.managed.iter().flat_map(|managed| &managed.keyed_ready);
-        unkeyed
-            .chain(keyed.map(|(_, ready_key)| ready_key.job))
-            .chain(tube.delayed.iter().map(|(_, job)| *job))
-            .chain(tube.buried.values().copied())
-            .filter_map(|job| Some((self.retention_start(job)?, job)))
+    /// Returns when each message of a queue or tube would expire under `retention`, with its position
+    /// in the scan that begins at `start`. Messages in flight are left out.
+    pub fn expiry_times(
+        &self,
+        name: &TubeName,
+        retention: Seconds,
+        start: WaitingCursor,
+    ) -> impl Iterator<Item = (WaitingCursor, Timestamp)> {
+        let waiting = self.tube_by_name(name).map(|tube| tube.waiting(start));
+        waiting.into_iter().flatten().filter_map(move |position| {
+            let since = self.retention_start(position.key.job)?;
+            Some((position, self.meta.retention_end(since, retention)))
+        })
     }
 
     /// Stores the start of a message's retention period in its attributes, capped at the current

@@ -1,53 +1,25 @@
 //! The round-robin turn that messages without a key share in a fair queue, from feature level 3.
 //!
-//! These messages are indexed like a message group with the ID [`UNKEYED`], and only the first is
-//! in the tube's ready set. They do not form a real message group, which would cost each of them an
-//! attributes row and subject them to the per-key limits.
+//! Only the first of these messages competes with the heads of the keys. They do not form a real
+//! message group, which would cost each of them an attributes row and subject them to the per-key
+//! limits.
 
 use crate::{
     Feature, Key, TubeId,
-    machine::{
-        Machine,
-        state::{ReadyKey, UNKEYED},
-    },
-    managed::MessageGroupId,
+    machine::{Machine, state::ReadyKey},
 };
 
 impl Machine {
-    /// Moves the ready messages without a key into or out of the shared turn, as the policy and the
-    /// feature level require.
-    pub(super) fn reindex_unkeyed(&mut self, id: TubeId) {
-        let Some(managed) = self.managed(id) else {
+    /// Starts or ends the shared turn, as the policy and the feature level require.
+    pub(super) fn update_shared_turn(&mut self, id: TubeId) {
+        let is_supported = self.has(Feature::SharedTurn);
+        let Some(managed) = self.managed_mut(id) else {
             return;
         };
-        let shares_turn = self.has(Feature::SharedTurn) && managed.config.policy.per_key.fair;
-        if shares_turn == managed.shares_turn {
-            return;
-        }
-        self.set_unkeyed_head(id, None);
-        let Some(tube) = self.tubes.get_mut(id) else {
-            return;
-        };
-        let Some(managed) = &mut tube.managed else {
-            return;
-        };
-        managed.shares_turn = shares_turn;
-        if shares_turn {
-            let has_no_key = |ready_key: &ReadyKey| {
-                self.attributes
-                    .get(&ready_key.job)
-                    .is_none_or(|attributes| attributes.message_group.is_none())
-            };
-            let unkeyed = tube.ready.extract_if(.., has_no_key);
-            managed
-                .keyed_ready
-                .extend(unkeyed.map(|ready_key| (UNKEYED, ready_key)));
+        let shares_turn = is_supported && managed.config.policy.per_key.fair;
+        if std::mem::replace(&mut managed.shares_turn, shares_turn) != shares_turn {
+            self.set_unkeyed_head(id, None);
             self.changed_shared_turns.insert(id);
-        } else {
-            let unkeyed = managed
-                .keyed_ready
-                .extract_if(..(MessageGroupId(1), ReadyKey::FIRST), |_| true);
-            tube.ready.extend(unkeyed.map(|(_, ready_key)| ready_key));
         }
     }
 
@@ -72,12 +44,10 @@ impl Machine {
     /// Returns the first message of the shared turn, with the turn's order number instead of its
     /// own.
     pub(crate) fn first_unkeyed(&self, tube: TubeId) -> Option<ReadyKey> {
-        let managed = self.managed(tube)?;
-        let (message_group, ready_key) = managed.keyed_ready.first()?;
-        let order = managed.counters.unkeyed_order;
-        (*message_group == UNKEYED).then_some(ReadyKey {
-            order,
-            ..*ready_key
+        let managed = self.managed(tube).filter(|managed| managed.shares_turn)?;
+        Some(ReadyKey {
+            order: managed.counters.unkeyed_order,
+            ..*self.tubes.get(tube)?.ready.first()?
         })
     }
 
