@@ -7,6 +7,7 @@
 //! The exit code is 1 if an operation failed or a measurement is missing, and 2 for an error that
 //! aborts the command. See `docs/reference/performance.md`.
 
+mod api;
 mod client;
 mod comparison;
 mod disk;
@@ -15,6 +16,7 @@ mod machine;
 mod managed;
 mod measurement;
 mod pair;
+mod parallel;
 mod peers;
 mod plan;
 mod run;

@@ -7,28 +7,17 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use serde_json::{Value, json};
-use ureq::Agent;
+use serde_json::json;
 
+use crate::api::{Api, BATCH_MESSAGES_MAX, in_parallel};
 use crate::drive::{random_body, send_body};
 use crate::measurement::median;
 
-/// The most messages in one send.
-const BATCH_MESSAGES_MAX: usize = 100;
-/// The number of threads that create and fill queues.
-const FILL_THREADS: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// The longest wait for an API response, for a single webhook, or for the first tenth of a backlog
-/// to drain.
+/// The longest wait for a single webhook, or for the first tenth of a backlog to drain.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before each message of the latency measurement, which lets the cluster become idle.
 const IDLE_PAUSE: Duration = Duration::from_millis(10);
-
-/// A client of one node's HTTP API.
-pub(super) struct Api {
-    agent: Agent,
-    address: String,
-}
 
 /// The messages to queue up before webhook delivery starts.
 #[derive(Clone, Copy, Debug)]
@@ -41,28 +30,6 @@ pub(super) struct Backlog {
 }
 
 impl Api {
-    pub(super) fn new(address: &str) -> Self {
-        let config = Agent::config_builder()
-            .proxy(None)
-            .http_status_as_error(false)
-            .max_idle_connections_per_host(FILL_THREADS)
-            .timeout_global(Some(TIMEOUT));
-        Self {
-            agent: config.build().into(),
-            address: address.to_owned(),
-        }
-    }
-
-    fn call(&self, method: &str, path: &str, body: &str) -> anyhow::Result<Value> {
-        let request = http::Request::builder()
-            .method(method)
-            .uri(format!("http://{}/v1/{path}", self.address));
-        let mut response = self.agent.run(request.body(body)?)?;
-        let (status, text) = (response.status(), response.body_mut().read_to_string()?);
-        ensure!(status.is_success(), "{method} {path}: {status}: {text}");
-        Ok(serde_json::from_str(&text).unwrap_or_default())
-    }
-
     fn create_webhook(
         &self,
         queue: &str,
@@ -99,23 +66,6 @@ impl Api {
         })?;
         Ok(sends * batch)
     }
-}
-
-fn in_parallel(
-    count: usize,
-    work: impl Fn(usize) -> anyhow::Result<()> + Sync,
-) -> anyhow::Result<()> {
-    thread::scope(|scope| {
-        let work = &work;
-        let threads: Vec<_> = (0..FILL_THREADS)
-            .map(|first| {
-                scope.spawn(move || (first..count).step_by(FILL_THREADS).try_for_each(work))
-            })
-            .collect();
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().ok().context("a thread panicked")?)
-    })
 }
 
 /// Returns the number of jobs in all tubes and states, from the beanstalkd `stats` command.

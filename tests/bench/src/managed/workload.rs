@@ -8,7 +8,8 @@ use serde::Serialize;
 
 use super::options::WorkloadArgs;
 use super::sqs;
-use super::webhooks::{self, Api, Backlog};
+use super::webhooks::{self, Backlog};
+use crate::api::Api;
 use crate::drive::{self, Protocol};
 use crate::measurement::{RunResult, peak_rss_bytes, report_failures};
 use crate::plan::{Load, Mix, Plan};
