@@ -86,6 +86,32 @@ fn the_framework_table_counts_the_commands_and_entries_of_each_pattern() {
 }
 
 #[test]
+fn the_delays_limit_the_rate_of_one_client() {
+    let baseline = trellis_binary().expect("the server is built");
+    let tables = tables(&side_by_side(&[
+        "--tables",
+        "delays",
+        "--only",
+        "producer",
+        "--baseline",
+        baseline.to_str().expect("the path is text"),
+        "--pair-seconds",
+        "0.05",
+    ]));
+    let [rows] = &tables[..] else {
+        panic!("{tables:?}")
+    };
+    assert_eq!(rows.len(), 3, "{rows:?}");
+    for row in rows {
+        for column in [3, 4, 6] {
+            assert_is_ratio(&row[column]);
+        }
+    }
+    // A put at a follower needs at least two round trips and a sync, which take 4 ms.
+    assert!(number(&rows[0][2]) <= 250.0, "{rows:?}");
+}
+
+#[test]
 fn the_proxy_is_compared_with_a_direct_connection() {
     let tables = tables(&side_by_side(&[
         "--tables",

@@ -1,9 +1,12 @@
 //! The paths and commands with which one server is started.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+
+/// The argument of `timeout` for a command of [`Launcher::run`].
+const RUN_TIMEOUT: &str = "1h";
 
 /// The paths for one server, and the builder of its commands.
 #[derive(Clone, Debug)]
@@ -45,6 +48,26 @@ impl Launcher {
         }
         command.arg(program);
         command
+    }
+
+    /// Runs `program` to its end in the server's directory. An error contains its last message.
+    pub(crate) fn run<'a>(
+        &self,
+        program: &Path,
+        args: impl IntoIterator<Item = &'a str>,
+        variables: &[(&str, String)],
+    ) -> anyhow::Result<()> {
+        let mut command = self.command("timeout");
+        super::remove_settings(&mut command);
+        // A relative path must survive the change of directory. A bare name is left to `PATH`.
+        let program = program.canonicalize().unwrap_or_else(|_| program.into());
+        command.arg(RUN_TIMEOUT).arg(program).args(args);
+        command.envs(variables.iter().cloned());
+        let output = command.current_dir(&self.dir).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let message = stderr.lines().last().unwrap_or_default();
+        ensure!(output.status.success(), "{message} ({})", output.status);
+        Ok(())
     }
 
     /// Creates a subdirectory of the server's directory, and returns its path.

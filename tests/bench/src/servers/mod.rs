@@ -8,10 +8,13 @@ mod beanstalkd;
 mod elasticmq;
 mod etcd;
 mod launcher;
+mod metrics;
 mod nats;
 mod nginx;
 mod rabbitmq;
 mod redis;
+mod relay;
+mod slow_sync;
 mod trellis;
 mod work_dir;
 
@@ -27,14 +30,16 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::drive::{self, Protocol};
 
 pub(crate) use launcher::Launcher;
+pub(crate) use metrics::{find_leader, read_metric};
 pub(crate) use nats::SyncPolicy as NatsSync;
-pub(crate) use trellis::{ADMIN_PORT_OFFSET, api_address};
+pub(crate) use relay::Relay;
+pub(crate) use trellis::{ADMIN_PORT_OFFSET, api_address, restore_first_node};
 pub(crate) use work_dir::WorkDir;
 
 /// The candidates for a server's first port. They are below the range in which tests reserve ports.
 const PORTS: std::ops::Range<u16> = 12_300..19_900;
-/// How long a server may take to start serving.
-const START_TIMEOUT: Duration = Duration::from_secs(240);
+/// How long a server may take to start serving. A new node may have to copy millions of jobs.
+const START_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long a server may take to exit after `SIGTERM`, before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout within one attempt to check whether a server is serving.
@@ -56,6 +61,8 @@ pub(crate) struct Server {
     /// The directories that contain the nodes' `pid` files. This is used for `trellis local`, whose
     /// nodes are not direct children of the benchmark.
     node_dirs: Vec<PathBuf>,
+    /// The relay between the nodes, if they have one.
+    relay: Option<Relay>,
 }
 
 impl Server {
@@ -80,18 +87,13 @@ impl Server {
             log: launcher.log.clone(),
             work_dir: launcher.work_dir.clone(),
             node_dirs: Vec::new(),
+            relay: None,
         })
     }
 
     fn spawn(&mut self, mut command: Command) -> anyhow::Result<()> {
         let log = File::options().append(true).open(&self.log)?;
-        for (variable, _) in std::env::vars_os() {
-            // A node would read `TRELLIS_*` variables as settings. The user's environment must not
-            // change the measured configuration.
-            if variable.to_string_lossy().starts_with("TRELLIS_") {
-                command.env_remove(variable);
-            }
-        }
+        remove_settings(&mut command);
         command
             .env(work_dir::MARKER_VARIABLE, &self.work_dir)
             .stdin(Stdio::null())
@@ -201,6 +203,16 @@ impl Drop for Server {
         for child in &mut self.children {
             let _ = child.kill();
             let _ = child.wait();
+        }
+    }
+}
+
+/// Keeps the user's `TRELLIS_*` variables from `command`. A node would read them as settings, and
+/// the CLI as the address of another cluster.
+fn remove_settings(command: &mut Command) {
+    for (variable, _) in std::env::vars_os() {
+        if variable.to_string_lossy().starts_with("TRELLIS_") {
+            command.env_remove(variable);
         }
     }
 }

@@ -1,12 +1,15 @@
-//! Starts a Trellis cluster with `trellis local`, and `trellis proxy`.
+//! Starts Trellis clusters and `trellis proxy`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 
-use super::{Launcher, Server, free_ports};
+use super::{Launcher, Relay, Server, free_ports};
 use crate::drive::Protocol;
 
+/// In `trellis local`, a node's peer port is its beanstalkd port plus this offset.
+const PEER_PORT_OFFSET: u16 = 1;
 /// In `trellis local`, a node's admin port is its beanstalkd port plus this offset.
 pub(crate) const ADMIN_PORT_OFFSET: u16 = 2;
 /// In `trellis local`, a node's HTTP API port is its beanstalkd port plus this offset.
@@ -18,6 +21,48 @@ pub(crate) fn api_address(beanstalk_address: &str) -> anyhow::Result<String> {
         .rsplit_once(':')
         .context("an address has no port")?;
     Ok(format!("{host}:{}", port.parse::<u16>()? + API_PORT_OFFSET))
+}
+
+/// Replaces the data of a stopped [`Server::trellis_at`] cluster with a backup. Its other nodes are
+/// left empty, and join the first when the cluster starts.
+pub(crate) fn restore_first_node(
+    program: &Path,
+    nodes: u16,
+    base_port: u16,
+    backup: &str,
+    launcher: &Launcher,
+) -> anyhow::Result<()> {
+    for node in 0..nodes {
+        std::fs::remove_dir_all(launcher.dir.join(format!("cluster/node-{node}")))?;
+    }
+    let peers = peer_listeners(&client_ports(nodes, base_port));
+    let flags = node_flags(0, base_port, &peers);
+    let args = ["restore", backup, "--data-dir=cluster/node-0"].into_iter();
+    launcher.run(program, args.chain(flags.iter().map(String::as_str)), &[])
+}
+
+fn client_ports(nodes: u16, base_port: u16) -> Vec<u16> {
+    (0..nodes).map(|node| base_port + 10 * node).collect()
+}
+
+fn peer_listeners(client_ports: &[u16]) -> Vec<String> {
+    let address = |port| format!("127.0.0.1:{}", port + PEER_PORT_OFFSET);
+    client_ports.iter().map(address).collect()
+}
+
+/// Returns the name and the listeners that `trellis local` gives node number `node`, whose
+/// beanstalkd port is `port`. The nodes reach each other at `peers`.
+fn node_flags(node: usize, port: u16, peers: &[String]) -> [String; 6] {
+    let member = |(node, peer)| format!("trellis-{node}={peer}");
+    let members: Vec<_> = peers.iter().enumerate().map(member).collect();
+    [
+        format!("--name=trellis-{node}"),
+        format!("--listen=127.0.0.1:{port}"),
+        format!("--peer-listen=127.0.0.1:{}", port + PEER_PORT_OFFSET),
+        format!("--admin-listen=127.0.0.1:{}", port + ADMIN_PORT_OFFSET),
+        format!("--set=api_listen=127.0.0.1:{}", port + API_PORT_OFFSET),
+        format!("--initial-members={}", members.join(",")),
+    ]
 }
 
 impl Server {
@@ -35,7 +80,7 @@ impl Server {
         settings: &[String],
         launcher: &Launcher,
     ) -> anyhow::Result<Self> {
-        let ports: Vec<u16> = (0..nodes).map(|node| base_port + 10 * node).collect();
+        let ports = client_ports(nodes, base_port);
         let mut server = Self::new("trellis", launcher, Protocol::Beanstalk, &ports)?;
         let dir = launcher.create_subdir("cluster")?;
         server.node_dirs = (0..nodes)
@@ -54,6 +99,28 @@ impl Server {
             command.args(["--set", setting]);
         }
         server.spawn(command)?;
+        server.wait_until_ready()
+    }
+
+    /// Starts a cluster whose nodes are `round_trip` apart. `trellis local` cannot do that, because
+    /// each node must advertise the address of a relay.
+    pub(crate) fn trellis_apart(
+        program: &Path,
+        nodes: u16,
+        round_trip: Duration,
+        launcher: &Launcher,
+    ) -> anyhow::Result<Self> {
+        let ports = client_ports(nodes, free_ports(nodes * 10)?);
+        let mut server = Self::new("trellis", launcher, Protocol::Beanstalk, &ports)?;
+        let relay = Relay::start(&peer_listeners(&ports), round_trip)?;
+        for (node, port) in ports.into_iter().enumerate() {
+            let mut command = launcher.command(program);
+            command.args(["serve", "--data-dir"]);
+            command.arg(launcher.dir.join(format!("node-{node}")));
+            command.args(node_flags(node, port, &relay.addresses));
+            server.spawn(command)?;
+        }
+        server.relay = Some(relay);
         server.wait_until_ready()
     }
 

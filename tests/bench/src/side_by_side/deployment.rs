@@ -1,22 +1,18 @@
-//! A server with a blocked worker on every node, as in a real deployment, and the roles and metrics
-//! of its nodes.
+//! A server with a blocked worker on every node, as in a real deployment, and the roles of its
+//! nodes.
 //!
 //! The workers never receive a job. They matter because a leader may do more work for a follower
 //! that has a waiting client.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::Request;
 
 use super::patterns::Session;
 use crate::client::Client;
-use crate::servers::{ADMIN_PORT_OFFSET, Server};
-
-/// The timeout of a request for metrics, and of the wait for a leader.
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::servers::{Server, find_leader};
 
 pub(super) struct Deployment {
     /// Declared first, so that the workers disconnect before the server stops.
@@ -56,18 +52,9 @@ impl Deployment {
 
     /// Returns the current roles. It waits if an election is in progress.
     pub(super) fn roles(&self) -> anyhow::Result<Roles> {
-        let start = Instant::now();
-        loop {
-            for (index, node) in self.server.targets.iter().enumerate() {
-                if read_metric(node, "trellis_raft_is_leader")? == Some(1.0) {
-                    let mut followers = self.server.targets.clone();
-                    let leader = followers.remove(index);
-                    return Ok(Roles { leader, followers });
-                }
-            }
-            ensure!(start.elapsed() < TIMEOUT, "the cluster has no leader");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let mut followers = self.server.targets.clone();
+        let leader = followers.remove(find_leader(&self.server.targets)?);
+        Ok(Roles { leader, followers })
     }
 }
 
@@ -76,26 +63,4 @@ impl Roles {
     pub(super) fn follower(&self) -> &String {
         self.followers.first().unwrap_or(&self.leader)
     }
-}
-
-/// Returns the sum of all series of a metric, or `None` if the node lacks it. `node` is its
-/// beanstalkd address.
-pub(super) fn read_metric(node: &str, name: &str) -> anyhow::Result<Option<f64>> {
-    let mut admin: SocketAddr = node.parse()?;
-    admin.set_port(admin.port() + ADMIN_PORT_OFFSET);
-    let config = ureq::Agent::config_builder()
-        .proxy(None)
-        .timeout_global(Some(TIMEOUT));
-    let text = ureq::Agent::from(config.build())
-        .get(format!("http://{admin}/metrics"))
-        .call()
-        .and_then(|mut response| response.body_mut().read_to_string())
-        .with_context(|| format!("can't read the metrics of {admin}"))?;
-    let values = text.lines().filter_map(|line| {
-        let rest = line
-            .strip_prefix(name)
-            .filter(|rest| rest.starts_with([' ', '{']))?;
-        rest.rsplit(' ').next()?.parse::<f64>().ok()
-    });
-    Ok(values.reduce(|sum, value| sum + value))
 }

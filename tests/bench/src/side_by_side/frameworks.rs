@@ -8,23 +8,33 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use serde::Serialize;
 
-use super::deployment::{Deployment, read_metric};
+use super::deployment::Deployment;
 use super::options::Report;
 use super::options::SideBySideArgs;
 use super::pairs::Pairs;
 use super::patterns::{BODY_BYTES, FrameworkClient, Pattern};
-use crate::servers::{Server, WorkDir};
-use crate::table;
+use crate::servers::{Server, WorkDir, read_metric};
+use crate::{parallel, table};
 
 pub(super) const DEFAULT_SECONDS: f64 = 1.0;
+const PATTERNS: [Pattern; 6] = [
+    Pattern::Producer,
+    Pattern::WebRequest,
+    Pattern::PlainWorker,
+    Pattern::Laravel,
+    Pattern::LaravelThreeQueues,
+    Pattern::LaravelIdle,
+];
 const CLIENT_COUNTS: [usize; 2] = [1, 8];
 /// The number of operations over which log entries and read indexes are counted.
 const COUNTED_OPERATIONS: usize = 100;
 /// The operations per client in the unmeasured run that provides the first estimate of a rate.
 const CALIBRATION_OPERATIONS: usize = 20;
+/// Limits that run with many clients, because beanstalkd syncs their jobs one at a time.
+const CALIBRATION_OPERATIONS_MAX: usize = 256;
 /// The pause before metrics are read. A close has no reply, so its entry may be committed after the
 /// operation ends.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
@@ -69,7 +79,7 @@ pub(super) fn run(
         args.pairs
     );
     let (mut cells, mut rows) = (Vec::new(), BTreeMap::new());
-    for pattern in Pattern::ALL {
+    for pattern in PATTERNS {
         if args.selects(pattern.name()) {
             let row = measure(pattern, seconds, args, work_dir).context(pattern.name())?;
             cells.push(format_row(pattern, &row));
@@ -166,7 +176,10 @@ impl Runner {
     pub(super) fn measure_rate(&mut self, target: &str) -> anyhow::Result<f64> {
         let estimate = match self.last_rate {
             Some(rate) => rate,
-            None => self.run(target, CALIBRATION_OPERATIONS * self.clients)?,
+            None => self.run(
+                target,
+                CALIBRATION_OPERATIONS_MAX.min(CALIBRATION_OPERATIONS * self.clients),
+            )?,
         };
         let rate = self.run(target, self.clients.max((estimate * self.seconds) as usize))?;
         self.last_rate = Some(rate);
@@ -193,20 +206,7 @@ fn run_operations(clients: &mut [FrameworkClient], operations: usize) -> anyhow:
         }
         anyhow::Ok(commands)
     };
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = clients
-            .iter_mut()
-            .map(|client| scope.spawn(|| run_client(client)))
-            .collect();
-        threads
-            .into_iter()
-            .map(|thread| {
-                thread
-                    .join()
-                    .map_err(|_| anyhow!("a client thread panicked"))?
-            })
-            .sum()
-    })
+    Ok(parallel::map(clients, run_client)?.iter().sum())
 }
 
 fn format_row(pattern: Pattern, row: &Row) -> Vec<String> {

@@ -2,6 +2,7 @@
 //! with another build, and with itself on more runtime threads.
 
 mod cost;
+mod delays;
 mod deployment;
 mod frameworks;
 mod options;
@@ -21,6 +22,7 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
     let mut all_succeeded = true;
     for table in args.selected_tables() {
         match table {
+            Table::Delays => delays::run(args, &work_dir, &mut report)?,
             Table::Scenarios => all_succeeded &= scenarios::run(args, &work_dir, &mut report)?,
             Table::Frameworks => frameworks::run(args, &work_dir, &mut report)?,
             Table::Proxy => proxy::run(args, &work_dir, &mut report)?,

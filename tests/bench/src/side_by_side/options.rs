@@ -13,6 +13,9 @@ pub(super) type Report = serde_json::Map<String, serde_json::Value>;
 /// A part of the output that can be measured alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Table {
+    /// Producers and workers with 1 ms round trips and 2 ms syncs, beside `beanstalkd -b -f0`. With
+    /// --baseline, also beside that binary, with these delays and without them.
+    Delays,
     /// Throughput and latency beside three configurations of beanstalkd.
     Scenarios,
     /// The commands that frameworks send, beside `beanstalkd -b -f0`.
@@ -47,8 +50,8 @@ pub(crate) struct SideBySideArgs {
     /// Number of alternating pairs of runs for each ratio.
     #[arg(long, default_value = "5")]
     pub(super) pairs: NonZeroUsize,
-    /// Measured seconds in each run of a pair [default: 1 for `frameworks` and `proxy`, otherwise
-    /// 1.5].
+    /// Measured seconds in each run of a pair [default: 0.7 for `delays`, 1 for `frameworks` and
+    /// `proxy`, otherwise 1.5].
     #[arg(long, value_parser = parse_seconds)]
     pub(super) pair_seconds: Option<f64>,
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::measurement::{Spread, median};
 
 /// The samples of a subject and of its baseline. Those with the same index form a pair.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct Pairs<T> {
     subject: Vec<T>,
     baseline: Vec<T>,
@@ -26,6 +26,11 @@ impl<T> Pairs<T> {
             subject.push(run_subject()?);
         }
         Ok(Self { subject, baseline })
+    }
+
+    pub(super) fn push(&mut self, subject: T, baseline: T) {
+        self.subject.push(subject);
+        self.baseline.push(baseline);
     }
 
     /// Returns the medians of `metric` for the subject and for the baseline.

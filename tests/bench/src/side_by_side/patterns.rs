@@ -7,11 +7,12 @@ use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::client::Client;
+use crate::parallel;
 
 /// About the size of a small Laravel payload.
 pub(super) const BODY_BYTES: usize = 600;
 
-const PUT: Request = Request::Put {
+pub(super) const PUT: Request = Request::Put {
     priority: Priority(1024),
     delay: Seconds(0),
     ttr: Seconds(90),
@@ -34,18 +35,11 @@ pub(super) enum Pattern {
     LaravelThreeQueues,
     /// One poll of three empty queues, without the sleep that follows it.
     LaravelIdle,
+    /// `reserve-with-timeout 0` on an empty tube, as an idle Symfony worker sends it.
+    EmptyPoll,
 }
 
 impl Pattern {
-    pub(super) const ALL: [Self; 6] = [
-        Self::Producer,
-        Self::WebRequest,
-        Self::PlainWorker,
-        Self::Laravel,
-        Self::LaravelThreeQueues,
-        Self::LaravelIdle,
-    ];
-
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Producer => "Long-lived producer",
@@ -54,6 +48,7 @@ impl Pattern {
             Self::Laravel => "Laravel worker",
             Self::LaravelThreeQueues => "Laravel with three queues",
             Self::LaravelIdle => "Laravel with three queues, idle, per poll",
+            Self::EmptyPoll => "Empty poll",
         }
     }
 
@@ -80,7 +75,7 @@ impl Pattern {
             client.run_operation()?;
             Ok(client)
         };
-        (0..clients).map(connect).collect()
+        parallel::map(0..clients, connect)
     }
 }
 
@@ -147,6 +142,7 @@ impl FrameworkClient {
                 session.delete(job)?;
             }
             Pattern::LaravelIdle => session.poll_empty(&self.tube)?,
+            Pattern::EmptyPoll => session.reserve_nothing()?,
         }
         Ok(session.commands - commands_before)
     }
@@ -198,6 +194,10 @@ impl Session {
 
     fn poll_empty(&mut self, tube: &TubeName) -> anyhow::Result<()> {
         self.watch_only(tube)?;
+        self.reserve_nothing()
+    }
+
+    fn reserve_nothing(&mut self) -> anyhow::Result<()> {
         self.expect(Request::ReserveWithTimeout(Seconds(0)), |reply| {
             *reply == Reply::TimedOut
         })
