@@ -77,12 +77,13 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   fuzz             Fuzz the protocol decoders (needs cargo-fuzz and a nightly compiler)
 
 Benchmarks (BENCH="..." passes further arguments)
-  bench            Compare Trellis with beanstalkd and between runtime sizes; 10 minutes (BENCH="--tables frameworks" prints
-                   one table; BENCH="--baseline binary" also compares with another build)
+  bench            Compare Trellis with beanstalkd, with and without network and disk delays, and between runtime sizes; 15 minutes
+                   (BENCH="--tables delays" prints one table; BENCH="--baseline binary" also compares with another build)
   bench-managed    Measure webhooks, the HTTP API and CPU time against baselines; 8 minutes (ONLY=webhooks,sends ROUNDS=5)
   bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
-  bench-scale      Measure with many tubes, connections and jobs (ONLY="ready storms" JOBS=10000000 GONE=5000000 MINUTES=10)
+  bench-scale      Measure with many tubes, connections and jobs, and time every administrative operation on a backlog
+                   (ONLY="ready storms admin-jobs admin-keyed" JOBS=10000000 GONE=5000000 MINUTES=10)
   bench-history    Measure lookups, memory and throughput with message history; 10 minutes, needs root (BASELINE=binary)
   bench-partial    Measure writes while a node is slow or half broken; 10 minutes, needs root (ONLY="narrow-leader mtu-follower")
   bench-sqs        Compare the SQS protocol with ElasticMQ and the HTTP API; 5 minutes, needs Java 17 and Maven

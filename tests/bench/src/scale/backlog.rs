@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::bulk::{delete_many, put_many};
+use super::bulk::{delete_many, put, put_many};
 use super::cluster::{growth, largest};
 use super::context::ExperimentContext;
 use super::progress::Progress;
@@ -36,13 +36,9 @@ fn measure_ready_jobs(context: &ExperimentContext, count: u64) -> anyhow::Result
     let tube = TubeName::parse(b"ready")?;
     let before = cluster.rss();
     let start = std::time::Instant::now();
-    put_many(
-        &cluster.targets(),
-        &tube,
-        count,
-        &Bytes::from_static(BODY),
-        || 0,
-    )?;
+    put_many(&cluster.targets(), &tube, count, || {
+        put(0, &Bytes::from_static(BODY))
+    })?;
     let fill_time = start.elapsed();
     std::thread::sleep(SETTLE_TIME);
     let bytes_per_job = largest(&growth(&before, &cluster.rss())) / count as f64;
@@ -103,7 +99,7 @@ pub(super) fn deleted_jobs(context: &ExperimentContext) -> anyhow::Result<Vec<Ve
     let fresh = largest(&cluster.rss());
     let mut warm = fresh;
     for round in 0..10 {
-        let jobs = put_many(&targets, &tube, chunk, &Bytes::from_static(BODY), || 0)?;
+        let jobs = put_many(&targets, &tube, chunk, || put(0, &Bytes::from_static(BODY)))?;
         delete_many(&targets, &jobs)?;
         progress.add(chunk);
         if round == 0 {

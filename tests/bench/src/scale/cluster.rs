@@ -2,7 +2,7 @@
 //! loads that the experiments share.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 
 use crate::measurement::{RunResult, cpu_seconds, rss_bytes};
 use crate::plan::{Load, Mix, Plan};
-use crate::servers::{ADMIN_PORT_OFFSET, Launcher, Server};
+use crate::servers::{ADMIN_PORT_OFFSET, Launcher, Server, api_address, find_leader};
 use crate::{drive, servers};
 
 /// A `trellis local` cluster that can be stopped and restarted with the same data and ports.
@@ -81,6 +81,31 @@ impl Cluster {
             .unwrap_or_default()
     }
 
+    /// Returns the beanstalkd address of the leader.
+    pub(super) fn leader(&self) -> anyhow::Result<String> {
+        ensure!(self.server.is_some(), "the cluster is not running");
+        let targets = self.targets();
+        Ok(targets[find_leader(&targets)?].clone())
+    }
+
+    /// Runs `trellis` with the words of `line`, against the node that clients reach at `node`.
+    pub(super) fn run_cli(&self, node: &str, line: &str) -> anyhow::Result<()> {
+        let mut admin: SocketAddr = node.parse()?;
+        admin.set_port(admin.port() + ADMIN_PORT_OFFSET);
+        let variables = [
+            ("TRELLIS_ADDR", format!("http://{admin}")),
+            ("TRELLIS_API", api_address(node)?),
+        ];
+        self.launcher
+            .run(&self.program, line.split(' '), &variables)
+    }
+
+    /// Replaces the data of the stopped cluster with a backup that [`Self::run_cli`] saved.
+    pub(super) fn restore(&self, backup: &str) -> anyhow::Result<()> {
+        let (program, launcher) = (&self.program, &self.launcher);
+        servers::restore_first_node(program, self.nodes, self.base_port, backup, launcher)
+    }
+
     fn pids(&self) -> Vec<u32> {
         self.server.as_ref().map(Server::pids).unwrap_or_default()
     }
@@ -104,7 +129,7 @@ impl Cluster {
 
     /// Returns the disk space that the files of all nodes occupy.
     pub(super) fn disk_bytes(&self) -> u64 {
-        disk_bytes(&self.launcher.dir)
+        disk_bytes(&self.launcher.dir.join("cluster"))
     }
 
     /// Runs `load` across all nodes. Any failed operation is an error.

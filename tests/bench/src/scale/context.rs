@@ -23,8 +23,8 @@ pub(crate) struct ScaleArgs {
     /// Number of blocked connections in the `waiting` experiment.
     #[arg(long, default_value_t = 10_000)]
     pub(super) waiting: usize,
-    /// Number of jobs in the `ready` experiment. If it is above 1,000,000, that size is measured
-    /// too.
+    /// Number of jobs in the `ready` and `admin-jobs` experiments; `admin-keyed` has 30% as many
+    /// messages. If it is above 1,000,000, `ready` measures that size too.
     #[arg(long, default_value_t = 1_000_000)]
     pub(super) jobs: u64,
     /// Number of jobs that become due, and that are kicked, in the `storms` experiment.

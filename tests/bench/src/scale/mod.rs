@@ -4,11 +4,14 @@
 //! Each experiment starts its own clusters and returns [`Verdict`]s: measured values, most of them
 //! with a target.
 
+mod administration;
 mod backlog;
 mod bulk;
+mod bystanders;
 mod cluster;
 mod connections;
 mod context;
+mod operator;
 mod progress;
 mod storms;
 mod traffic;
@@ -41,6 +44,12 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
         };
         more + 20.0 + args.jobs as f64 / 35e3
     }),
+    ("admin-jobs", administration::plain_jobs, |args| {
+        120.0 + args.jobs as f64 / 4e3
+    }),
+    ("admin-keyed", administration::keyed_messages, |args| {
+        120.0 + args.jobs as f64 / 8e3
+    }),
     ("storms", storms::storms, |args| {
         140.0 + args.storm as f64 / 6e3
     }),
@@ -55,8 +64,8 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
 /// the stored state, and a snapshot that retains files which compaction has replaced.
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
-/// Runs the selected experiments and prints their results. Returns false if an experiment could not
-/// be completed. A missed target is only printed.
+/// Runs the selected experiments and prints their results. Returns false if an experiment or one of
+/// its operations failed. A missed target is only printed.
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let requested: Vec<&str> = args
         .only
@@ -89,7 +98,6 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
         (1.0 + args.jobs.max(2 * args.storm) as f64 * DISK_BYTES_PER_JOB / 1e9).ceil()
     );
 
-    let mut all_measured = true;
     let mut all_verdicts: Vec<Verdict> = Vec::new();
     for (name, experiment, _) in selected {
         let context = ExperimentContext {
@@ -103,22 +111,15 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
             table::format_micros(sync.p99_us),
             crate::measurement::load_average()
         );
-        match experiment(&context) {
-            Ok(verdicts) => {
-                for verdict in &verdicts {
-                    eprintln!("  {}", verdict.row().join(" | "));
-                }
-                all_verdicts.extend(verdicts);
-            }
-            Err(error) => {
-                all_measured = false;
-                eprintln!("  NOT MEASURED: {error:#}");
-                all_verdicts.push(Verdict::without_target(
-                    *name,
-                    format!("NOT MEASURED: {error:#}"),
-                ));
-            }
+        let verdicts = experiment(&context).unwrap_or_else(|error| {
+            let mut verdict = Verdict::without_target(*name, "not measured");
+            verdict.error = Some(format!("{error:#}"));
+            vec![verdict]
+        });
+        for verdict in &verdicts {
+            eprintln!("  {}", verdict.row().join(" | "));
         }
+        all_verdicts.extend(verdicts);
         work_dir.clear()?;
     }
     let rows = all_verdicts.iter().map(Verdict::row);
@@ -130,7 +131,7 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
         std::fs::write(path, serde_json::to_vec_pretty(&all_verdicts)?)
             .with_context(|| format!("can't write {}", path.display()))?;
     }
-    Ok(all_measured)
+    Ok(all_verdicts.iter().all(|verdict| verdict.error.is_none()))
 }
 
 /// Raises the soft limit on open files to the hard limit, because the usual default is too low for

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::bulk::put_many;
+use super::bulk::{put, put_many};
 use super::cluster::{Cluster, background_load, p99_us, wait_until};
 use super::context::ExperimentContext;
 use super::verdict::Verdict;
@@ -49,7 +49,7 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     let start = Instant::now();
     let delay =
         || u32::try_from(lead_seconds.saturating_sub(start.elapsed().as_secs())).unwrap_or(1);
-    put_many(&targets, &tube, count, &body, delay)?;
+    put_many(&targets, &tube, count, || put(delay(), &body))?;
     let due = start + Duration::from_secs(lead_seconds);
     std::thread::sleep(SETTLE_TIME);
     ensure!(
@@ -78,7 +78,7 @@ pub(super) fn storms(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>
     )?);
 
     let tube = TubeName::parse(b"kick")?;
-    put_many(&targets, &tube, count, &body, || LONG_DELAY_SECONDS)?;
+    put_many(&targets, &tube, count, || put(LONG_DELAY_SECONDS, &body))?;
     std::thread::sleep(SETTLE_TIME);
     let baseline = cluster.run_load(&background_load(LOAD_SECONDS))?;
     let (during, elapsed) = measure_during(&cluster, STORM_DELAY, || {

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use trellis_types::TubeName;
 
-use super::bulk::put_many;
+use super::bulk::{put, put_many};
 use super::cluster::{closed_loop, growth, largest};
 use super::context::ExperimentContext;
 use super::progress::Progress;
@@ -60,13 +60,9 @@ pub(super) fn churn(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>>
     let minutes = context.args.minutes;
     let cluster = context.start_cluster("churn", &[])?;
     let tube = TubeName::parse(b"old")?;
-    put_many(
-        &cluster.targets(),
-        &tube,
-        1,
-        &Bytes::from_static(&[b'x'; 256]),
-        || 0,
-    )?;
+    put_many(&cluster.targets(), &tube, 1, || {
+        put(0, &Bytes::from_static(&[b'x'; 256]))
+    })?;
     let written = cluster.written_bytes();
     let start = Instant::now();
     let (progress, mut reported_seconds) = (

@@ -17,6 +17,9 @@ pub(crate) struct Verdict {
     /// Whether the target was met, or `None` if there is no target.
     #[serde(rename = "holds")]
     pub(crate) is_met: Option<bool>,
+    /// Why the operation or the experiment failed. Unlike a missed target, it fails the benchmark.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
 }
 
 impl Verdict {
@@ -26,6 +29,7 @@ impl Verdict {
             value: value.into(),
             target: String::new(),
             is_met: None,
+            error: None,
         }
     }
 
@@ -41,14 +45,16 @@ impl Verdict {
             value: value.into(),
             target: target.into(),
             is_met: Some(is_met),
+            error: None,
         }
     }
 
     pub(crate) fn row(&self) -> Vec<String> {
-        let status = match self.is_met {
-            Some(true) => "met",
-            Some(false) => "MISSED",
-            None => "",
+        let status = match (&self.error, self.is_met) {
+            (Some(error), _) => &format!("FAILED: {error}"),
+            (None, Some(true)) => "met",
+            (None, Some(false)) => "MISSED",
+            (None, None) => "",
         };
         vec![
             self.description.clone(),
