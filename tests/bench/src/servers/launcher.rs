@@ -38,6 +38,13 @@ impl Launcher {
     pub(super) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
+        for (variable, _) in std::env::vars_os() {
+            // A node would read the user's `TRELLIS_*` variables as settings, and the CLI as the
+            // address of another cluster.
+            if variable.to_string_lossy().starts_with("TRELLIS_") {
+                command.env_remove(variable);
+            }
+        }
         command.envs(self.environment.iter().cloned());
         if let Some(trace) = &self.trace {
             // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`,
@@ -58,7 +65,6 @@ impl Launcher {
         variables: &[(&str, String)],
     ) -> anyhow::Result<()> {
         let mut command = self.command("timeout");
-        super::remove_settings(&mut command);
         // A relative path must survive the change of directory. A bare name is left to `PATH`.
         let program = program.canonicalize().unwrap_or_else(|_| program.into());
         command.arg(RUN_TIMEOUT).arg(program).args(args);

@@ -93,7 +93,6 @@ impl Server {
 
     fn spawn(&mut self, mut command: Command) -> anyhow::Result<()> {
         let log = File::options().append(true).open(&self.log)?;
-        remove_settings(&mut command);
         command
             .env(work_dir::MARKER_VARIABLE, &self.work_dir)
             .stdin(Stdio::null())
@@ -203,16 +202,6 @@ impl Drop for Server {
         for child in &mut self.children {
             let _ = child.kill();
             let _ = child.wait();
-        }
-    }
-}
-
-/// Keeps the user's `TRELLIS_*` variables from `command`. A node would read them as settings, and
-/// the CLI as the address of another cluster.
-fn remove_settings(command: &mut Command) {
-    for (variable, _) in std::env::vars_os() {
-        if variable.to_string_lossy().starts_with("TRELLIS_") {
-            command.env_remove(variable);
         }
     }
 }
