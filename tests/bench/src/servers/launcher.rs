@@ -1,9 +1,12 @@
 //! The paths and commands with which one server is started.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+
+/// The argument of `timeout` for a command of [`Launcher::run`].
+const RUN_TIMEOUT: &str = "1h";
 
 /// The paths for one server, and the builder of its commands.
 #[derive(Clone, Debug)]
@@ -35,6 +38,13 @@ impl Launcher {
     pub(super) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
+        for (variable, _) in std::env::vars_os() {
+            // A node would read the user's `TRELLIS_*` variables as settings, and the CLI as the
+            // address of another cluster.
+            if variable.to_string_lossy().starts_with("TRELLIS_") {
+                command.env_remove(variable);
+            }
+        }
         command.envs(self.environment.iter().cloned());
         if let Some(trace) = &self.trace {
             // With `-D`, the server remains the benchmark's direct child. With `--seccomp-bpf`,
@@ -45,6 +55,25 @@ impl Launcher {
         }
         command.arg(program);
         command
+    }
+
+    /// Runs `program` to its end in the server's directory. An error contains its last message.
+    pub(crate) fn run<'a>(
+        &self,
+        program: &Path,
+        args: impl IntoIterator<Item = &'a str>,
+        variables: &[(&str, String)],
+    ) -> anyhow::Result<()> {
+        let mut command = self.command("timeout");
+        // A relative path must survive the change of directory. A bare name is left to `PATH`.
+        let program = program.canonicalize().unwrap_or_else(|_| program.into());
+        command.arg(RUN_TIMEOUT).arg(program).args(args);
+        command.envs(variables.iter().cloned());
+        let output = command.current_dir(&self.dir).output()?;
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let message = stderr.lines().last().unwrap_or_default();
+        ensure!(output.status.success(), "{message} ({})", output.status);
+        Ok(())
     }
 
     /// Creates a subdirectory of the server's directory, and returns its path.
