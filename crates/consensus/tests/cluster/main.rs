@@ -7,6 +7,7 @@ mod grpc;
 mod leadership;
 mod members;
 mod nemesis;
+mod reads;
 mod replication;
 mod storage_suite;
 mod support;

@@ -368,20 +368,14 @@ async fn a_restart_opens_a_new_incarnation_and_ends_the_old_one() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
-    let mut cluster = Cluster::new(3).await;
-    let leader = cluster.leader().await;
-    let lagging = (1..=3).find(|id| *id != leader).expect("a follower");
-    let (old_client, producer) = (cluster.client(lagging), cluster.client(leader));
-    assert_eq!(old_client.call(put("x")).await, "inserted 1");
-    cluster.isolate(lagging);
+/// Writes entries and purges them on the other nodes, so that `lagging` needs a snapshot.
+async fn purge_log_without(cluster: &Cluster, leader: u64, lagging: u64) {
+    let producer = cluster.client(leader);
     // Write more entries than can already be in flight to the isolated node.
     for _ in 0..300 {
         assert!(producer.call(put("y")).await.starts_with("inserted"));
     }
     let target_index = *cluster.node(leader).consensus.applied().borrow();
-    // Purge the log on the other nodes, so that the isolated one needs a snapshot.
     for id in (1..=3).filter(|id| *id != lagging) {
         let consensus = &cluster.node(id).consensus;
         eventually("applied puts", || match *consensus.applied().borrow() {
@@ -405,6 +399,37 @@ async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
         })
         .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_waits_for_a_snapshot_opens_no_incarnation() {
+    let mut cluster = Cluster::with_settings(3, short_lease()).await;
+    let (leader, lagging) = (cluster.leader().await, cluster.follower().await);
+    let dead = cluster.kill(lagging).await;
+    purge_log_without(&cluster, leader, lagging).await;
+    let epoch = |cluster: &Cluster| {
+        let view = cluster.with_machine(leader, |machine| machine.incarnation(NodeId(lagging)));
+        view.map(|view| view.highest_epoch)
+    };
+    let before = epoch(&cluster);
+    // The node hears the leader and answers its pings, but its replies to Raft are held.
+    cluster.raft.cut(NodeId(lagging), NodeId(leader));
+    cluster.restart(lagging, dead).await;
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(epoch(&cluster), before);
+    cluster.heal();
+    cluster.wait_until_serving(lagging).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
+    let mut cluster = Cluster::new(3).await;
+    let (leader, lagging) = (cluster.leader().await, cluster.follower().await);
+    let old_client = cluster.client(lagging);
+    assert_eq!(old_client.call(put("x")).await, "inserted 1");
+    cluster.isolate(lagging);
+    purge_log_without(&cluster, leader, lagging).await;
     cluster.heal();
     assert_eq!(
         old_client.receive().await,

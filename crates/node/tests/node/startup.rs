@@ -191,3 +191,30 @@ fn a_directory_cannot_be_used_under_another_name() {
     let refused = other.try_start("n2").err().map(|error| error.to_string());
     assert!(refused.is_some_and(|text| text.contains("\"n1\"") && text.contains("\"n2\"")));
 }
+
+#[test]
+fn a_node_that_was_down_during_a_snapshot_catches_up_from_the_log() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let down = cluster.wait_leader(&all);
+    cluster.kill(&down);
+    let others: Vec<_> = all.into_iter().filter(|name| *name != down).collect();
+    let leader = cluster.wait_leader(&others);
+    cluster.wait("the end of its reports", |cluster| {
+        let members = cluster.status(&leader).members;
+        members
+            .iter()
+            .any(|member| member.name == down && !member.present)
+            .then_some(())
+    });
+    cluster.put(&leader, "missed");
+    let snapshot = cluster.block_on(&leader, cluster.node(&leader).cluster().snapshot_and_wait());
+    assert!(snapshot.is_ok(), "{snapshot:?}");
+    cluster.wait("a purge", |cluster| cluster.status(&leader).purged);
+
+    cluster.start(&down);
+    cluster.wait_equal(&all);
+    assert_eq!(cluster.status(&down).snapshot, None);
+}

@@ -7,5 +7,6 @@ mod idempotency;
 mod leases;
 mod pipeline;
 mod provisional;
+mod settings;
 mod sqs_settings;
 mod webhooks;

@@ -64,6 +64,32 @@ fn compaction_does_not_rewrite_blob_files_with_little_garbage() {
     assert!(remaining.len() <= written.len() / 2 + 1, "{remaining:?}");
 }
 
+#[test]
+fn compaction_frees_blob_files_that_a_few_remaining_jobs_keep() {
+    let dir = TestDir::with(long_windows);
+    let mut node = Replica::new(&dir);
+    for _ in 0..12 {
+        for _ in 0..10 {
+            node.put("letter".repeat(2_000));
+        }
+        node.write_all();
+        node.store.state.generation().flush().unwrap();
+    }
+    let blob_bytes = || -> u64 {
+        let files = sst_and_blob_files(&dir).1;
+        files
+            .iter()
+            .map(|file| file.metadata().unwrap().len())
+            .sum()
+    };
+    let full = blob_bytes();
+    let drained = (1..=120).filter(|job| job % 10 != 0);
+    node.apply_commands(drained.map(|job| delete(JobId(job))).collect());
+    node.write_all();
+    node.store.state.compact().unwrap();
+    assert!(blob_bytes() < full / 5, "{} of {full} bytes", blob_bytes());
+}
+
 /// Fault 34.
 #[test]
 fn a_flipped_bit_in_the_rows_is_detected_at_startup() {

@@ -29,6 +29,7 @@
 
 mod active_fault;
 mod clients;
+mod deposed_leader;
 mod disk;
 mod duplication;
 mod fault;

@@ -33,7 +33,7 @@ use trellis_testkit::recording::{
 
 use super::{
     clients::{client_context, node_names},
-    duplication,
+    deposed_leader, duplication,
     lasting::LastingFault,
     nemesis::Nemesis,
     net::Net,
@@ -251,6 +251,9 @@ fn run_phases(
         return abort_run(world, "no cluster has formed");
     }
 
+    if config.seed % 6 == 3 {
+        deposed_leader::run(world);
+    }
     let clients = world.clients.clone();
     let running_clients = Arc::new(AtomicU32::new(clients.workload.clients()));
     for client in 0..clients.workload.clients() {

@@ -166,6 +166,21 @@ pub async fn run_client<P: Environment>(shared: Arc<RunContext<P>>, number: u32)
     client.close(ClosedBy::Client);
 }
 
+/// Sends one recorded request to `node`, as the client `number`, which must not use the proxy.
+pub async fn request_once<P: Environment>(
+    shared: Arc<RunContext<P>>,
+    number: u32,
+    node: usize,
+    call: Call,
+) -> Option<Reply> {
+    let mut client = RecordingClient::new(shared, number);
+    client.node = node;
+    client.connect().await;
+    let reply = client.request(&call).await;
+    client.close(ClosedBy::Client);
+    reply
+}
+
 /// Keeps a connection to `node` that watches all tubes of the workload. An empty tube without
 /// references would be deleted, and its pause with it.
 pub async fn keep_tubes_alive<P: Environment>(shared: Arc<RunContext<P>>, node: usize) {

@@ -25,7 +25,7 @@ mod real_environment;
 mod tubes;
 mod webhook;
 
-pub use client::{keep_tubes_alive, run_client};
+pub use client::{keep_tubes_alive, request_once, run_client};
 pub use drain::drain;
 pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;

@@ -23,7 +23,8 @@ use anyhow::{Context, ensure};
 
 use crate::tidy::Tree;
 
-const WRAPPER: &str = "rustc-wrapper";
+/// A shell script would not do, because `dash` drops variables such as `CARGO_BIN_EXE_trellis-sim`.
+const WRAPPER: &str = "/usr/bin/env";
 
 pub(super) struct Scratch {
     /// The directory `seeded-bugs` in the build cache, which contains all files of this command.
@@ -50,8 +51,6 @@ impl Scratch {
         lock.try_lock()
             .with_context(|| format!("another run is using {}", dir.display()))?;
 
-        fs::write(dir.join(WRAPPER), "#!/bin/sh\nexec \"$@\"\n")?;
-        fs::set_permissions(dir.join(WRAPPER), fs::Permissions::from_mode(0o755))?;
         let paths = tree.files.iter().map(|file| Path::new(&file.path));
         mirror(root, &source, &paths.collect())?;
         Ok(Self {
@@ -75,7 +74,7 @@ impl Scratch {
             .env("BUILD_CACHE", &self.build_cache)
             .env("CARGO_BUILD_BUILD_DIR", &self.shared_target)
             .env("CARGO_TARGET_DIR", self.dir.join("target"))
-            .env("RUSTC_WORKSPACE_WRAPPER", self.dir.join(WRAPPER))
+            .env("RUSTC_WORKSPACE_WRAPPER", WRAPPER)
             .env("TRELLIS_BIN", self.program("trellis"))
             .env("RUST_BACKTRACE", "0")
             // A failure that one bug causes must not be replayed as a regression case for the next.

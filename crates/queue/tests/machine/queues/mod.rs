@@ -14,6 +14,7 @@ mod provisional;
 mod pulling;
 mod random;
 mod receipt_handles;
+mod reindexing;
 mod retention;
 mod retrying;
 mod sending;

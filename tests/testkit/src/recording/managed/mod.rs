@@ -15,6 +15,7 @@ mod long_leases;
 mod operator;
 mod producer;
 mod receiver;
+mod reindexing;
 mod sqs;
 mod url_schedule;
 mod websocket;

@@ -20,7 +20,7 @@ use super::{
     context::ScenarioContext,
     history,
     http::{Request, Response, messages, number},
-    limits, producer, receiver, workers,
+    limits, producer, receiver, reindexing, workers,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -58,6 +58,9 @@ pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Re
     }
     if context.level >= 4 && context.number % 8 == 2 {
         operator.check_partial_refusal().await?;
+    }
+    if context.level >= 5 && context.number % 8 == 5 {
+        operator.check_reindexing().await?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {
@@ -124,6 +127,13 @@ impl<P: Environment> Operator<'_, P> {
         let queue = self.context.name("small");
         self.create(&queue, &limits::settings()).await?;
         limits::run(self.context, &queue).await?;
+        self.delete(&queue).await
+    }
+
+    async fn check_reindexing(&self) -> Result<(), String> {
+        let queue = self.context.name("changing");
+        self.create(&queue, &reindexing::settings()).await?;
+        reindexing::run(self.context, &queue).await?;
         self.delete(&queue).await
     }
 

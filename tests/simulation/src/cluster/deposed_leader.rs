@@ -1,0 +1,104 @@
+//! A leader that has been replaced without noticing, and a follower that asks it for a read index.
+//!
+//! A follower's request confirms the leader only if the follower's vote is current (ADR 0027).
+//! Random faults hardly ever test that, because such a leader gives up within a second. This
+//! schedule does, in three nodes that have no other load yet. The checker judges the reads.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use trellis_checker::{
+    history::{Body, Call, FaultStage, Reply},
+    workload::Profile,
+};
+use trellis_testkit::recording::request_once;
+use trellis_types::{JobId, Priority, Seconds};
+
+use super::{fault::Fault, world::World};
+
+/// With this many reads in flight, a further one waits, and joins the first retry.
+const STUCK_READS: u32 = 12;
+/// The first client number. Even ones do not use the proxy.
+const FIRST_CLIENT: u32 = 1_000;
+/// The follower's first request for a read index times out after a second. These times are counted
+/// from that request.
+const TRANSFER_AT_MS: u64 = 850;
+const FOLLOWER_HEALED_AT_MS: u64 = 990;
+const END_AT_MS: u64 = 1_400;
+
+pub(super) fn run(world: &mut World) {
+    // The nodes' first entries and reports must have passed.
+    world.run_until(2_000, |_| false);
+    let old = world.leader().unwrap_or(0);
+    let (new, follower) = ((old + 1) % 3, (old + 2) % 3);
+    let [old_id, new_id, follower_id] = [old, new, follower].map(|index| world.hosts[index].id);
+    let record = |world: &World, stage| {
+        let (number, hosts) = (Fault::OneWay.number(), [old, new, follower]);
+        world.record_fault(
+            number,
+            "deposed leader",
+            &hosts,
+            stage,
+            stage == FaultStage::Begin,
+        );
+    };
+    let start = world.now;
+    let run_to = |world: &mut World, ms| (world.now..start + ms).for_each(|_| world.tick());
+
+    record(world, FaultStage::Begin);
+    world.net.cut(follower_id, old_id);
+    for client in 0..STUCK_READS {
+        request(world, client, follower, Call::Peek { job: JobId(1) });
+    }
+    run_to(world, TRANSFER_AT_MS);
+
+    // The old leader sends no heartbeats during a transfer, and does not hear of the election.
+    let name = world.hosts[new].name.clone();
+    world.hosts[old].spawn(|node| async move {
+        drop(node.cluster().transfer_leader(Some(&name)).await);
+    });
+    world.net.cut(new_id, old_id);
+    world.run_until(100, |world| world.leader() == Some(new));
+    let put = Call::Put {
+        tube: Profile::paced_tube(),
+        priority: Priority(0),
+        delay: Seconds(0),
+        ttr: Seconds(60),
+        body: Body::generate("deposed", 16),
+    };
+    let inserted = request(world, STUCK_READS, new, put);
+    while inserted.lock().is_none() && world.now < start + FOLLOWER_HEALED_AT_MS {
+        world.tick();
+    }
+
+    // The follower does not learn that the put is committed.
+    world.net.cut(new_id, follower_id);
+    let reply = inserted.lock().take();
+    let is_unaware = (world.hosts[old].status()).is_some_and(|status| status.role == "leader");
+    match reply {
+        Some(Reply::Inserted { job }) if is_unaware => {
+            request(world, STUCK_READS + 1, follower, Call::Peek { job });
+        }
+        _ => (world.violations).push(format!(
+            "no write passed the old leader unnoticed: {reply:?}"
+        )),
+    }
+    run_to(world, FOLLOWER_HEALED_AT_MS);
+    world.net.heal(follower_id, old_id);
+    run_to(world, END_AT_MS);
+    world.net.heal(new_id, follower_id);
+    world.net.heal(new_id, old_id);
+    record(world, FaultStage::End);
+    world.run_until(2_000, |_| false);
+}
+
+/// Starts a request, and returns the place of its reply.
+fn request(world: &World, client: u32, node: usize, call: Call) -> Arc<Mutex<Option<Reply>>> {
+    let reply = Arc::new(Mutex::new(None));
+    let (slot, clients) = (reply.clone(), world.clients.clone());
+    world.spawn_client(async move {
+        let result = request_once(clients, FIRST_CLIENT + 2 * client, node, call).await;
+        *slot.lock() = result;
+    });
+    reply
+}
