@@ -211,10 +211,10 @@ impl ClusterHandle {
     }
 
     /// Runs `read` on the state that this node has applied, even if it has no leader or has not
-    /// started Raft. It blocks `apply`, so it must be quick. The result is always `Some`, because a
-    /// handle exists only after the log has been replayed.
+    /// started Raft. It blocks `apply`, so it must be quick. Returns `None` while a snapshot is
+    /// being installed.
     pub fn with_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> Option<R> {
-        Some(self.0.consensus.get()?.with_machine(read))
+        self.0.consensus.get()?.with_complete_machine(read)
     }
 
     /// Runs `read` on the state machine between two entries, after the replies to the last entry

@@ -140,7 +140,13 @@ impl Client {
                 .is_ok_and(|queue| queue.settings_pending.is_some())
             {
                 thread::sleep(PROGRESS_INTERVAL);
-                response = self.call(&ShowQueue::request(queue_name(name)?, ()))?;
+                // The change is stored, so it outlasts a failure of the cluster.
+                match self.call(&ShowQueue::request(queue_name(name)?, ())) {
+                    Err(error) if error.is_transient() => notice(&format!(
+                        "{name}: the settings are stored, but their progress is unknown; retrying"
+                    )),
+                    shown => response = shown?,
+                }
             }
             Ok(response)
         })

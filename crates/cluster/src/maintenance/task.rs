@@ -347,7 +347,9 @@ impl Maintenance {
     }
 
     async fn snapshot_and_purge(&mut self) {
-        let view = self.storage_view();
+        let Some(view) = self.storage_view() else {
+            return;
+        };
         if self.policy.should_snapshot(&view) {
             info!(
                 applied = view.applied,
@@ -375,7 +377,8 @@ impl Maintenance {
         self.consensus.stop_streams_below(floor);
     }
 
-    fn storage_view(&self) -> StorageView {
+    /// Returns `None` while a snapshot is being installed.
+    fn storage_view(&self) -> Option<StorageView> {
         let Self {
             context,
             consensus,
@@ -413,7 +416,7 @@ impl Maintenance {
             !self.disk_monitor.refuses_puts() && !self.disk_monitor.low_voters().is_empty();
         let own_row = context.member_table.get(context.id());
         let volume_bytes = own_row.map_or(0, |(report, _)| report.disk.total);
-        let (job_total, limits_history) = consensus.with_machine(|machine| {
+        let (job_total, limits_history) = consensus.with_complete_machine(|machine| {
             let server = machine.server();
             let job_total = server.ready + server.reserved + server.delayed + server.buried;
             let (history_bytes, limit) = machine.history_bytes();
@@ -421,8 +424,8 @@ impl Maintenance {
                 server.job_bytes + job_total * JOB_OVERHEAD_BYTES + history_bytes,
                 limit.is_some_and(|limit| history_bytes >= limit / 2),
             )
-        });
-        StorageView {
+        })?;
+        Some(StorageView {
             now: time::since(context.started_at),
             log_bytes: context.disk.log_bytes_after(snapshot),
             retention_index: context
@@ -442,6 +445,6 @@ impl Maintenance {
             limits_history,
             peer_needs_snapshot: context.leader_term().is_some()
                 && (needs_snapshot || any_excluded),
-        }
+        })
     }
 }

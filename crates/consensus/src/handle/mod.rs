@@ -254,6 +254,13 @@ impl Consensus {
         read(&self.0.applied.machine.read())
     }
 
+    /// Like [`Self::with_machine`], but returns `None` while the machine lacks its jobs, because a
+    /// snapshot is being loaded.
+    pub fn with_complete_machine<R>(&self, read: impl FnOnce(&Machine) -> R) -> Option<R> {
+        let machine = self.0.applied.machine.read();
+        (!self.0.applied.is_installing.load(Ordering::Relaxed)).then(|| read(&machine))
+    }
+
     /// Like [`Self::with_machine`], but also passes the index of the last entry that the machine
     /// includes. That index can be ahead of [`Self::applied`], which advances only at the end of a
     /// round.

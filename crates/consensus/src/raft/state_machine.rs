@@ -24,7 +24,7 @@ use std::{
     panic::AssertUnwindSafe,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -65,6 +65,9 @@ pub(crate) struct AppliedState {
     /// The index of the last entry that `machine` includes. It changes only while the machine's
     /// lock is held, so a reader with that lock gets an index that matches the state.
     pub(crate) machine_index: AtomicU64,
+    /// Whether `machine` lacks its jobs, because a snapshot is being loaded. It changes under the
+    /// same lock.
+    pub(crate) is_installing: AtomicBool,
     /// The applied index, as published at the end of each round.
     pub(crate) published_index: watch::Sender<u64>,
     pub(crate) needed_commits: Arc<NeededCommits>,
@@ -94,6 +97,7 @@ impl StateMachine {
             applied: Arc::new(AppliedState {
                 machine: RwLock::new(loaded.machine),
                 machine_index: AtomicU64::new(index),
+                is_installing: AtomicBool::new(false),
                 published_index: watch::Sender::new(index),
                 needed_commits: Arc::default(),
                 unsupported_level: watch::Sender::new(None),
@@ -308,7 +312,12 @@ impl StateMachine {
         // Two states might not fit in memory. The old one stays on disk until the new one has
         // loaded, and an error stops the process.
         self.observer.get_mut().on_state_discarded();
-        let jobs = self.applied.machine.write().take_jobs();
+        let jobs = {
+            let mut machine = self.applied.machine.write();
+            self.applied.is_installing.store(true, Ordering::Relaxed);
+            self.applied.machine_index.store(0, Ordering::Relaxed);
+            machine.take_jobs()
+        };
         free(jobs).await?;
         let loaded = self.store.install(received, expected).await?;
         if loaded.applied != Some(expected) {
@@ -320,6 +329,7 @@ impl StateMachine {
         {
             let mut machine = self.applied.machine.write();
             *machine = loaded.machine;
+            self.applied.is_installing.store(false, Ordering::Relaxed);
             self.applied
                 .machine_index
                 .store(expected.index, Ordering::Relaxed);

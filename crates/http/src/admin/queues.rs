@@ -72,7 +72,7 @@ pub(crate) async fn queues(
     match listing.await {
         Ok(Some(page)) => Json(page).into_response(),
         Ok(None) | Err(_) => {
-            let error = json!({ "error": "the node is stopping" });
+            let error = json!({ "error": "the node is stopping or installing a snapshot" });
             (StatusCode::SERVICE_UNAVAILABLE, Json(error)).into_response()
         }
     }
@@ -116,6 +116,8 @@ async fn list(
     let others = query_other_groups(node.groups(), &caller, &others, GROUP_TIMEOUT);
     let (local_page, others) = tokio::join!(local_page, others);
     let mut page = local_page.ok()?;
+    // The page is empty while a snapshot is being installed.
+    node.cluster().with_machine(|_| ())?;
     let mut silent_groups = Vec::new();
     for (group, response) in others {
         match response {

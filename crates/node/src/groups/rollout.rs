@@ -20,7 +20,8 @@ use tracing::{info, warn};
 use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
 use trellis_consensus::time;
 use trellis_queue::{
-    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable, TubeId,
+    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable,
+    TubeCursor,
 };
 use trellis_rpc::pb::{self, adopt_reply};
 use trellis_types::{GroupId, TubeName, limits};
@@ -204,7 +205,7 @@ pub(super) async fn serve_adopt(
 async fn first_misplaced_tube(context: &ClusterContext) -> Option<Option<MisplacedTube>> {
     let is_pending = |table: &RoutingTable| table.rules().any(|rule| rule.from.is_some());
     let is_pending = with_machine(context, |machine| machine.routing().is_some_and(is_pending))?;
-    let (mut next, mut misplaced) = (is_pending.then_some(TubeId(0)), None);
+    let (mut next, mut misplaced) = (is_pending.then_some(TubeCursor::default()), None);
     while let (Some(start), None) = (next, &misplaced) {
         (next, misplaced) = with_machine(context, |machine| {
             let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);

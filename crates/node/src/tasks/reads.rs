@@ -21,7 +21,7 @@ use std::{
 
 use tracing::debug;
 use trellis_consensus::{BodyStore, time};
-use trellis_queue::{Machine, TubeId, TubeView};
+use trellis_queue::{Machine, TubeCursor, TubeView};
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
 use super::{claims::await_holder, read_index::read_index, stats, unused_tubes::find_unused_tubes};
@@ -253,7 +253,7 @@ async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec
     // Each reply lists every tube, and only the reply budget limits their total size, so they are
     // built and delivered one at a time.
     for pending in reads {
-        let (mut tubes, mut next) = (Vec::new(), Some(TubeId(0)));
+        let (mut tubes, mut next) = (Vec::new(), Some(TubeCursor::default()));
         while let Some(start) = next {
             next = running.consensus.with_machine(|machine| {
                 let (page, next) = machine.tube_page(start, limits::TUBES_PER_READ);

@@ -199,8 +199,15 @@ fn a_node_that_was_down_during_a_snapshot_catches_up_from_the_log() {
     cluster.start_all();
     cluster.wait_ready(&all);
     let down = cluster.wait_leader(&all);
-    cluster.kill(&down);
     let others: Vec<_> = all.into_iter().filter(|name| *name != down).collect();
+    for other in &others {
+        cluster.wait("a report of its log", |cluster| {
+            let members = cluster.status(other).members;
+            let mut members = members.into_iter();
+            members.find(|member| member.name == down && member.applied > Some(2))
+        });
+    }
+    cluster.kill(&down);
     let leader = cluster.wait_leader(&others);
     cluster.wait("the end of its reports", |cluster| {
         let members = cluster.status(&leader).members;

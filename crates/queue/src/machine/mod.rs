@@ -43,6 +43,7 @@ use crate::{
 };
 
 pub use load::error::LoadError;
+pub use query::TubeCursor;
 pub use state::WaitingCursor;
 
 /// The replicated state machine: all jobs, tubes, sessions and managed queues, but no job bodies

@@ -99,9 +99,9 @@ pub struct KeyChange {
     /// The message groups with a lower ID follow `new`, and the others `old`.
     pub next: MessageGroupId,
     pub old: PerKeyPolicy,
-    /// If the queue's policy has changed again, another change follows this one.
+    /// If the queue's policy has changed again, this change is undone before the next starts.
     pub new: PerKeyPolicy,
-    /// The approximate number of keys that follow `old`.
+    /// The approximate number of keys left.
     pub remaining: u64,
 }
 

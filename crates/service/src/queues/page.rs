@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 use trellis_api::queues::{QueueSummary, QueueTotals};
 use trellis_node::{ClusterHandle, Node, UnusedTubes};
-use trellis_queue::{Machine, TubeId, TubeView};
+use trellis_queue::{Machine, TubeCursor, TubeView};
 use trellis_types::{Timestamp, TubeName, limits};
 
 use super::status::last_failure;
@@ -144,7 +144,7 @@ pub fn list_page(
     let mut queues: Vec<QueueSummary> = Vec::new();
     let mut has_more = false;
     let mut scanned = ScanTotals::default();
-    let mut next = Some(TubeId(0));
+    let mut next = Some(TubeCursor::default());
     while let Some(start) = next {
         let mut found;
         (found, next) = scan(cluster, start, filter, order, now, &mut scanned).unwrap_or_default();
@@ -197,12 +197,12 @@ struct ScanTotals {
 /// start of the next page.
 fn scan(
     cluster: &ClusterHandle,
-    start: TubeId,
+    start: TubeCursor,
     filter: QueueFilter<'_>,
     order: QueueOrder,
     now: Timestamp,
     scanned: &mut ScanTotals,
-) -> Option<(Vec<QueueSummary>, Option<TubeId>)> {
+) -> Option<(Vec<QueueSummary>, Option<TubeCursor>)> {
     cluster.with_machine(|machine| {
         let now = now.max(machine.now());
         let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);

@@ -115,7 +115,7 @@ fn a_window_waits_until_the_log_is_on_disk() {
 fn apply_waits_when_the_windows_are_full() {
     let dir = TestDir::with(|options| {
         long_windows(options);
-        options.state.window_bytes = 10_000;
+        options.state.window_bytes = 20_000;
     });
     let (store, disk) = dir.open_faulty();
     let mut node = Replica::load(store);

@@ -22,7 +22,7 @@ const STUCK_READS: u32 = 12;
 const FIRST_CLIENT: u32 = 1_000;
 /// The follower's first request for a read index times out after a second. These times are counted
 /// from that request.
-const TRANSFER_AT_MS: u64 = 850;
+const TRANSFER_AT_MS: u64 = 700;
 const FOLLOWER_HEALED_AT_MS: u64 = 990;
 const END_AT_MS: u64 = 1_400;
 

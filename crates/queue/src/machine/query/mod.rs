@@ -21,6 +21,15 @@ use trellis_types::{
 use super::{Machine, state::PackedState};
 use crate::{Feature, IncarnationView, JobView, ServerView, TubeId, TubeView};
 
+/// A position in [`Machine::tube_page`]. The default is the start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TubeCursor {
+    next: u64,
+    /// Tubes that are created after the first page are left out, because an earlier page may have
+    /// had their names.
+    end: Option<TubeId>,
+}
+
 impl Machine {
     /// Returns the cluster time of the last applied entry.
     pub fn now(&self) -> Timestamp {
@@ -145,12 +154,21 @@ impl Machine {
         self.tubes.values().map(|tube| &tube.name)
     }
 
-    /// Returns the names of up to `limit` tubes from `start` on, and where the next page starts.
-    /// The first page starts at ID 0.
-    pub fn tube_page(&self, start: TubeId, limit: usize) -> (Vec<&TubeName>, Option<TubeId>) {
-        let mut tubes = self.tubes.starting_at(start);
+    /// Returns the names of up to `limit` tubes from `cursor` on, and the cursor of the next page.
+    pub fn tube_page(
+        &self,
+        cursor: TubeCursor,
+        limit: usize,
+    ) -> (Vec<&TubeName>, Option<TubeCursor>) {
+        let end = cursor.end.or(Some(TubeId(self.meta.next_tube)));
+        let tubes = self.tubes.starting_at(TubeId(cursor.next));
+        let mut tubes = tubes.take_while(|(id, _)| Some(*id) < end);
         let names = tubes.by_ref().take(limit).map(|(_, tube)| &tube.name);
-        (names.collect(), tubes.next().map(|(id, _)| id))
+        let names = names.collect();
+        (
+            names,
+            tubes.next().map(|(id, _)| TubeCursor { next: id.0, end }),
+        )
     }
 
     /// Returns since when the tube's longest-waiting ready job has waited, rounded up to a second.

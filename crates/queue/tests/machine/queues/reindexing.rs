@@ -109,6 +109,22 @@ fn each_key_follows_the_old_or_the_new_policy() {
 }
 
 #[test]
+fn a_change_that_is_taken_back_reaches_no_more_keys() {
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(client, QUEUE, ordered());
+    fixture.fill(client, 200, 100);
+    fixture.configure_queue(client, QUEUE, Policy::default());
+    fixture.configure_queue(client, QUEUE, ordered());
+    let mut pulled = 0;
+    while fixture.remaining() > 0 {
+        pulled += fixture.pull_messages(client, pull(QUEUE, 100)).len();
+        fixture.next_tick();
+    }
+    pulled += fixture.pull_messages(client, pull(QUEUE, 100)).len();
+    assert!(pulled <= 100 + 4, "{pulled} messages of 100 keys");
+}
+
+#[test]
 fn a_step_serves_the_workers_whose_keys_it_opens() {
     let (mut fixture, client) = setup();
     fixture.configure_queue(client, QUEUE, ordered());

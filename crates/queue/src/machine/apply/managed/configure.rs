@@ -140,12 +140,12 @@ impl Machine {
             if old_policy.rate != command.policy.rate {
                 self.reset_token_bucket(tube);
             }
-            if !self.has(Feature::SteppedChanges) {
-                if old_policy.per_key != command.policy.per_key {
+            if old_policy.per_key != command.policy.per_key {
+                if self.has(Feature::SteppedChanges) {
+                    self.redirect_key_change(tube, old_policy.per_key);
+                } else {
                     self.invalidate_all_heads(tube);
                 }
-            } else if self.reindexing_of(tube).keys.is_none() {
-                self.start_key_change(tube, old_policy.per_key);
             }
         }
         self.update_shared_turn(tube);

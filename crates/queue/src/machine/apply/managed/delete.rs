@@ -72,7 +72,8 @@ impl Machine {
         let reserved = self.tubes.get(tube).map_or(0, |tube| tube.reserved);
         let reserved = usize::try_from(reserved).unwrap_or(usize::MAX);
         let count = if self.has(Feature::SteppedChanges) {
-            reserved.min(limits::TIMERS_PER_ENTRY_MAX)
+            // Each step may scan the reservations of all queues, so it grows with their number.
+            reserved.min(limits::TIMERS_PER_ENTRY_MAX.max(self.reservations.len() / 100))
         } else {
             reserved
         };

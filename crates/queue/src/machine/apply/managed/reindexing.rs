@@ -75,31 +75,56 @@ impl Machine {
     }
 
     /// Starts to move the keys from the policy `old` to the queue's current one, if that differs.
-    pub(super) fn start_key_change(&mut self, tube: TubeId, old: PerKeyPolicy) {
+    fn start_key_change(&mut self, tube: TubeId, old: PerKeyPolicy) {
         let change = self.managed(tube).map(|managed| KeyChange {
             next: MessageGroupId(0),
             old,
             new: managed.config.policy.per_key,
-            remaining: u64::try_from(managed.message_group_ids.len()).unwrap_or(u64::MAX),
+            remaining: self.key_count(tube),
         });
         let change = change.filter(|change| change.new != old && change.remaining > 0);
         self.update_reindexing(tube, |work| work.keys = change);
     }
 
-    /// Moves up to `limit` keys to the new policy. A key without ready messages has no head under
-    /// either policy, so it needs no work.
+    /// Adapts the keys to a policy that was `old` before the current command.
+    pub(super) fn redirect_key_change(&mut self, tube: TubeId, old: PerKeyPolicy) {
+        let Some(mut change) = self.reindexing_of(tube).keys else {
+            return self.start_key_change(tube, old);
+        };
+        change.remaining = self.key_count(tube);
+        self.update_reindexing(tube, |work| work.keys = Some(change));
+    }
+
+    fn key_count(&self, tube: TubeId) -> u64 {
+        let keys = self
+            .managed(tube)
+            .map(|queue| queue.message_group_ids.len());
+        u64::try_from(keys.unwrap_or_default()).unwrap_or(u64::MAX)
+    }
+
+    /// Moves up to `limit` keys to the new policy, or back if the queue no longer has that policy.
+    /// A key without ready messages has no head under either policy, so it needs no work.
     fn change_keys(&mut self, tube: TubeId, mut change: KeyChange, limit: u32) {
         self.queues_to_dispatch.insert(tube);
         for _ in 0..limit {
-            let next = self.managed(tube).and_then(|managed| {
-                let mut ready = managed.keyed_ready.range((change.next, ReadyKey::FIRST)..);
-                ready.next().map(|(id, _)| *id)
-            });
-            let Some(id) = next else {
-                return self.start_key_change(tube, change.new);
+            let Some(managed) = self.managed(tube) else {
+                return;
+            };
+            let is_forward = managed.config.policy.per_key == change.new;
+            let boundary = (change.next, ReadyKey::FIRST);
+            let (next, reached) = if is_forward {
+                (managed.keyed_ready.range(boundary..).next(), change.new)
+            } else {
+                (
+                    managed.keyed_ready.range(..boundary).next_back(),
+                    change.old,
+                )
+            };
+            let Some(&(id, _)) = next else {
+                return self.start_key_change(tube, reached);
             };
             self.changed_message_groups.insert(id);
-            change.next = MessageGroupId(id.0.saturating_add(1));
+            change.next = MessageGroupId(id.0.saturating_add(is_forward.into()));
             change.remaining = change.remaining.saturating_sub(1);
         }
         self.update_reindexing(tube, |work| work.keys = Some(change));
