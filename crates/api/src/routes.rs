@@ -327,10 +327,11 @@ routes! {
 
     /// Delete, retry, redrive or move messages
     ///
-    /// One request changes up to 10,000 messages atomically and reports how many are `left`. If
-    /// they do not all fit into their target queue, none is moved. Messages that arrived, were
-    /// buried or left the selected state after the selection are skipped, so a request with a
-    /// selection is safe to retry. Also works on plain tubes.
+    /// One request changes up to 10,000 messages atomically and reports how many are `left`. A
+    /// larger selection proceeds by 1,000 per request. If the messages do not all fit into their
+    /// target queue, none is moved. Messages that arrived, were buried or left the selected state
+    /// after the selection are skipped, so a request with a selection is safe to retry. Also works
+    /// on plain tubes.
     ActOnMessages(TubeName, (), Action) -> Progress {
         post "/v1/queues/{queue}/actions", Admin on Queue at QueueOwner;
         act_on_messages(tag = "messages", params(QueuePath), request_body = Action)

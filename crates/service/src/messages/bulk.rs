@@ -25,6 +25,9 @@ use crate::{
 /// The maximum number of messages that one request changes. Its search for them also ends after
 /// [`SEARCH_TIMEOUT`].
 const CHANGED_PER_REQUEST_MAX: u64 = 10_000;
+/// The limit for a selection that takes several requests anyway. Its commands then stay within the
+/// time that one entry may take (ADR 0028).
+const CHANGED_PER_STEP_MAX: u64 = 1_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most messages that one read collects.
 const PAGE_MESSAGES: usize = 1_000;
@@ -191,6 +194,11 @@ pub async fn act_on_selection(
     let original = selection.clone();
     let search_start = Instant::now();
     let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
+    let limit = if selection.has_started_or_exceeds(CHANGED_PER_REQUEST_MAX) {
+        limit.min(CHANGED_PER_STEP_MAX)
+    } else {
+        limit
+    };
     let changed_max = limit.min(selection.changes_allowed()) as usize;
     while jobs.len() < changed_max && search_start.elapsed() < SEARCH_TIMEOUT {
         let capacity = changed_max - jobs.len();
@@ -299,7 +307,7 @@ pub async fn purge_queue(
             local,
             &mut selection,
             &BulkOperation::Delete { include_in_flight },
-            CHANGED_PER_REQUEST_MAX,
+            CHANGED_PER_STEP_MAX,
         )
         .await?;
     }

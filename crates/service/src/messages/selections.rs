@@ -262,6 +262,11 @@ impl Selection {
         self.filter.error.is_some() || self.filter.cause.is_some()
     }
 
+    /// Whether the action has changed a message, or more than `count` are known to be selected.
+    pub(crate) fn has_started_or_exceeds(&self, count: u64) -> bool {
+        self.done > 0 || self.count > count
+    }
+
     /// How many more messages the action may change.
     pub(crate) fn changes_allowed(&self) -> u64 {
         if self.is_counted {

@@ -41,6 +41,7 @@ fn a_move_that_takes_several_requests_is_checked_first_and_keeps_the_order() {
     assert_eq!(small.stat("/backlog"), 0);
     loop {
         let progress = source.expect_ok("POST", "/actions", move_action("target", &selection));
+        assert!(progress["done"].as_u64() <= Some(1_000), "{progress}");
         assert_eq!(
             target.pull(),
             Value::Null,
