@@ -4,7 +4,7 @@ use std::{
     fmt, fs, io,
     net::{IpAddr, SocketAddr, TcpListener as StdTcpListener},
     os::{
-        fd::OwnedFd,
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::{fs::FileTypeExt as _, net::UnixStream as StdUnixStream},
     },
     path::{Path, PathBuf},
@@ -174,6 +174,12 @@ impl Listener {
         BoundSocket::new(listen)?.open()
     }
 
+    /// Adopts a socket that is already listening, and returns its address too.
+    pub fn inherit(socket: OwnedFd) -> Result<(ListenAddress, Self), BindError> {
+        let socket = BoundSocket::inherited(socket)?;
+        Ok((socket.listen.clone(), socket.open()?))
+    }
+
     /// Accepts a connection. The client's IP address is `None` for a Unix socket.
     pub async fn accept(&self) -> io::Result<(Socket, Option<IpAddr>)> {
         match self {
@@ -191,6 +197,15 @@ impl Listener {
     /// Returns whether clients must start with a TLS handshake.
     pub(crate) fn expects_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Tcp(listener) | Self::Tls(listener) => listener.as_fd(),
+            Self::Unix(listener) => listener.as_fd(),
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::{future::Future, sync::Arc};
 
 use tokio::{sync::watch, time::Instant};
 use trellis_node::{
-    Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session, SessionRequest,
+    Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session, SessionJobs,
+    SessionRequest,
 };
 use trellis_types::{ResumeRequest, SessionKey};
 use trellis_wire::beanstalk::proxy::Heartbeat;
@@ -56,7 +57,7 @@ pub trait SessionHandle: Send + Sync + 'static {
     fn on_input_ended(&self);
 
     /// Reports that the client is a proxy, which may resume the session elsewhere.
-    fn make_resumable(&self);
+    fn make_resumable(&self) -> SessionJobs;
 
     /// Returns the request that moves the resumable session `key` to this session.
     fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest;
@@ -121,8 +122,8 @@ impl SessionHandle for Session {
         Session::on_input_ended(self);
     }
 
-    fn make_resumable(&self) {
-        Session::make_resumable(self);
+    fn make_resumable(&self) -> SessionJobs {
+        Session::make_resumable(self)
     }
 
     fn resume_request(&self, key: SessionKey, request: ResumeRequest) -> SessionRequest {

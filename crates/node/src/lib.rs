@@ -71,7 +71,7 @@ pub use request::{RoutedRequest, SessionRequest, TubeRefChange, WriteTag};
 pub use server_stats::ServerStats;
 pub use serving_state::ServingState;
 pub use session::OpenSessionError;
-pub use session_handle::Session;
+pub use session_handle::{Session, SessionJobs};
 pub use settings::{KeepReservations, NodeSettings, ReadConsistency};
 pub use tasks::{apply::DataPlaneObserver, unused_tubes::UnusedTubes};
 pub use trellis_consensus::{PinnedBody, blocking, time};

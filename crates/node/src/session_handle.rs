@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use tokio::sync::oneshot;
 use trellis_consensus::time;
 use trellis_queue::{Command, ResumeCommand};
 use trellis_types::{ConnectionId, ResumeRequest, SessionKey};
@@ -101,11 +102,16 @@ impl Session {
     }
 
     /// Records that the client is `trellis proxy`. Unless [`Self::on_input_ended`] is called,
-    /// dropping the handle then keeps the reservations for a short time (ADR 0022).
-    pub fn make_resumable(&self) {
+    /// dropping the handle then keeps the reservations for a while (ADR 0022).
+    pub fn make_resumable(&self) -> SessionJobs {
         self.may_be_resumed.store(true, Ordering::Relaxed);
         self.context
             .with_sessions(|table| table.make_resumable(self.id));
+        SessionJobs {
+            id: self.id,
+            context: self.context.clone(),
+            routing: self.routing.clone(),
+        }
     }
 
     /// Returns the request that moves the resumable session `key` to this session.
@@ -167,6 +173,30 @@ impl Session {
         let now = time::now();
         self.context
             .with_sessions(|table| table.on_input_ended(self.id, now));
+    }
+}
+
+/// Tells another task whether a [`Session`] has reservations.
+pub struct SessionJobs {
+    id: ConnectionId,
+    context: Arc<NodeContext>,
+    routing: Option<RouterHandle>,
+}
+
+impl SessionJobs {
+    /// Returns whether the session has a reservation. One that has expired in another group is
+    /// noticed only by a later call.
+    pub async fn any(&self) -> bool {
+        if let Some(routing) = &self.routing {
+            let (sender, has_remote_jobs) = oneshot::channel();
+            routing.send(RouterInput::CheckRemoteJobs(sender));
+            if has_remote_jobs.await != Ok(false) {
+                return true;
+            }
+        }
+        let mut without_jobs = vec![self.id];
+        self.context.retain_without_jobs(&mut without_jobs);
+        without_jobs.is_empty()
     }
 }
 

@@ -1,17 +1,17 @@
 //! The task of one client. It moves bytes between the sockets and the [`Session`], and finds a node
 //! whenever the session asks for one.
 
-use std::{future::poll_fn, io, pin::Pin, task::Poll, time::Duration};
+use std::{future::poll_fn, io, net::IpAddr, pin::Pin, task::Poll, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWrite as _},
     task::coop::consume_budget,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use trellis_beanstalk::Socket;
-use trellis_wire::beanstalk::proxy::{ProxyMessage, Welcome};
+use trellis_wire::beanstalk::proxy::Welcome;
 
 use crate::{
     context::{NodeStream, ProxyContext},
@@ -29,20 +29,18 @@ const READ_BYTES: (usize, usize) = (1024, 64 * 1024);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves a client until its session ends.
-pub(crate) async fn serve(context: &ProxyContext, client: Socket, hello: ProxyMessage) {
-    let dialer = Dialer::new(context, hello);
-    let dialing = timeout(
-        context.settings.resume_timeout,
-        Box::pin(dialer.dial(None, true)),
-    );
-    let Ok(mut dialed) = dialing.await else {
-        return report(context, &Failure::NoNode, &dialer);
+pub(crate) async fn serve(context: &ProxyContext, client: Socket, address: Option<IpAddr>) {
+    let dialer = Dialer::new(context, address);
+    let Some(mut dialed) = Box::pin(find_first_node(context, &client, &dialer)).await else {
+        return;
     };
     let Some(welcome) = dialed.welcome.take() else {
         let node = dialed.node.node();
         context.relay_log.record(&format_args!(
             "{node} runs an older release, or its feature level is below 4"
         ));
+        // The proxy does not know whether this client has a job.
+        let _worker = context.workers.token();
         context.metrics.relayed_connections.inc();
         if Box::pin(relay::relay(&client, dialed.stream)).await.is_ok() {
             client.close_gracefully();
@@ -53,7 +51,9 @@ pub(crate) async fn serve(context: &ProxyContext, client: Socket, hello: ProxyMe
 
     let mut connection = Connection::new(context, &client, &dialer, welcome, dialed);
     if let Err(failure) = connection.run().await {
-        report(context, &failure, &dialer);
+        let limit = context.settings.resume_timeout;
+        let errors = dialer.describe_errors(Some(connection.session.cluster()));
+        report(context, &failure, limit, &errors);
     }
     let last_replies = connection.into_last_replies();
     if let Ok(Ok(())) = timeout(CLOSE_TIMEOUT, relay::write_all(&client, &last_replies)).await {
@@ -61,13 +61,40 @@ pub(crate) async fn serve(context: &ProxyContext, client: Socket, hello: ProxyMe
     }
 }
 
-fn report(context: &ProxyContext, failure: &Failure, dialer: &Dialer<'_>) {
+/// Returns `None` if the client must be disconnected.
+async fn find_first_node(
+    context: &ProxyContext,
+    client: &Socket,
+    dialer: &Dialer<'_>,
+) -> Option<Dialed> {
+    let (nodes, settings) = (&context.nodes, context.settings);
+    // The nodes may be starting together with the proxy.
+    let first_limit = settings.resume_timeout.max(settings.outage_timeout);
+    // A half-close looks the same, so it counts only while the client would have to wait.
+    let has_left = async {
+        drop(client.wait_hung_up().await);
+        nodes.wait_for_outage(Duration::ZERO, Duration::ZERO).await;
+    };
+    let limit = tokio::select! {
+        biased;
+        dialed = dialer.dial(None, true) => return Some(dialed),
+        () = nodes.wait_for_outage(settings.outage_timeout, first_limit) => settings.outage_timeout,
+        () = sleep(settings.resume_timeout) => settings.resume_timeout,
+        () = has_left => return None,
+    };
+    report(
+        context,
+        &Failure::NoNode,
+        limit,
+        &dialer.describe_errors(None),
+    );
+    None
+}
+
+fn report(context: &ProxyContext, failure: &Failure, limit: Duration, errors: &str) {
     context.metrics.count_failure(failure);
     let reason = match failure {
-        Failure::NoNode => {
-            let (limit, errors) = (context.settings.resume_timeout, dialer.describe_errors());
-            format!("{failure} within {limit:?} ({errors})")
-        }
+        Failure::NoNode => format!("{failure} within {limit:?} ({errors})"),
         _ => failure.to_string(),
     };
     context.failure_log.record(&reason);
@@ -85,7 +112,6 @@ struct Connection<'a> {
     previous: Vec<Link>,
     search: Search<'a>,
     client_input: ReadBuffer,
-    is_stopping: bool,
 }
 
 struct Link {
@@ -126,14 +152,15 @@ impl<'a> Connection<'a> {
             previous: Vec::new(),
             search: Search::None,
             client_input: ReadBuffer::default(),
-            is_stopping: false,
         }
     }
 
     async fn run(&mut self) -> Result<(), Failure> {
         let timer = sleep_until(Instant::now());
-        let stopping = self.context.stopping.cancelled();
-        tokio::pin!(timer, stopping);
+        let stopping = self.context.stopping.cancelled().fuse();
+        let closing = self.context.closing.cancelled().fuse();
+        tokio::pin!(timer, stopping, closing);
+        let mut worker = None;
         loop {
             // A client whose socket is always readable must not keep the thread from the others.
             consume_budget().await;
@@ -142,6 +169,9 @@ impl<'a> Connection<'a> {
                 .session
                 .advance(matches!(self.search, Search::Found(_)), now);
             self.report_move();
+            if self.session.is_working() != worker.is_some() {
+                worker = worker.is_none().then(|| self.context.workers.token());
+            }
             match step {
                 Step::Close(result) => return result,
                 Step::Stay => self.search = Search::None,
@@ -158,10 +188,8 @@ impl<'a> Connection<'a> {
             }
             tokio::select! {
                 biased;
-                () = &mut stopping, if !self.is_stopping => {
-                    self.is_stopping = true;
-                    self.session.on_shutdown();
-                }
+                () = &mut stopping => self.session.on_stopping(),
+                () = &mut closing => self.session.on_closing(Instant::now()),
                 () = self.transfer() => {}
                 () = &mut timer => {}
             }
@@ -176,8 +204,17 @@ impl<'a> Connection<'a> {
             link,
             client_input,
             search,
+            context,
             ..
         } = self;
+        let is_stranded = matches!(
+            search,
+            Search::Dialing {
+                is_urgent: true,
+                ..
+            }
+        );
+        let may_abandon = is_stranded && session.may_be_abandoned();
         let (is_linked, wants_input) = (session.is_linked(), session.wants_input());
         let (has_hung_up, is_client_lost) = (session.has_hung_up(), session.is_client_lost());
         let node_event = link.transfer(&session.to_node);
@@ -188,7 +225,10 @@ impl<'a> Connection<'a> {
                 Err(_) => session.on_client_lost(),
             },
             event = node_event, if is_linked => match event {
-                Ok(LinkEvent::Written(count)) => consume(&mut session.to_node, count),
+                Ok(LinkEvent::Written(count)) => {
+                    consume(&mut session.to_node, count);
+                    session.on_written(count);
+                }
                 Ok(LinkEvent::Read(1..)) => session.on_node_bytes(&link.input.bytes, Instant::now()),
                 Ok(LinkEvent::Read(0)) | Err(_) => session.on_node_lost(Instant::now()),
             },
@@ -208,6 +248,7 @@ impl<'a> Connection<'a> {
                 Ok(true) | Err(_) => session.on_client_lost(),
             },
             _ = client.wait_broken(), if has_hung_up && !is_client_lost => session.on_client_lost(),
+            () = context.nodes.wait_for_outage(Duration::ZERO, Duration::ZERO), if may_abandon => session.abandon(),
         }
     }
 

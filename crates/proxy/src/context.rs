@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use trellis_tls::RateLimitedLog;
 
 use crate::{NodeAddress, ProxyMetrics, nodes::Nodes};
@@ -23,6 +23,8 @@ pub type Connector =
 pub struct ProxySettings {
     /// How long a client waits for a working node before its connection is closed.
     pub resume_timeout: Duration,
+    /// Once no node has been usable for this long, clients without a session are disconnected.
+    pub outage_timeout: Duration,
     /// Further clients are disconnected at once.
     pub connections_max: usize,
 }
@@ -34,6 +36,10 @@ pub(crate) struct ProxyContext {
     pub(crate) metrics: ProxyMetrics,
     /// Canceled when the proxy begins to shut down.
     pub(crate) stopping: CancellationToken,
+    /// Has a token for each client that has a job or may get one.
+    pub(crate) workers: TaskTracker,
+    /// Canceled when the clients have finished their jobs after that.
+    pub(crate) closing: CancellationToken,
     pub(crate) refusal_log: RateLimitedLog,
     pub(crate) move_log: RateLimitedLog,
     pub(crate) failure_log: RateLimitedLog,
@@ -48,6 +54,8 @@ impl ProxyContext {
             nodes: Nodes::default(),
             metrics: ProxyMetrics::default(),
             stopping: CancellationToken::new(),
+            workers: TaskTracker::new(),
+            closing: CancellationToken::new(),
             refusal_log: RateLimitedLog::new("refusing connections"),
             move_log: RateLimitedLog::new("moved sessions to another node"),
             failure_log: RateLimitedLog::new("closing connections whose session cannot continue"),

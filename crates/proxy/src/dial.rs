@@ -1,16 +1,13 @@
 //! Finds a node that accepts a session.
 //!
-//! The nodes are tried in order. If one has not responded after [`NEXT_ATTEMPT_DELAY`], the next is
-//! tried as well, so that a frozen node or an unreachable machine costs little time.
-//!
-//! A node that reports that it is slow, or whose address has passed to an unknown cluster, is a
-//! *last resort*. It is used only by a client that has no working node and has tried all others.
+//! A client tries only the nodes that are not known to be unsuitable. If one has not responded
+//! after [`NEXT_ATTEMPT_DELAY`], the next is tried as well, so that a frozen node or an unreachable
+//! machine costs little time. If none is left, the client waits for `probe` to find one.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::{Instant, sleep, timeout},
@@ -18,28 +15,18 @@ use tokio::{
 use trellis_wire::beanstalk::{
     Reply,
     client::{NodeMessage, ReplyDecoder},
-    proxy::{Notice, ProxyMessage, Welcome},
+    proxy::{Notice, ProxyMessage, Secret, Welcome},
 };
 
 use crate::{
     context::{NodeStream, ProxyContext},
-    nodes::{Node, NodeUse},
+    nodes::{Health, Node, NodeUse},
 };
 
-const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-
-/// The number of concurrent attempts if there is only one address.
-const BALANCER_ATTEMPTS_MAX: usize = 3;
+pub(crate) const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// The time limit for connecting, the TLS handshake and the reply to the hello.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The pause after all nodes have been tried doubles from the first of these values to the second.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(400));
-
-/// Replaces the longest pause for a client that still has a working node and has found only slow
-/// ones, because that can last for hours.
-const SLOW_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// A connection to a node that has replied to the hello.
 pub(crate) struct Dialed {
@@ -51,149 +38,154 @@ pub(crate) struct Dialed {
     pub(crate) unread: BytesMut,
 }
 
-impl Dialed {
-    fn is_slow(&self) -> bool {
-        self.welcome.as_ref().is_some_and(|welcome| welcome.is_slow)
-    }
+/// How well a node suits a client, from best to worst. Only a client without a working node uses
+/// one that is not preferred.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Preferred,
+    Slow,
+    /// The address has passed to an unknown cluster.
+    Foreign,
 }
 
-/// The search of one client for a node.
+/// Connects to the nodes for one session.
 pub(crate) struct Dialer<'a> {
     context: &'a ProxyContext,
     hello: ProxyMessage,
-    /// The latest error of each node, for the log.
-    errors: Mutex<Vec<(Arc<Node>, io::Error)>>,
 }
 
 impl<'a> Dialer<'a> {
-    pub(crate) fn new(context: &'a ProxyContext, hello: ProxyMessage) -> Self {
-        Self {
-            context,
-            hello,
-            errors: Mutex::default(),
-        }
+    /// `address` is what the nodes show as the client's address.
+    pub(crate) fn new(context: &'a ProxyContext, address: Option<IpAddr>) -> Self {
+        let secret = Secret(rand::random());
+        let hello = ProxyMessage::Hello { secret, address };
+        Self { context, hello }
     }
 
-    /// Tries the nodes until one accepts. With `cluster`, it accepts only a node that can resume a
-    /// session of that cluster. `is_urgent` means that the client has no working node.
+    /// Returns a connection to the best node. With `cluster`, it accepts only a node that can resume
+    /// a session of that cluster. `is_urgent` means that the client has no working node.
     pub(crate) async fn dial(&self, cluster: Option<String>, is_urgent: bool) -> Dialed {
-        let dialed = self.search(cluster, is_urgent).await;
-        if let Some(welcome) = &dialed.welcome {
-            *dialed.node.node().cluster.lock() = Some(welcome.cluster.clone());
-        }
-        dialed
-    }
-
-    async fn search(&self, cluster: Option<String>, is_urgent: bool) -> Dialed {
-        self.errors.lock().clear();
         let nodes = &self.context.nodes;
-        let mut attempts = FuturesUnordered::new();
-        // The node of each attempt in progress.
-        let mut pending: Vec<Arc<Node>> = Vec::new();
-        let (mut backoff, mut backoff_max) = BACKOFF;
-        let mut last_resort = None;
-        loop {
-            let candidates = nodes.candidates(Instant::now());
-            // A single address may be a load balancer, through which another attempt reaches
-            // another node.
-            let attempts_per_node = if candidates.len() == 1 {
-                BALANCER_ATTEMPTS_MAX
-            } else {
-                1
-            };
-            // `None` stands for the pause after the round.
-            for node in candidates.into_iter().map(Some).chain([None]) {
-                let delay = match &node {
-                    Some(node) => {
-                        if pending
-                            .iter()
-                            .filter(|other| Arc::ptr_eq(other, node))
-                            .count()
-                            >= attempts_per_node
-                        {
-                            continue;
-                        }
-                        pending.push(Arc::clone(node));
-                        attempts.push(self.attempt(NodeUse::new(node), cluster.as_deref()));
-                        NEXT_ATTEMPT_DELAY
-                    }
-                    None if let Some(dialed) = last_resort.take() => return dialed,
-                    // The random part keeps the clients of a failed node from retrying all at once.
-                    None => backoff.mul_f32(0.5 + rand::random::<f32>()),
+        let rank = |node: &Node, welcome: Option<&Welcome>| {
+            let rank = self.rank(node, welcome, cluster.as_deref()).ok();
+            rank.filter(|rank| is_urgent || *rank == Rank::Preferred)
+        };
+        let best_untried = |pending: &[Arc<Node>]| {
+            let attempts_max = self.attempts_per_node();
+            let candidates = nodes.candidates(Instant::now()).into_iter();
+            let ranked = candidates.filter_map(|node| {
+                let rank = match node.health() {
+                    Health::Unknown => Rank::Preferred,
+                    Health::Usable { welcome, .. } => rank(&node, welcome.as_ref())?,
+                    Health::Unusable { .. } => return None,
                 };
-                tokio::select! {
-                    biased;
-                    Some((node, dialed)) = attempts.next() => {
-                        if let Some(index) = pending.iter().position(|other| Arc::ptr_eq(other, &node)) {
-                            pending.swap_remove(index);
-                        }
-                        match dialed {
-                            Some(dialed) if !self.is_last_resort(&dialed) => return dialed,
-                            Some(_) if !is_urgent => backoff_max = SLOW_BACKOFF_MAX,
-                            // A slow node of the known cluster is better than a foreign one.
-                            Some(dialed) if last_resort.is_none() || dialed.is_slow() => {
-                                last_resort = Some(dialed);
-                            }
-                            _ => {}
-                        }
-                        nodes.avoid(&node, Instant::now());
-                    }
-                    () = sleep(delay) => if let Some(node) = node { nodes.avoid(&node, Instant::now()) },
+                let attempts = pending.iter().filter(|other| Arc::ptr_eq(other, &node));
+                (attempts.count() < attempts_max).then_some((rank, node))
+            });
+            ranked.min_by_key(|(rank, _)| *rank)
+        };
+        // `pending` has the node of each attempt in progress.
+        let (mut attempts, mut pending) = (FuturesUnordered::new(), Vec::new());
+        loop {
+            let changed = pin!(nodes.changed.notified());
+            let next = best_untried(&pending).map(|(_, node)| node);
+            match next.clone() {
+                Some(node) => {
+                    let used = NodeUse::new(&node);
+                    pending.push(Arc::clone(&node));
+                    attempts.push(async move { (node, self.attempt(used).await) });
                 }
+                None => nodes.all().iter().for_each(|node| node.wanted.notify_one()),
             }
-            backoff = backoff_max.min(backoff * 2);
-        }
-    }
-
-    fn is_last_resort(&self, dialed: &Dialed) -> bool {
-        let (nodes, node) = (&self.context.nodes, dialed.node.node());
-        let is_foreign = |welcome: &Welcome| nodes.is_foreign(node, &welcome.cluster);
-        dialed.is_slow() || dialed.welcome.as_ref().is_some_and(is_foreign)
-    }
-
-    /// Describes why the latest search has found no node.
-    pub(crate) fn describe_errors(&self) -> String {
-        let errors = self.errors.lock();
-        let errors = errors
-            .iter()
-            .map(|(node, error)| format!("{node}: {error}"));
-        match errors.collect::<Vec<_>>() {
-            errors if errors.is_empty() => "no name in --to has an address".to_owned(),
-            errors => errors.join("; "),
-        }
-    }
-
-    /// Returns the node, and the connection if it accepts the session.
-    async fn attempt(&self, used: NodeUse, cluster: Option<&str>) -> (Arc<Node>, Option<Dialed>) {
-        let node = Arc::clone(used.node());
-        let silence = || match node.address.tls_name {
-            Some(_) => io::Error::other("it does not respond, or this port does not use TLS"),
-            None => io::Error::other("it does not respond"),
-        };
-        // The search may be abandoned before this attempt ends.
-        if !self
-            .errors
-            .lock()
-            .iter()
-            .any(|(other, _)| Arc::ptr_eq(other, &node))
-        {
-            self.errors.lock().push((Arc::clone(&node), silence()));
-        }
-        let result = timeout(ATTEMPT_TIMEOUT, self.greet(used)).await;
-        let error = match result.unwrap_or_else(|_| Err(silence())) {
-            Ok(dialed) => match (cluster, &dialed.welcome) {
-                (Some(_), None) => io::Error::other("it runs an older release"),
-                (Some(cluster), Some(welcome)) if welcome.cluster != cluster => {
-                    io::Error::other("it belongs to another shard or cluster")
+            tokio::select! {
+                biased;
+                Some((node, dialed)) = attempts.next() => {
+                    if let Some(index) = pending.iter().position(|other| Arc::ptr_eq(other, &node)) {
+                        pending.swap_remove(index);
+                    }
+                    if let Some(dialed) = dialed
+                        && let Some(rank) = rank(&node, dialed.welcome.as_ref())
+                        && (rank == Rank::Preferred
+                            || best_untried(&pending).is_none_or(|(best, _)| rank <= best))
+                    {
+                        if let Some(welcome) = &dialed.welcome {
+                            *node.cluster.lock() = Some(welcome.cluster.clone());
+                        }
+                        return dialed;
+                    }
+                    nodes.avoid(&node, Instant::now());
                 }
-                _ => return (node, Some(dialed)),
-            },
-            Err(error) => error,
+                () = sleep(NEXT_ATTEMPT_DELAY), if next.is_some() => {
+                    next.inspect(|node| nodes.avoid(node, Instant::now()));
+                }
+                () = changed, if next.is_none() => {}
+            }
+        }
+    }
+
+    /// Returns the limit on concurrent attempts. A single address may be a load balancer, through
+    /// which another attempt reaches another node.
+    pub(crate) fn attempts_per_node(&self) -> usize {
+        match self.context.nodes.all().len() {
+            1 => 3,
+            _ => 1,
+        }
+    }
+
+    fn rank(
+        &self,
+        node: &Node,
+        welcome: Option<&Welcome>,
+        cluster: Option<&str>,
+    ) -> Result<Rank, &'static str> {
+        match (welcome, cluster) {
+            (None, None) => Ok(Rank::Preferred),
+            (None, Some(_)) => Err("it runs an older release"),
+            (Some(welcome), Some(cluster)) if welcome.cluster != cluster => {
+                Err("it belongs to another shard or cluster")
+            }
+            (Some(welcome), _) if self.context.nodes.is_foreign(node, &welcome.cluster) => {
+                Ok(Rank::Foreign)
+            }
+            (Some(welcome), _) if welcome.is_slow => Ok(Rank::Slow),
+            (Some(_), _) => Ok(Rank::Preferred),
+        }
+    }
+
+    /// Describes why [`Self::dial`] has found no node.
+    pub(crate) fn describe_errors(&self, cluster: Option<&str>) -> String {
+        let describe = |node: Arc<Node>| {
+            let error = match node.health() {
+                Health::Unusable { error, .. } => return format!("{node}: {error}"),
+                Health::Usable { welcome, .. } => self.rank(&node, welcome.as_ref(), cluster).err(),
+                Health::Unknown => None,
+            };
+            format!("{node}: {}", error.unwrap_or(describe_silence(&node)))
         };
-        let mut errors = self.errors.lock();
-        errors.retain(|(other, _)| other.address != node.address);
-        errors.push((Arc::clone(&node), error));
-        (node, None)
+        let errors: Vec<_> = self.context.nodes.all().into_iter().map(describe).collect();
+        if errors.is_empty() {
+            return "no name in --to has an address".to_owned();
+        }
+        errors.join("; ")
+    }
+
+    /// Connects to a node, and records its health.
+    pub(crate) async fn attempt(&self, used: NodeUse) -> Option<Dialed> {
+        let (node, since) = (Arc::clone(used.node()), Instant::now());
+        let result = timeout(ATTEMPT_TIMEOUT, self.greet(used)).await;
+        let result = result.unwrap_or_else(|_| Err(io::Error::other(describe_silence(&node))));
+        let health = match &result {
+            Ok(dialed) => Health::Usable {
+                welcome: dialed.welcome.clone(),
+                at: Instant::now(),
+            },
+            Err(error) => Health::Unusable {
+                error: error.to_string(),
+                since,
+            },
+        };
+        self.context.nodes.record(&node, health);
+        result.ok()
     }
 
     async fn greet(&self, node: NodeUse) -> io::Result<Dialed> {
@@ -235,5 +227,12 @@ impl<'a> Dialer<'a> {
             welcome,
             unread: decoder.buffer_mut().split(),
         })
+    }
+}
+
+fn describe_silence(node: &Node) -> &'static str {
+    match node.address.tls_name {
+        Some(_) => "it does not respond, or this port does not use TLS",
+        None => "it does not respond",
     }
 }

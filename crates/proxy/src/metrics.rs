@@ -12,9 +12,10 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use crate::session::Failure;
+use crate::{NodeAddress, session::Failure};
 
 type Labels = [(&'static str, &'static str); 1];
+type NodeLabels = [(&'static str, String); 1];
 
 /// The metrics of a proxy. Clones share them.
 #[derive(Clone, Debug)]
@@ -25,6 +26,8 @@ pub struct ProxyMetrics {
     moved_sessions: Counter,
     resume_seconds: Histogram,
     failed_sessions: Family<Labels, Counter>,
+    node_usable: Family<NodeLabels, Gauge>,
+    node_connections: Family<NodeLabels, Gauge>,
 }
 
 impl Default for ProxyMetrics {
@@ -42,11 +45,28 @@ impl Default for ProxyMetrics {
             moved_sessions: Counter::default(),
             resume_seconds: Histogram::new(exponential_buckets(0.005, 2.0, 13)),
             failed_sessions,
+            node_usable: Family::default(),
+            node_connections: Family::default(),
         }
     }
 }
 
+fn node_labels(address: &NodeAddress) -> NodeLabels {
+    [("address", address.socket.to_string())]
+}
+
 impl ProxyMetrics {
+    /// Returns the gauges for whether a node is usable, and for its connections.
+    pub(crate) fn add_node(&self, address: &NodeAddress) -> (Gauge, Gauge) {
+        let gauge = |family: &Family<_, Gauge>| family.get_or_create_owned(&node_labels(address));
+        (gauge(&self.node_usable), gauge(&self.node_connections))
+    }
+
+    pub(crate) fn remove_node(&self, address: &NodeAddress) {
+        self.node_usable.remove(&node_labels(address));
+        self.node_connections.remove(&node_labels(address));
+    }
+
     pub(crate) fn count_failure(&self, failure: &Failure) {
         let labels = [("reason", failure.label())];
         self.failed_sessions.get_or_create(&labels).inc();
@@ -96,6 +116,16 @@ impl ProxyMetrics {
             "failed_sessions",
             "Client connections that were closed because their session could not continue",
             self.failed_sessions.clone(),
+        );
+        registry.register(
+            "node_usable",
+            "1 if this address accepted the latest connection or probe",
+            self.node_usable.clone(),
+        );
+        registry.register(
+            "node_connections",
+            "Open connections to this address",
+            self.node_connections.clone(),
         );
         registry
     }

@@ -8,11 +8,10 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 use trellis_beanstalk::{KeepAlive, Listener, Socket};
-use trellis_wire::beanstalk::proxy::{ProxyMessage, Secret};
 
 use crate::{
     Connector, NodeAddress, ProxyMetrics, ProxySettings, connection, context::ProxyContext,
-    dial::Dialer,
+    dial::Dialer, probe::probe_nodes,
 };
 
 /// The pause after `accept` fails, for example for lack of file descriptors.
@@ -39,7 +38,12 @@ impl Proxy {
 
     /// Replaces the addresses to which new connections are made.
     pub fn set_nodes(&self, addresses: Vec<NodeAddress>) {
-        self.context.nodes.set(addresses);
+        self.context.nodes.set(addresses, &self.context.metrics);
+    }
+
+    /// Probes the nodes. Without this, a node that has failed once is not used again. Never returns.
+    pub async fn probe(&self) {
+        probe_nodes(&self.context).await;
     }
 
     /// Resolves at the first failure of a node after this call.
@@ -64,10 +68,15 @@ impl Proxy {
         }
     }
 
-    /// Accepts and serves clients. Never returns.
+    /// Accepts and serves clients, until they have finished their jobs after [`Self::drain`].
     pub async fn accept(&self, listener: Listener) {
-        loop {
-            match listener.accept().await {
+        while let Some(accepted) = self
+            .context
+            .closing
+            .run_until_cancelled(listener.accept())
+            .await
+        {
+            match accepted {
                 Ok((client, address)) => self.serve(client, address),
                 Err(error) => {
                     self.context.refusal_log.record(&error);
@@ -90,19 +99,19 @@ impl Proxy {
         let _ = client.configure(&KeepAlive::default());
         // A node shows the address of the proxy for a client on the same machine.
         let address = address.map(|address| address.to_canonical());
-        let hello = hello(address.filter(|address| !address.is_loopback()));
+        let address = address.filter(|address| !address.is_loopback());
         self.connections.spawn(async move {
             context.metrics.connections.inc();
-            connection::serve(&context, client, hello).await;
+            connection::serve(&context, client, address).await;
             context.metrics.connections.dec();
         });
     }
 
     /// Checks that a node accepts clients. Returns a description of that node, or of the errors.
     pub async fn check(&self) -> Result<String, String> {
-        let dialer = Dialer::new(&self.context, hello(None));
+        let dialer = Dialer::new(&self.context, None);
         let dialed = timeout(CHECK_TIMEOUT, dialer.dial(None, true)).await;
-        let dialed = dialed.map_err(|_| dialer.describe_errors())?;
+        let dialed = dialed.map_err(|_| dialer.describe_errors(None))?;
         let limitation = match dialed.welcome {
             Some(_) => "",
             None => ", but cannot resume sessions below feature level 4",
@@ -113,16 +122,14 @@ impl Proxy {
         ))
     }
 
-    /// Disconnects the clients as they finish their jobs, and returns when none is left. New
-    /// clients are still served until they reserve.
+    /// Hands out no more jobs, and serves the clients until they have finished those that they have.
+    /// Then it disconnects them, and returns when none is left.
     pub async fn drain(&self) {
         self.context.stopping.cancel();
+        self.context.workers.close();
+        self.context.workers.wait().await;
+        self.context.closing.cancel();
         self.connections.close();
         self.connections.wait().await;
     }
-}
-
-fn hello(address: Option<IpAddr>) -> ProxyMessage {
-    let secret = Secret(rand::random());
-    ProxyMessage::Hello { secret, address }
 }

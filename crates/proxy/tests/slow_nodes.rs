@@ -48,6 +48,7 @@ fn start_proxy(
 ) -> (Proxy, SocketAddr) {
     let settings = ProxySettings {
         resume_timeout: WAIT_TIMEOUT,
+        outage_timeout: WAIT_TIMEOUT,
         connections_max: 100,
     };
     let (proxy, address) = (Proxy::new(settings, connector), free_address());
@@ -55,7 +56,7 @@ fn start_proxy(
     let accepting = proxy.clone();
     cluster.block_on("a", async {
         let listener = Listener::bind(&ListenAddress::Tcp(address)).expect("a port");
-        tokio::spawn(async move { accepting.accept(listener).await });
+        tokio::spawn(async move { tokio::join!(accepting.accept(listener), accepting.probe()) });
     });
     (proxy, address)
 }
@@ -143,6 +144,30 @@ fn the_proxy_uses_a_slow_node_only_while_it_has_no_other() {
     let mut later = Client::connect(address).expect("a connection");
     later.put("x", 0).expect("a put");
     assert_eq!(cluster.node("b").data_plane().counters().producers, 1);
+}
+
+#[test]
+fn waiting_clients_do_not_retry_a_failed_node() {
+    let (cluster, nodes) = start(&["a"]);
+    let attempts = std::sync::Arc::new(parking_lot::Mutex::new(0));
+    let (connect, counter, dead) = (tcp_connector(None), attempts.clone(), free_address());
+    let connector = Box::new(move |address: &NodeAddress| {
+        *counter.lock() += u32::from(address.socket == dead);
+        connect(address)
+    });
+    let (proxy, address) = start_proxy(&cluster, connector, &[dead]);
+    let wait_for_attempts =
+        |count| cluster.wait("attempts", |_| (*attempts.lock() >= count).then_some(()));
+    wait_for_attempts(2);
+    let mut clients: Vec<_> = (0..90)
+        .map(|_| Client::connect(address).expect("a connection"))
+        .collect();
+    wait_for_attempts(5);
+    set_nodes(&proxy, &[dead, nodes[0]]);
+    for client in &mut clients {
+        client.put("x", 0).expect("a put");
+    }
+    assert!(*attempts.lock() < 90, "{attempts:?}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub(crate) mod runtimes;
 pub(crate) mod security;
 mod shutdown;
 pub(crate) mod signals;
-mod socket_activation;
+pub(crate) mod socket_activation;
 mod startup;
 pub(crate) mod storage;
 pub(crate) mod systemd;

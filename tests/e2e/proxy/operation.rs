@@ -190,15 +190,87 @@ fn sigterm_waits_for_a_running_job() {
     let nodes = Nodes::start(1);
     let mut proxy = start_proxy([nodes.address(0)], &[]);
     let (mut worker, job) = busy_worker(proxy.address, "mail");
+    let signal =
+        |signal| kill_process(Pid::from_child(&proxy.process.0), signal).expect("a signal");
+    // The proxy would exit at once after two signals to stop.
+    signal(Signal::HUP);
     let mut idle = client(proxy.address, "mail");
-    kill_process(Pid::from_child(&proxy.process.0), Signal::TERM).expect("a signal");
-    assert!(idle.receive().is_err());
+    signal(Signal::TERM);
+    wait_until("the stop", || {
+        proxy.log().contains("stopping").then_some(()).ok_or(())
+    });
     client(proxy.address, "mail")
         .put("during the shutdown", 0)
         .expect("a job");
+    assert_eq!(idle.reserve(0).expect("a reply"), None);
+    assert_eq!(worker.reserve(0).expect("a reply"), None);
     worker
         .expect_reply(&Request::Delete(job), &Reply::Deleted)
         .expect("deleted");
-    assert!(worker.reserve(0).is_err());
+    assert!(idle.receive().is_err());
     assert!(proxy.process.0.wait().expect("an exit").success());
+}
+
+#[test]
+fn an_expired_reservation_does_not_delay_a_stop() {
+    let nodes = Nodes::start(1);
+    let mut proxy = start_proxy([nodes.address(0)], &[]);
+    let mut worker = TcpStream::connect(proxy.address).expect("a connection");
+    write!(worker, "put 0 0 1 1\r\nx\r\nreserve\r\n").expect("sent");
+    let mut replies = [0; "INSERTED 1\r\nRESERVED 1 1\r\nx\r\n".len()];
+    worker.read_exact(&mut replies).expect("a job");
+    kill_process(Pid::from_child(&proxy.process.0), Signal::TERM).expect("a signal");
+    assert!(proxy.process.0.wait().expect("an exit").success());
+    assert!(!proxy.log().contains("--drain-timeout"), "{}", proxy.log());
+}
+
+#[test]
+fn an_outage_closes_new_connections_and_keeps_sessions() {
+    let mut nodes = Nodes::start(1);
+    let flags = ["--outage-timeout", "1", "--resume-timeout", "600"];
+    let proxy = start_proxy([nodes.address(0)], &flags);
+    let mut producer = client(proxy.address, "mail");
+    nodes.kill(0);
+    producer.send(&put("kept")).expect("sent");
+    let mut new = Client::connect(proxy.address).expect("a connection");
+    assert!(new.request(&put("refused")).is_err());
+    assert_eq!(
+        proxy.metric(r#"failed_sessions_total{reason="no_node"}"#),
+        1
+    );
+    nodes.start_all();
+    assert_eq!(
+        producer.receive().expect("a reply"),
+        Reply::Inserted(JobId(1))
+    );
+}
+
+#[test]
+fn a_client_that_leaves_while_no_node_is_usable_holds_nothing() {
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port().expect("a port")));
+    let proxy = start_proxy([address], &["--resume-timeout", "600"]);
+    let connections = |count| {
+        (proxy.metric("connections") == count)
+            .then_some(())
+            .ok_or(())
+    };
+    let mut producer = Client::connect(proxy.address).expect("a connection");
+    producer.send(&put("job")).expect("sent");
+    wait_until("the client", || connections(1));
+    drop(producer);
+    wait_until("its end", || connections(0));
+}
+
+#[test]
+fn an_unusable_address_is_reported_without_clients() {
+    let nodes = Nodes::start(1);
+    let wrong = SocketAddr::from(([127, 0, 0, 1], free_port().expect("a port")));
+    let proxy = start_proxy([nodes.address(0), wrong], &[]);
+    let usable = |address| proxy.metric(&format!(r#"node_usable{{address="{address}"}}"#));
+    wait_until("a warning", || {
+        let log = proxy.log();
+        let is_reported = log.contains(&wrong.to_string()) && usable(nodes.address(0)) == 1;
+        is_reported.then_some(()).ok_or(log)
+    });
+    assert_eq!(usable(wrong), 0);
 }

@@ -221,7 +221,7 @@ impl Outbox {
     /// waiting, so that a proxy that does not read causes no growth.
     pub(crate) fn send_notice(&self, notice: &Notice) {
         let state = self.state.lock();
-        if state.buffer.is_empty() || !matches!(notice, Notice::Heartbeat(_)) {
+        if state.buffer.is_empty() || !matches!(notice, Notice::Heartbeat(..)) {
             self.write(state, |_, scratch| notice.encode(scratch));
         }
     }

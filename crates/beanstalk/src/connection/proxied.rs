@@ -2,13 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
-use trellis_node::{ProxyStatus, SessionRequest, WriteTag};
+use trellis_node::{ProxyStatus, SessionJobs, SessionRequest, WriteTag};
 use trellis_types::SessionKey;
 use trellis_wire::beanstalk::{
     ProtocolError,
-    proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, Secret, Welcome},
+    proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, Secret, SessionReport, Welcome},
 };
 
 use super::outbox::Outbox;
@@ -19,6 +20,10 @@ pub(super) struct Proxied {
     key: SessionKey,
     /// The tag of the request that comes next.
     next_tag: Option<Box<WriteTag>>,
+    /// The number of bytes that have been read after the hello.
+    read_bytes: u64,
+    /// That number while the reader waits for input. The proxy compares it with what it has sent.
+    waiting_at: Arc<Mutex<Option<u64>>>,
     _notices: AbortOnDropHandle<()>,
 }
 
@@ -48,15 +53,22 @@ impl Proxied {
                 };
                 outbox.send_notice(&notice);
                 if matches!(notice, Notice::Welcome(_)) {
-                    session.make_resumable();
+                    let jobs = session.make_resumable();
                     if let Some(address) = address {
                         outbox.set_proxied_address(address);
                     }
-                    let notices =
-                        tokio::spawn(send_notices(node.clone(), Arc::clone(outbox), opened_at));
+                    let waiting_at = Arc::default();
+                    let notices = tokio::spawn(send_notices(
+                        node.clone(),
+                        Arc::clone(outbox),
+                        opened_at,
+                        (jobs, Arc::clone(&waiting_at)),
+                    ));
                     *proxied = Some(Box::new(Self {
                         key: session_key(secret),
                         next_tag: None,
+                        read_bytes: 0,
+                        waiting_at,
                         _notices: AbortOnDropHandle::new(notices),
                     }));
                 }
@@ -88,6 +100,16 @@ impl Proxied {
             (ProxyMessage::HangUp, _) => ProxyAction::HangUp,
             (ProxyMessage::End, _) => ProxyAction::End,
         }
+    }
+
+    pub(super) fn on_read(&mut self, count: usize) {
+        self.read_bytes += count as u64;
+        *self.waiting_at.lock() = None;
+    }
+
+    /// Records that the socket has no more input.
+    pub(super) fn on_wait(&self) {
+        *self.waiting_at.lock() = Some(self.read_bytes);
     }
 
     /// Attaches the preceding write number, if there is one, to a request.
@@ -137,7 +159,12 @@ fn session_key(secret: Secret) -> SessionKey {
 
 /// Sends heartbeats, and asks the proxy to leave when the node drains or becomes slow. Never
 /// returns.
-async fn send_notices(node: impl NodeHandle, outbox: Arc<Outbox>, opened_at: Instant) {
+async fn send_notices(
+    node: impl NodeHandle,
+    outbox: Arc<Outbox>,
+    opened_at: Instant,
+    (jobs, waiting_at): (SessionJobs, Arc<Mutex<Option<u64>>>),
+) {
     let leave = async {
         node.wait_until_proxy_must_leave(opened_at).await;
         outbox.send_notice(&Notice::Leave);
@@ -145,8 +172,15 @@ async fn send_notices(node: impl NodeHandle, outbox: Arc<Outbox>, opened_at: Ins
     let heartbeats = async {
         loop {
             sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
+            let has_jobs = jobs.any().await;
+            let read_bytes = *waiting_at.lock();
+            // This comes last, because the report of a node that has fenced itself is wrong.
             if let Some(heartbeat) = node.heartbeat() {
-                outbox.send_notice(&Notice::Heartbeat(heartbeat));
+                let report = SessionReport {
+                    has_jobs,
+                    read_bytes,
+                };
+                outbox.send_notice(&Notice::Heartbeat(heartbeat, Some(report)));
             }
         }
     };

@@ -451,6 +451,9 @@ impl<B: NodeHandle> Reader<'_, B> {
                     let is_short =
                         missing.is_some_and(|remaining| count < remaining.min(READ_BYTES_MAX));
                     self.must_yield = !waited && !is_short;
+                    if let Some(proxied) = &mut self.proxied {
+                        proxied.on_read(count);
+                    }
                     return Ok(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -459,6 +462,9 @@ impl<B: NodeHandle> Reader<'_, B> {
             }
             self.release_idle_memory();
             waited = true;
+            if let Some(proxied) = &self.proxied {
+                proxied.on_wait();
+            }
             self.readable().await?;
         }
     }

@@ -339,7 +339,7 @@ impl NodeHandle for Fixture {
 }
 
 impl SessionHandle for FakeSession {
-    fn make_resumable(&self) {
+    fn make_resumable(&self) -> trellis_node::SessionJobs {
         unreachable!("the fixture accepts no proxy");
     }
 

@@ -197,6 +197,13 @@ impl RouterTask {
             RouterInput::Requests(requests) => self.router.enqueue(requests, now),
             RouterInput::ProxyLost => self.is_proxy_lost = true,
             RouterInput::HungUp => self.router.on_hang_up(),
+            RouterInput::CheckRemoteJobs(reply) => {
+                let has_jobs = self.router.has_remote_jobs();
+                if has_jobs {
+                    self.router.poll_reservations(now);
+                }
+                let _ = reply.send(has_jobs);
+            }
             RouterInput::HalfClosed | RouterInput::Disconnected => self.router.on_input_end(),
             RouterInput::Group(group, number, event) => {
                 // Ignore late events from a session that has since been replaced.
@@ -264,10 +271,9 @@ impl RouterTask {
             self.reply_queue.deliver();
         }
         // If the client left without `quit` and the node is not stopping, its reserved messages
-        // count as failed in every group. A proxy cannot resume the sessions in other groups, so
-        // losing it is the same for those.
-        let has_client_left = close_reason
-            .is_some_and(|reason| reason == CloseReason::HalfClosed || self.is_proxy_lost);
+        // count as failed in every group. The worker behind a lost proxy may still be running, so
+        // its jobs are orphaned instead.
+        let has_client_left = close_reason == Some(CloseReason::HalfClosed) && !self.is_proxy_lost;
         if has_client_left && !self.data_plane.0.is_stopping() {
             self.home_session
                 .take()

@@ -84,7 +84,7 @@ impl Router {
 
     /// Polls the groups in which an idle client has jobs, to learn whether those reservations have
     /// expired. Otherwise only a reserve would reveal that.
-    fn poll_reservations(&mut self, now: Instant) {
+    pub(crate) fn poll_reservations(&mut self, now: Instant) {
         let is_idle = self.slots.len() == usize::from(self.refused_reserve().is_some());
         if !is_idle
             || self

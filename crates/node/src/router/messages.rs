@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use trellis_types::{GroupId, Priority};
 
 use crate::{CloseReason, SessionReply, SessionRequest};
@@ -78,12 +78,16 @@ pub(crate) enum RouterInput {
     Disconnected,
     /// The connection from a proxy has broken, and the home session is about to end.
     ProxyLost,
+    /// Asks whether the client has reserved a job outside its home group, and polls those groups
+    /// for the next time.
+    CheckRemoteJobs(oneshot::Sender<bool>),
     /// An event from a group session. The number distinguishes that session from earlier ones in
     /// the same group.
     Group(GroupId, u64, GroupEvent),
 }
 
 /// Sends inputs to the task of a client's router.
+#[derive(Clone)]
 pub(crate) struct RouterHandle(pub(crate) mpsc::UnboundedSender<RouterInput>);
 
 impl RouterHandle {

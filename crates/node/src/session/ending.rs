@@ -24,8 +24,8 @@ enum EndCause {
     /// The client is not at fault and may still be working, so the reservations are orphaned where
     /// that is supported.
     ByCluster,
-    /// The connection from a proxy broke. The reservations are orphaned briefly, so that the proxy
-    /// can resume them.
+    /// The connection from a proxy broke. The reservations are orphaned, so that the proxy can
+    /// resume them or, if it has crashed, the worker can take them over.
     Detached,
 }
 
@@ -123,7 +123,7 @@ impl SessionTable {
             let orphans = session.kind != SessionKind::Api && self.orphans_reservations();
             let orphan_ms = match cause {
                 EndCause::Finished | EndCause::Disconnected => 0,
-                EndCause::Detached => limits::RESUMABLE_GRACE_MS,
+                EndCause::Detached => self.orphan_ms.max(limits::RESUMABLE_GRACE_MS),
                 // Zero would also delete the session's record.
                 EndCause::ByCluster if session.is_resumable => {
                     self.orphan_ms.max(limits::RESUMABLE_GRACE_MS)

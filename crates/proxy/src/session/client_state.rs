@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use trellis_types::{GroupId, JobId, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
-/// The size limit of [`ClientState::jobs`], from which expired reservations are not removed.
+/// The size limit of [`ClientState::jobs`], which keeps expired reservations while others remain.
 const TRACKED_JOBS_MAX: usize = 1_024;
 
 pub(super) struct ClientState {
@@ -61,6 +61,12 @@ impl ClientState {
             }
             _ => {}
         }
+    }
+
+    /// Handles the node's report that the session has no reservation.
+    pub(super) fn forget_jobs(&mut self) {
+        self.jobs.clear();
+        self.untracked_groups.clear();
     }
 
     pub(super) fn has_jobs(&self) -> bool {

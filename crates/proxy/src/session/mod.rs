@@ -18,6 +18,7 @@
 mod client_state;
 mod failure;
 mod pipeline;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
@@ -29,13 +30,14 @@ use trellis_types::ResumeRequest;
 use trellis_wire::beanstalk::{
     DecodeStep, Decoder, Reply, Request,
     client::{NodeMessage, ReplyDecoder, encode_request},
-    proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, Welcome},
+    proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, SessionReport, Welcome},
 };
 
 pub(crate) use self::failure::Failure;
 use self::{
     client_state::ClientState,
     pipeline::{Command, CommandKind, Pipeline},
+    shutdown::Shutdown,
 };
 
 /// A node that has sent nothing for this long has missed two heartbeats, and may have failed.
@@ -43,10 +45,6 @@ const SILENCE_MAX: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS * 5 / 
 
 /// No further command is sent while the client has this many bytes of replies to read.
 const UNREAD_REPLY_BYTES_MAX: usize = 64 * 1024;
-
-/// While the proxy shuts down, a client without a job is disconnected after it has been idle for
-/// this long. This exceeds the usual gap between `use` and `put`.
-const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// A session fails after this many moves without a reply or heartbeat in between. A command that
 /// makes every node close the connection would otherwise be repeated forever.
@@ -124,16 +122,19 @@ pub(crate) struct Session {
     fruitless_moves: u32,
     /// When the current node last sent anything.
     heard_at: Instant,
+    /// The number of bytes that have been written to the current node.
+    written_bytes: u64,
+    /// The current node reports that it has read only this many of them, since this time.
+    stalled: Option<(u64, Instant)>,
+    /// The client's jobs are older than the previous heartbeat, so the next one accounts for them.
+    are_jobs_known: bool,
     /// When the client last sent a command or got a reply.
     active_at: Instant,
     /// Set while the session has no working node: why, and since when.
     outage: Option<(MoveReason, Instant)>,
     completed_move: Option<(MoveReason, Duration)>,
     resume_timeout: Duration,
-    is_shutting_down: bool,
-    /// The current node has been told to end the session's reserves, although the client has not
-    /// hung up.
-    has_canceled_reserve: bool,
+    shutdown: Shutdown,
     result: Option<Result<(), Failure>>,
 }
 
@@ -154,12 +155,14 @@ impl Session {
             generation: 0,
             fruitless_moves: 0,
             heard_at: now,
+            written_bytes: 0,
+            stalled: None,
+            are_jobs_known: false,
             active_at: now,
             outage: None,
             completed_move: None,
             resume_timeout,
-            is_shutting_down: false,
-            has_canceled_reserve: false,
+            shutdown: Shutdown::default(),
             result: None,
         }
     }
@@ -176,7 +179,12 @@ impl Session {
 
     /// Returns whether the current node is lost or silent, so that even a slow one is better.
     pub(crate) fn has_failed(&self, now: Instant) -> bool {
-        self.link == Link::Lost || now >= self.heard_at + SILENCE_MAX
+        self.link == Link::Lost || now >= self.silent_at()
+    }
+
+    /// Returns when the current node counts as silent, because nothing arrives from it or at it.
+    fn silent_at(&self) -> Instant {
+        self.stalled.map_or(self.heard_at, |(_, since)| since) + SILENCE_MAX
     }
 
     /// Returns whether the caller should read from the client.
@@ -218,13 +226,28 @@ impl Session {
         self.drop_client();
     }
 
-    /// Ends the session as soon as that loses no job and no reply.
-    pub(crate) fn on_shutdown(&mut self) {
-        self.is_shutting_down = true;
+    /// Returns whether [`Self::abandon`] would change anything.
+    pub(crate) fn may_be_abandoned(&self) -> bool {
+        self.has_hung_up() && !(self.is_client_lost() && self.client.has_jobs())
+    }
+
+    /// Gives up on a client that has hung up while no node is usable. A session with jobs still
+    /// resumes, which releases them.
+    pub(crate) fn abandon(&mut self) {
+        self.drop_client();
+        if !self.client.has_jobs() {
+            self.finish(Ok(()));
+        }
+    }
+
+    /// Records that `count` bytes of [`Self::to_node`] have been written.
+    pub(crate) fn on_written(&mut self, count: usize) {
+        self.written_bytes += count as u64;
     }
 
     fn drop_client(&mut self) {
         self.next = None;
+        self.shutdown.refused = None;
         self.raise_input(Input::Lost);
     }
 
@@ -245,9 +268,6 @@ impl Session {
 
     pub(crate) fn on_node_bytes(&mut self, bytes: &[u8], now: Instant) {
         self.heard_at = now;
-        if self.link == Link::Active && !bytes.is_empty() {
-            self.outage = None;
-        }
         self.replies.feed(bytes);
         while self.result.is_none()
             && let Some(message) = self.replies.step_with_notices()
@@ -257,6 +277,9 @@ impl Session {
                 self.finish(Err(failure));
             }
         }
+        if self.link == Link::Active && !bytes.is_empty() && now < self.silent_at() {
+            self.outage = None;
+        }
         release_if_empty(self.replies.buffer_mut());
     }
 
@@ -264,8 +287,11 @@ impl Session {
         use NodeMessage::{Notice as FromNode, Reply as ForClient};
 
         match (message, self.link) {
-            (FromNode(Notice::Heartbeat(heartbeat)), _) => {
+            (FromNode(Notice::Heartbeat(heartbeat, report)), _) => {
                 self.node.heartbeat = heartbeat;
+                if let Some(report) = report {
+                    self.on_report(report, now);
+                }
                 self.fruitless_moves = 0;
             }
             (FromNode(Notice::Leave), _) => self.must_leave = true,
@@ -294,15 +320,27 @@ impl Session {
         Ok(())
     }
 
+    fn on_report(&mut self, report: SessionReport, now: Instant) {
+        if self.are_jobs_known && !report.has_jobs {
+            self.client.forget_jobs();
+        }
+        self.are_jobs_known = self.link == Link::Active;
+        let read_bytes = report.read_bytes.filter(|read| *read < self.written_bytes);
+        if read_bytes != self.stalled.map(|(read, _)| read) {
+            self.stalled = read_bytes.map(|read| (read, now));
+        }
+    }
+
     fn deliver(&mut self, reply: &Reply, now: Instant) {
         self.active_at = now;
         self.fruitless_moves = 0;
+        self.stalled = None;
+        self.are_jobs_known &= !matches!(reply, Reply::Reserved { .. } | Reply::Touched);
         if let Some(Command::Valid(request)) = self.pipeline.pop() {
             self.client.on_reply(&request, reply);
-        }
-        // This timeout would be false.
-        if self.has_canceled_reserve && *reply == Reply::TimedOut && !self.client.has_jobs() {
-            self.drop_client();
+            if self.shutdown.has_canceled_reserve && *reply == Reply::TimedOut {
+                return self.refuse_reserve(&request, now);
+            }
         }
         if !self.is_client_lost() {
             reply.encode(&mut self.to_client);
@@ -318,9 +356,11 @@ impl Session {
             self.finish(Err(Failure::ClosedRepeatedly));
         }
         self.must_leave = welcome.is_slow;
+        self.requests.set_body_bytes_max(welcome.body_bytes_max);
         self.node = welcome;
-        self.has_canceled_reserve = false;
-        self.heard_at = now;
+        self.shutdown.has_canceled_reserve = false;
+        (self.heard_at, self.written_bytes, self.stalled) = (now, 0, None);
+        self.are_jobs_known = false;
         self.replies = ReplyDecoder::new();
         self.to_node.clear();
         if self.has_hung_up() {
@@ -369,7 +409,7 @@ impl Session {
     /// Sends the commands that may be sent, and decides whether to stay on the current node.
     /// `has_other_node` means that the search has found one.
     pub(crate) fn advance(&mut self, has_other_node: bool, now: Instant) -> Step {
-        let is_silent = now >= self.heard_at + SILENCE_MAX;
+        let is_silent = now >= self.silent_at();
         if is_silent {
             self.outage.get_or_insert((MoveReason::Silent, now));
         }
@@ -378,9 +418,7 @@ impl Session {
         let is_leaving = self.must_leave && self.link == Link::Active && can_move;
 
         self.decode_next();
-        if self.is_shutting_down && !self.client.has_jobs() {
-            self.disconnect_if_idle(now);
-        }
+        self.advance_shutdown(now);
         // A command for a silent node would carry an old time, and one for a draining node would
         // delay the move.
         if self.link == Link::Active && !is_silent && !(is_leaving && has_other_node) {
@@ -390,7 +428,8 @@ impl Session {
         {
             self.finish(Ok(()));
         }
-        if self.link == Link::Lost && !can_move {
+        // Once another node works, the worker can take over its job there, but only for a while.
+        if !can_move && (self.link == Link::Lost || (is_silent && has_other_node)) {
             self.finish(Err(Failure::JobOfOtherGroup));
         }
         if self
@@ -402,7 +441,7 @@ impl Session {
 
         match &self.result {
             Some(result) => Step::Close(result.clone()),
-            None if !(is_leaving || (has_failed && can_move)) => Step::Stay,
+            None if !(is_leaving || has_failed) => Step::Stay,
             // A working node finishes its writes first, because one that went to another group
             // could not be repeated.
             None if has_other_node
@@ -417,9 +456,10 @@ impl Session {
     /// Returns when to call [`Self::advance`] if no event occurs.
     pub(crate) fn deadline(&self, now: Instant) -> Instant {
         let deadlines = [
-            Some(self.heard_at + SILENCE_MAX),
+            Some(self.silent_at()),
             self.outage.map(|(_, since)| since + self.resume_timeout),
-            self.is_shutting_down.then(|| self.active_at + QUIET_PERIOD),
+            self.disconnect_at(),
+            self.shutdown.refused.map(|reserve| reserve.reply_at),
         ];
         let future = deadlines.into_iter().flatten().filter(|at| *at > now);
         future.min().unwrap_or(now)
@@ -444,18 +484,17 @@ impl Session {
     fn send_commands(&mut self, now: Instant) {
         while self.pipeline.has_room()
             && self.to_client.len() < UNREAD_REPLY_BYTES_MAX
+            && self.shutdown_admits_next(now)
             && let Some(command) = self.next.take_if(|next| next.kind() != CommandKind::Quit)
         {
-            if command.kind() == CommandKind::Reserve
-                && self.is_shutting_down
-                && !self.client.has_jobs()
-                && self.pipeline.is_empty()
-            {
-                self.drop_client();
-                break;
+            match command {
+                Command::Valid(ref request)
+                    if self.shutdown.is_stopping && command.kind() == CommandKind::Reserve =>
+                {
+                    self.refuse_reserve(request, now);
+                }
+                _ => (self.pipeline).send(command, self.node.heartbeat, now, &mut self.to_node),
             }
-            self.pipeline
-                .send(command, self.node.heartbeat, now, &mut self.to_node);
             self.decode_next();
         }
         if self.is_done() {
@@ -473,20 +512,7 @@ impl Session {
             Some(command) => command.kind() == CommandKind::Quit,
             None => self.input >= Input::Ended,
         };
-        has_no_more && self.pipeline.is_empty()
-    }
-
-    /// Disconnects a client that has been idle for a while, and cancels the reserve of one that is
-    /// waiting for a job.
-    fn disconnect_if_idle(&mut self, now: Instant) {
-        if self.pipeline.is_empty() && self.next.is_none() && now >= self.active_at + QUIET_PERIOD {
-            self.drop_client();
-        } else if self.pipeline.is_reserving()
-            && !std::mem::replace(&mut self.has_canceled_reserve, true)
-        {
-            // A job may already be on its way, and the client must then receive it.
-            ProxyMessage::HangUp.encode(&mut self.to_node);
-        }
+        has_no_more && self.pipeline.is_empty() && self.shutdown.refused.is_none()
     }
 
     fn finish(&mut self, result: Result<(), Failure>) {

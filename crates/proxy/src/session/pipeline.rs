@@ -123,8 +123,13 @@ impl Pipeline {
         self.answered_writes + 1
     }
 
+    pub(super) fn ends_with_reserve(&self) -> bool {
+        let last = self.unanswered.back();
+        last.is_some_and(|sent| sent.command.kind() == CommandKind::Reserve)
+    }
+
     /// Returns whether the only unanswered command is a reserve.
-    pub(super) fn is_reserving(&self) -> bool {
+    fn is_reserving(&self) -> bool {
         let first = self.unanswered.front();
         first.is_some_and(|sent| sent.command.kind() == CommandKind::Reserve)
     }

@@ -3,7 +3,7 @@
 use trellis_types::{GroupId, ResumeRefusal, Timestamp};
 use trellis_wire::beanstalk::proxy::Heartbeat;
 
-use super::*;
+use super::{shutdown::QUIET_PERIOD, *};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const PUT: &str = "put 0 0 9 1\r\nx";
@@ -49,6 +49,7 @@ impl Fixture {
     /// Returns what the session sends to its node next.
     fn sent(&mut self) -> String {
         self.step(false);
+        self.session.on_written(self.session.to_node.len());
         take_lines(&mut self.session.to_node)
     }
 
@@ -79,6 +80,11 @@ impl Fixture {
         );
         self.session.switch(welcome, self.now);
         self.sent()
+    }
+
+    fn wait(&mut self, time: Duration) -> String {
+        self.now += time;
+        self.node("HEARTBEAT 1 0")
     }
 
     fn reserve(&mut self, job: u64) {
@@ -304,28 +310,116 @@ fn a_command_that_breaks_every_connection_is_not_repeated_forever() {
 }
 
 #[test]
-fn a_shutdown_lets_a_worker_finish_its_job_and_gives_it_no_other() {
+fn a_stopping_proxy_lets_a_worker_finish_its_jobs_and_gives_it_no_other() {
     let mut fixture = Fixture::new();
     fixture.reserve(1);
-    fixture.session.on_shutdown();
-    fixture.now += QUIET_PERIOD;
-    fixture.client("delete 1");
+    fixture.reserve(2);
+    fixture.session.on_stopping();
+    assert!(
+        fixture
+            .client("delete 1|reserve|delete 2")
+            .ends_with("delete 1")
+    );
+    assert_eq!(fixture.node("DELETED"), "");
+    assert!(fixture.wait(Duration::from_secs(1)).ends_with("delete 2"));
+    assert!(fixture.session.is_working());
     fixture.node("DELETED");
-    assert_eq!(fixture.client("reserve"), "trellis-hang-up|trellis-end");
-    assert_eq!(fixture.received(), "DELETED");
+    assert!(!fixture.session.is_working());
+    assert_eq!(fixture.client("reserve-with-timeout 0|reserve"), "");
+    assert_eq!(fixture.wait(Duration::from_secs(2)), "");
+    assert_eq!(
+        fixture.received(),
+        "DELETED|DEADLINE_SOON|DELETED|TIMED_OUT"
+    );
+    fixture.session.on_closing(fixture.now);
+    assert_eq!(fixture.sent(), "trellis-hang-up|trellis-end");
 }
 
 #[test]
-fn a_shutdown_cancels_a_reserve_but_delivers_a_job_that_was_on_its_way() {
-    for (reply, received, has_ended) in [
-        ("TIMED_OUT", "", true),
-        ("RESERVED 1 1|x", "RESERVED 1 1|x", false),
-    ] {
+fn a_stopping_proxy_cancels_a_reserve_but_delivers_a_job_that_was_on_its_way() {
+    for (reply, received) in [("TIMED_OUT", ""), ("RESERVED 1 1|x", "RESERVED 1 1|x")] {
         let mut fixture = Fixture::new();
         fixture.client("reserve");
-        fixture.session.on_shutdown();
+        fixture.session.on_stopping();
         assert_eq!(fixture.sent(), "trellis-hang-up");
-        assert_eq!(fixture.node(reply).ends_with("trellis-end"), has_ended);
+        assert!(fixture.session.is_working());
+        assert_eq!(fixture.node(reply), "");
         assert_eq!(fixture.received(), received);
+        assert_eq!(fixture.session.is_working(), !received.is_empty());
     }
+}
+
+#[test]
+fn a_closing_proxy_disconnects_a_busy_producer_between_two_commands() {
+    let mut fixture = Fixture::new();
+    fixture.session.on_stopping();
+    fixture.session.on_closing(fixture.now);
+    assert_ne!(fixture.client(PUT), "");
+    fixture.now += QUIET_PERIOD;
+    assert_eq!(fixture.client(PUT), "");
+    assert_eq!(fixture.node("INSERTED 1"), "trellis-hang-up|trellis-end");
+    assert_eq!(fixture.received(), "INSERTED 1");
+}
+
+#[test]
+fn an_expired_reservation_is_forgotten_but_not_for_a_report_that_may_precede_it() {
+    let mut fixture = Fixture::new();
+    fixture.node("HEARTBEAT 1 0 false -");
+    fixture.reserve(REMOTE_JOB);
+    fixture.node("HEARTBEAT 2 0 false -|HEARTBEAT 3 0 true -|HEARTBEAT 4 0");
+    assert!(fixture.session.is_working());
+    fixture.node("HEARTBEAT 5 0 false -");
+    assert!(!fixture.session.is_working());
+}
+
+#[test]
+fn a_node_that_waits_for_bytes_that_were_sent_long_ago_is_left() {
+    // The node has read the command, is not reading, or has not received it.
+    for (read_bytes, step) in [("7", Step::Stay), ("-", Step::Stay), ("0", Step::Switch)] {
+        let mut fixture = Fixture::new();
+        fixture.client("stats");
+        for _ in 0..4 {
+            fixture.now += Duration::from_secs(1);
+            fixture.node(&format!("HEARTBEAT 1 0 false {read_bytes}"));
+        }
+        assert_eq!(fixture.step(true), step);
+    }
+}
+
+#[test]
+fn a_job_of_another_group_closes_the_connection_as_soon_as_another_node_works() {
+    let mut fixture = Fixture::new();
+    fixture.reserve(REMOTE_JOB);
+    fixture.now += SILENCE_MAX;
+    assert_eq!(fixture.step(false), Step::Search);
+    assert_eq!(
+        fixture.step(true),
+        Step::Close(Err(Failure::JobOfOtherGroup))
+    );
+}
+
+#[test]
+fn the_size_limit_is_that_of_the_current_node() {
+    let mut fixture = Fixture::new();
+    fixture.fail_over(Welcome {
+        body_bytes_max: 11,
+        ..welcome(1, 0)
+    });
+    assert!(
+        fixture
+            .client("put 0 0 9 11|eleven long")
+            .ends_with("eleven long")
+    );
+}
+
+#[test]
+fn the_commands_of_a_client_that_leaves_during_an_outage_are_dropped() {
+    let mut fixture = Fixture::new();
+    fixture.session.on_node_lost(fixture.now);
+    fixture.client(PUT);
+    assert!(!fixture.session.may_be_abandoned());
+    fixture.session.on_input_ended();
+    assert!(fixture.session.may_be_abandoned());
+    fixture.session.abandon();
+    assert_eq!(fixture.step(true), Step::Close(Ok(())));
 }

@@ -26,6 +26,10 @@ pub(crate) struct ProxyArgs {
     /// Close a client's connection if no node can serve it for this long.
     #[arg(long, value_name = "TIME", default_value_t = 20, value_parser = seconds_within::<u64>(1..=3_600))]
     pub resume_timeout: u64,
+    /// Close new connections at once after no node has been usable for this long. Until a node has
+    /// been usable, at least --resume-timeout applies.
+    #[arg(long, value_name = "TIME", default_value_t = 3, value_parser = seconds_within::<u64>(0..=604_800))]
+    pub outage_timeout: u64,
     /// After SIGTERM, wait at most this long for clients to finish their jobs.
     #[arg(long, value_name = "TIME", default_value_t = 30, value_parser = seconds_within::<u64>(0..=604_800))]
     pub drain_timeout: u64,

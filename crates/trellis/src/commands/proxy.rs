@@ -1,6 +1,7 @@
 //! `trellis proxy`: validates the flags, and runs a [`Proxy`] until a signal stops it.
 
 use std::{
+    collections::BTreeMap,
     future::pending,
     net::{IpAddr, Ipv4Addr},
     time::Duration,
@@ -21,7 +22,8 @@ use crate::{
     serve::{
         limits::raise_descriptor_limit,
         signals::{Signals, wait_for_stop_signal},
-        systemd::SystemdNotifier,
+        socket_activation::inherited_sockets,
+        systemd::{SystemdNotifier, has_stored_sockets},
     },
     telemetry,
 };
@@ -52,6 +54,7 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
     }
     let settings = ProxySettings {
         resume_timeout: Duration::from_secs(args.resume_timeout),
+        outage_timeout: Duration::from_secs(args.outage_timeout),
         connections_max,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -69,18 +72,17 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
 }
 
 async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
-    let listeners: Result<Vec<_>, _> = addresses.iter().map(Listener::bind).collect();
-    let listeners = listeners.map_err(system_failure)?;
+    let mut signals = Signals::new()?.ignoring_hang_up();
+    let notifier = SystemdNotifier::from_env();
+    let listeners = open_listeners(addresses, &notifier)?;
     let admin = args.admin_listen.map(|address| {
         let explain = |error| system_failure(format!("cannot listen on {address}: {error}"));
         ProxyAdminPort::bind(address).map_err(explain)
     });
     let admin = admin.transpose()?;
-    for listen in addresses {
+    for listen in listeners.keys() {
         info!(%listen, "listening for clients");
     }
-    let notifier = SystemdNotifier::from_env();
     notifier.notify_ready();
 
     let serving_admin = async {
@@ -112,10 +114,20 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
             proxy.flush_logs();
         }
     };
+    let accepting = async {
+        join_all(
+            listeners
+                .into_values()
+                .map(|listener| proxy.accept(listener)),
+        )
+        .await;
+        pending().await
+    };
     tokio::select! {
         biased;
         () = follow_dns(&proxy, &args.to, args.tls_name.as_deref()) => {}
-        _ = join_all(listeners.into_iter().map(|listener| proxy.accept(listener))) => {}
+        () = proxy.probe() => {}
+        () = accepting => {}
         result = serving_admin => result.map_err(system_failure)?,
         () = stopping => {}
         () = flushing => {}
@@ -123,6 +135,36 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
     proxy.flush_logs();
     notifier.notify_stopping();
     Ok(())
+}
+
+/// Returns the sockets of socket activation if there are any. Otherwise it listens on `addresses`,
+/// and lets systemd keep those sockets, so that connections wait for the next process during a
+/// restart.
+fn open_listeners(
+    addresses: &[ListenAddress],
+    notifier: &SystemdNotifier,
+) -> Result<BTreeMap<ListenAddress, Listener>, Failure> {
+    let are_stored = has_stored_sockets();
+    let inherited = inherited_sockets()?.into_iter().map(Listener::inherit);
+    let mut listeners: BTreeMap<_, _> = inherited
+        .collect::<Result<_, _>>()
+        .map_err(system_failure)?;
+    if !are_stored && !listeners.is_empty() {
+        return Ok(listeners);
+    }
+    listeners.retain(|address, _| match address {
+        ListenAddress::Unix(path) if !path.exists() => false,
+        _ => addresses.contains(address),
+    });
+    notifier.store_sockets(listeners.values());
+    for address in addresses {
+        if !listeners.contains_key(address) {
+            let listener = Listener::bind(address).map_err(system_failure)?;
+            listeners.insert(address.clone(), listener);
+        }
+    }
+    notifier.store_sockets(listeners.values());
+    Ok(listeners)
 }
 
 fn listen_addresses(args: &ProxyArgs) -> Result<Vec<ListenAddress>, Failure> {

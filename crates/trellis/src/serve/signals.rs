@@ -19,6 +19,7 @@ pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hang_up: Signal,
+    stops_on_hang_up: bool,
     refuse_puts: Signal,
     /// SIGUSR2 and SIGALRM, which would terminate the process if they had no handler.
     _ignored: [Signal; 2],
@@ -34,6 +35,7 @@ impl Signals {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
             hang_up: listen(SignalKind::hangup())?,
+            stops_on_hang_up: true,
             refuse_puts: listen(SignalKind::user_defined1())?,
             _ignored: [
                 listen(SignalKind::user_defined2())?,
@@ -42,18 +44,25 @@ impl Signals {
         })
     }
 
+    pub(crate) fn ignoring_hang_up(self) -> Self {
+        Self {
+            stops_on_hang_up: false,
+            ..self
+        }
+    }
+
     /// Waits for the next signal that is not ignored.
     pub(crate) async fn next(&mut self) -> SignalAction {
         tokio::select! {
             _ = self.terminate.recv() => SignalAction::Stop,
             _ = self.interrupt.recv() => SignalAction::Stop,
-            _ = self.hang_up.recv() => SignalAction::Stop,
+            _ = self.hang_up.recv(), if self.stops_on_hang_up => SignalAction::Stop,
             _ = self.refuse_puts.recv() => SignalAction::RefusePuts,
         }
     }
 }
 
-/// Waits for SIGTERM, SIGINT or SIGHUP.
+/// Waits for [`SignalAction::Stop`].
 pub(crate) async fn wait_for_stop_signal(signals: &mut Signals) {
     while signals.next().await != SignalAction::Stop {}
 }

@@ -11,7 +11,7 @@ use crate::exit::{Exit, Failure};
 /// Unlike beanstalkd, Trellis uses all of them.
 ///
 /// It fails if one of them is neither a TCP nor a Unix stream socket.
-pub(super) fn inherited_sockets() -> Result<Vec<OwnedFd>, Failure> {
+pub(crate) fn inherited_sockets() -> Result<Vec<OwnedFd>, Failure> {
     // The `listenfd` crate would also accept the sockets if `LISTEN_PID` is not set.
     let for_us = env::var("LISTEN_PID").is_ok_and(|pid| pid == process::id().to_string());
     if !for_us {

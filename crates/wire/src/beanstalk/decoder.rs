@@ -95,6 +95,11 @@ impl Decoder {
         self.proxy_lines = ProxyLines::Hello;
     }
 
+    /// Changes `max-job-size` for the puts whose first line has not been decoded yet.
+    pub fn set_body_bytes_max(&mut self, body_bytes_max: u32) {
+        self.body_bytes_max = body_bytes_max;
+    }
+
     /// Recognizes the other [`ProxyMessage`]s from now on.
     pub fn allow_proxy_messages(&mut self) {
         self.proxy_lines = ProxyLines::AfterHello;

@@ -58,7 +58,8 @@ pub enum Notice {
     Welcome(Welcome),
     /// The node is draining or cannot execute commands.
     Unavailable,
-    Heartbeat(Heartbeat),
+    /// Older releases send no report.
+    Heartbeat(Heartbeat, Option<SessionReport>),
     /// The node is draining or slow, so the proxy should move the session.
     Leave,
     /// The session has moved. This many recorded replies follow.
@@ -87,6 +88,15 @@ pub struct Heartbeat {
     pub time: Timestamp,
     /// The version of the node's routing table, or 0 if the cluster is not sharded.
     pub routing_version: u64,
+}
+
+/// What a node knows about the session on this connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionReport {
+    /// Whether the session has a reservation in any group.
+    pub has_jobs: bool,
+    /// The number of bytes that the node has read after the hello, if it is waiting for more.
+    pub read_bytes: Option<u64>,
 }
 
 const ERRORS: [(ProtocolError, &str); 5] = [
@@ -196,8 +206,12 @@ impl Notice {
                 if node.is_slow { " SLOW" } else { "" }
             ),
             Self::Unavailable => out.write_str("UNAVAILABLE"),
-            Self::Heartbeat(beat) => {
-                write!(out, "HEARTBEAT {} {}", beat.time.0, beat.routing_version)
+            Self::Heartbeat(beat, report) => {
+                let _ = write!(out, "HEARTBEAT {} {}", beat.time.0, beat.routing_version);
+                report.map_or(Ok(()), |report| match report.read_bytes {
+                    Some(count) => write!(out, " {} {count}", report.has_jobs),
+                    None => write!(out, " {} -", report.has_jobs),
+                })
             }
             Self::Leave => out.write_str("LEAVE"),
             Self::Resumed(count) => write!(out, "RESUMED {count}"),
@@ -220,7 +234,7 @@ impl Notice {
                 is_slow: words.word() == Some("SLOW"),
             }),
             "UNAVAILABLE" => Self::Unavailable,
-            "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?),
+            "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?, words.report()),
             "LEAVE" => Self::Leave,
             "RESUMED" => Self::Resumed(words.parse()?),
             "NOT_RESUMED" => Self::NotResumed(words.keyword(&REFUSALS)?),
@@ -254,6 +268,13 @@ impl<'a> Words<'a> {
         Some(Heartbeat {
             time: Timestamp(self.parse()?),
             routing_version: self.parse()?,
+        })
+    }
+
+    fn report(&mut self) -> Option<SessionReport> {
+        Some(SessionReport {
+            has_jobs: self.parse()?,
+            read_bytes: self.parse(),
         })
     }
 

@@ -32,10 +32,13 @@ pub(super) fn start(world: &World) -> Proxy {
     });
     let settings = ProxySettings {
         resume_timeout: RESUME_TIMEOUT,
+        outage_timeout: Duration::from_secs(3),
         connections_max: usize::MAX,
     };
     let proxy = Proxy::new(settings, connector);
     proxy.set_nodes(addresses);
+    let probing = proxy.clone();
+    world.spawn_client(async move { probing.probe().await });
 
     let (mut clients, accepting) = (world.net.listen(CLIENT_HOST, Port::Clients), proxy.clone());
     world.spawn_client(async move {

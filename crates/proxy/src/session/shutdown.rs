@@ -1,0 +1,111 @@
+//! What a session does while the proxy shuts down.
+//!
+//! While the proxy is *stopping*, it refuses reserves as a draining node does, and passes on all
+//! other commands. Once no client has a job, it is *closing*, and disconnects each client between
+//! two commands. Idle workers stay connected until then, because they would only reconnect.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use trellis_types::Seconds;
+use trellis_wire::beanstalk::{Reply, Request, proxy::ProxyMessage};
+
+use super::{CommandKind, Session};
+
+/// A closing proxy disconnects a producer after it has been idle for this long, and at the latest
+/// this long after closing began. This exceeds the usual gap between `use` and `put`.
+pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(1);
+
+/// The delay of the reply to a refused reserve, which keeps a worker that retries from spinning.
+const REPLY_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Shutdown {
+    pub(super) is_stopping: bool,
+    closing_since: Option<Instant>,
+    /// The current node has been told to end the session's reserve.
+    pub(super) has_canceled_reserve: bool,
+    /// The client's oldest unanswered command, if it is a reserve that no node will answer.
+    pub(super) refused: Option<RefusedReserve>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct RefusedReserve {
+    has_timeout: bool,
+    pub(super) reply_at: Instant,
+}
+
+impl Session {
+    pub(crate) fn on_stopping(&mut self) {
+        self.shutdown.is_stopping = true;
+    }
+
+    pub(crate) fn on_closing(&mut self, now: Instant) {
+        self.shutdown.closing_since = Some(now);
+    }
+
+    /// Returns whether the client has a job, or has asked a node for one.
+    pub(crate) fn is_working(&self) -> bool {
+        self.client.has_jobs() || self.pipeline.ends_with_reserve()
+    }
+
+    pub(super) fn refuse_reserve(&mut self, request: &Request, now: Instant) {
+        let is_poll = *request == Request::ReserveWithTimeout(Seconds(0));
+        self.shutdown.refused = Some(RefusedReserve {
+            has_timeout: *request != Request::Reserve,
+            reply_at: if is_poll { now } else { now + REPLY_DELAY },
+        });
+    }
+
+    /// Returns when a closing proxy disconnects this client.
+    pub(super) fn disconnect_at(&self) -> Option<Instant> {
+        let since = self
+            .shutdown
+            .closing_since
+            .filter(|_| !self.client.has_jobs())?;
+        Some(match self.shutdown.refused {
+            Some(_) => since,
+            None => since.min(self.active_at) + QUIET_PERIOD,
+        })
+    }
+
+    /// Cancels a blocked reserve, answers a refused one, or disconnects the client.
+    pub(super) fn advance_shutdown(&mut self, now: Instant) {
+        if self.shutdown.is_stopping
+            && self.pipeline.ends_with_reserve()
+            && !std::mem::replace(&mut self.shutdown.has_canceled_reserve, true)
+        {
+            // A job may already be on its way, and the client must then receive it.
+            ProxyMessage::HangUp.encode(&mut self.to_node);
+        }
+        if self.pipeline.is_empty() && self.disconnect_at().is_some_and(|at| at <= now) {
+            return self.drop_client();
+        }
+        let reply = match self.shutdown.refused {
+            Some(_) if self.has_hung_up() => Reply::TimedOut,
+            Some(reserve) if now < reserve.reply_at => return,
+            Some(reserve) if reserve.has_timeout => Reply::TimedOut,
+            // `reserve` cannot time out. `DEADLINE_SOON` asks the client to finish its jobs.
+            Some(_) if self.client.has_jobs() || self.next.is_some() => Reply::DeadlineSoon,
+            _ => return,
+        };
+        self.shutdown.refused = None;
+        if !self.is_client_lost() {
+            reply.encode(&mut self.to_client);
+        }
+    }
+
+    /// Returns whether the next command may be sent, or refused if it is a reserve.
+    pub(super) fn shutdown_admits_next(&mut self, now: Instant) -> bool {
+        if !self.shutdown.is_stopping {
+            return true;
+        }
+        self.advance_shutdown(now);
+        let next = self.next.as_ref();
+        // The reply to a refused reserve must follow all earlier replies.
+        let is_reserve = next.is_some_and(|next| next.kind() == CommandKind::Reserve);
+        self.shutdown.refused.is_none()
+            && (self.pipeline.is_empty() || !is_reserve)
+            && self.disconnect_at().is_none_or(|at| now < at)
+    }
+}
