@@ -62,8 +62,8 @@ impl<'a> Dialer<'a> {
         Self { context, hello }
     }
 
-    /// Returns a connection to the best node. With `cluster`, it accepts only a node that can resume
-    /// a session of that cluster. `is_urgent` means that the client has no working node.
+    /// Returns a connection to the best node. With `cluster`, it accepts only a node that can
+    /// resume a session of that cluster. `is_urgent` means that the client has no working node.
     pub(crate) async fn dial(&self, cluster: Option<String>, is_urgent: bool) -> Dialed {
         let nodes = &self.context.nodes;
         let rank = |node: &Node, welcome: Option<&Welcome>| {

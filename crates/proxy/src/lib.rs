@@ -6,8 +6,8 @@
 //! protocol.
 //!
 //! `session` makes the decisions for one client, without I/O or a clock, and `connection` performs
-//! its I/O. `nodes` has the health of the nodes, `probe` updates it, and `dial` chooses and connects to one.
-//! The network is a parameter, so that the simulation runs the same code as `tcp`.
+//! its I/O. `nodes` has the health of the nodes, `probe` updates it, and `dial` chooses and
+//! connects to one. The network is a parameter, so that the simulation runs the same code as `tcp`.
 
 mod connection;
 mod context;

@@ -1,6 +1,6 @@
 //! The proxy's Prometheus metrics.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use prometheus_client::{
     metrics::{
@@ -12,7 +12,7 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use crate::{NodeAddress, session::Failure};
+use crate::session::Failure;
 
 type Labels = [(&'static str, &'static str); 1];
 type NodeLabels = [(&'static str, String); 1];
@@ -51,18 +51,18 @@ impl Default for ProxyMetrics {
     }
 }
 
-fn node_labels(address: &NodeAddress) -> NodeLabels {
-    [("address", address.socket.to_string())]
+fn node_labels(address: SocketAddr) -> NodeLabels {
+    [("address", address.to_string())]
 }
 
 impl ProxyMetrics {
     /// Returns the gauges for whether a node is usable, and for its connections.
-    pub(crate) fn add_node(&self, address: &NodeAddress) -> (Gauge, Gauge) {
+    pub(crate) fn add_node(&self, address: SocketAddr) -> (Gauge, Gauge) {
         let gauge = |family: &Family<_, Gauge>| family.get_or_create_owned(&node_labels(address));
         (gauge(&self.node_usable), gauge(&self.node_connections))
     }
 
-    pub(crate) fn remove_node(&self, address: &NodeAddress) {
+    pub(crate) fn remove_node(&self, address: SocketAddr) {
         self.node_usable.remove(&node_labels(address));
         self.node_connections.remove(&node_labels(address));
     }

@@ -91,13 +91,13 @@ impl Nodes {
         let mut nodes = self.nodes.lock();
         let removed = nodes.extract_if(.., |node| !addresses.contains(&node.address));
         let mut is_replaced = removed
-            .map(|node| metrics.remove_node(&node.address))
+            .map(|node| metrics.remove_node(node.address.socket))
             .count()
             > 0;
         for address in addresses {
             if nodes.iter().all(|node| node.address != address) {
                 is_replaced = true;
-                let (is_usable, connections) = metrics.add_node(&address);
+                let (is_usable, connections) = metrics.add_node(address.socket);
                 nodes.push(Arc::new(Node {
                     address,
                     health: Mutex::new(Health::Unknown),
@@ -172,7 +172,8 @@ impl Nodes {
         self.changed.notify_waiters();
     }
 
-    /// Resolves once no node has been usable for `limit`, or for `first_limit` if none has been yet.
+    /// Resolves once no node has been usable for `limit`, or for `first_limit` if none has been
+    /// yet.
     pub(crate) async fn wait_for_outage(&self, limit: Duration, first_limit: Duration) {
         loop {
             let changed = pin!(self.changed.notified());

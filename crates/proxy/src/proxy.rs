@@ -41,7 +41,8 @@ impl Proxy {
         self.context.nodes.set(addresses, &self.context.metrics);
     }
 
-    /// Probes the nodes. Without this, a node that has failed once is not used again. Never returns.
+    /// Probes the nodes. Without this, a node that has failed once is not used again. Never
+    /// returns.
     pub async fn probe(&self) {
         probe_nodes(&self.context).await;
     }
@@ -122,8 +123,8 @@ impl Proxy {
         ))
     }
 
-    /// Hands out no more jobs, and serves the clients until they have finished those that they have.
-    /// Then it disconnects them, and returns when none is left.
+    /// Hands out no more jobs, and serves the clients until they have finished those that they
+    /// have. Then it disconnects them, and returns when none is left.
     pub async fn drain(&self) {
         self.context.stopping.cancel();
         self.context.workers.close();

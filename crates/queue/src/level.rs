@@ -136,7 +136,8 @@ features! {
     LaggingNodes = 5,
     /// A lease that may not reach its client ends early unless it is confirmed (ADR 0025).
     ProvisionalLeases = 5,
-    /// New settings reach a backlog in steps, as does the deletion of messages in flight (ADR 0028).
+    /// New settings reach a backlog in steps, as does the deletion of messages in flight (ADR
+    /// 0028).
     SteppedChanges = 5,
 }
 

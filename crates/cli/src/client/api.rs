@@ -116,7 +116,8 @@ impl Client {
         self.write_settings(name, &PatchQueue::request(queue_name(name)?, settings))
     }
 
-    /// Sends a request with new settings, and reports the progress until they apply to all messages.
+    /// Sends a request with new settings, and reports the progress until they apply to all
+    /// messages.
     fn write_settings<O: Operation<Response = Queue>>(
         &self,
         name: &str,

@@ -7,7 +7,8 @@
 //! low, a lagging member needs a smaller snapshot, or a backlog has drained.
 //!
 //! The log is purged only up to a durable snapshot. A bounded amount before that is retained for
-//! lagging and absent members, so that they can catch up without a snapshot. See design 10.3, 10.10 and 11.5.
+//! lagging and absent members, so that they can catch up without a snapshot. See design 10.3, 10.10
+//! and 11.5.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -33,7 +34,8 @@ const LOG_SHARE_DIVISOR: u64 = 8;
 /// is smaller.
 const RETAINED_LOG_BYTES: u64 = 256 * 1024 * 1024;
 
-/// The space of a drained backlog is reclaimed if the live data has shrunk by half and by this much.
+/// The space of a drained backlog is reclaimed if the live data has shrunk by half and by this
+/// much.
 const DRAINED_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
 /// How long the live data must have stayed that small, so that a backlog that comes and goes causes
@@ -198,10 +200,10 @@ impl SnapshotPolicy {
     /// Whether to compact the state now, which frees the space of deleted jobs and makes later
     /// snapshots smaller. If so, the policy assumes that the caller starts the compaction.
     ///
-    /// It compacts after a backlog has drained, or if a peer needs a snapshot and the state is mostly
-    /// garbage. It also compacts to free space, if the disk is low, or if history is being limited and the state is mostly
-    /// garbage. That requires that an eighth of the live data has been deleted since the last
-    /// compaction, or a minute has passed.
+    /// It compacts after a backlog has drained, or if a peer needs a snapshot and the state is
+    /// mostly garbage. It also compacts to free space, if the disk is low, or if history is being
+    /// limited and the state is mostly garbage. That requires that an eighth of the live data has
+    /// been deleted since the last compaction, or a minute has passed.
     pub(crate) fn should_compact(&mut self, view: &StorageView) -> bool {
         let is_worth_it = self
             .last_compaction
@@ -384,8 +386,8 @@ mod tests {
         assert_eq!(retained(2_000, true), 256);
     }
 
-    /// Runs the policy once a second on these sizes of live data, in MiB. Returns the seconds of its
-    /// snapshots and compactions.
+    /// Runs the policy once a second on these sizes of live data, in MiB. Returns the seconds of
+    /// its snapshots and compactions.
     fn reclaim_steps(state_mib: u64, job_mib: impl Fn(u64) -> u64) -> Vec<(u64, &'static str)> {
         let (mut policy, mut snapshot_index, mut steps) =
             (SnapshotPolicy::default(), 0, Vec::new());

@@ -387,9 +387,9 @@ impl Maintenance {
         } = self;
         let metrics = consensus.metrics();
         let membership = consensus.membership();
-        // Log is retained for all members, reachable or not, unless they have been low on disk space
-        // for the whole grace period. Such a member catches up when it has space again, from a
-        // snapshot if necessary.
+        // Log is retained for all members, reachable or not, unless they have been low on disk
+        // space for the whole grace period. Such a member catches up when it has space again, from
+        // a snapshot if necessary.
         let retains_log_for = |id: &&NodeId| {
             let period = self.low_disk_periods.get(id);
             **id != context.id() && period.is_none_or(|low| time::since(low.since) < RECLAIM_GRACE)

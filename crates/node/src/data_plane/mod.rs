@@ -265,8 +265,8 @@ impl DataPlane {
     }
 
     /// Reads the state machine as this node has applied it, without a read index. Returns `None`
-    /// before [`Self::start`] and while a snapshot is being installed. `read` must be quick, because
-    /// it blocks `apply`.
+    /// before [`Self::start`] and while a snapshot is being installed. `read` must be quick,
+    /// because it blocks `apply`.
     pub fn with_machine<R>(&self, read: impl FnOnce(&trellis_queue::Machine) -> R) -> Option<R> {
         self.0.running.get()?.consensus.with_complete_machine(read)
     }

@@ -37,11 +37,14 @@ pub(crate) use self::failure::Failure;
 use self::{
     client_state::ClientState,
     pipeline::{Command, CommandKind, Pipeline},
-    shutdown::Shutdown,
 };
 
 /// A node that has sent nothing for this long has missed two heartbeats, and may have failed.
 const SILENCE_MAX: Duration = Duration::from_millis(HEARTBEAT_INTERVAL_MS * 5 / 2);
+
+/// How much longer a client with a job of another group waits for a silent node. That group notices
+/// the silence within 4 s, and only then lets the worker take over its job.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// No further command is sent while the client has this many bytes of replies to read.
 const UNREAD_REPLY_BYTES_MAX: usize = 64 * 1024;
@@ -97,6 +100,22 @@ enum Input {
     Ended,
     /// The client has gone, so replies are discarded.
     Lost,
+}
+
+#[derive(Default)]
+struct Shutdown {
+    is_stopping: bool,
+    closing_since: Option<Instant>,
+    /// The current node has been told to end the session's reserve.
+    has_canceled_reserve: bool,
+    /// The client's oldest unanswered command, if it is a reserve that no node will answer.
+    refused: Option<RefusedReserve>,
+}
+
+#[derive(Clone, Copy)]
+struct RefusedReserve {
+    has_timeout: bool,
+    reply_at: Instant,
 }
 
 pub(crate) struct Session {
@@ -429,7 +448,8 @@ impl Session {
             self.finish(Ok(()));
         }
         // Once another node works, the worker can take over its job there, but only for a while.
-        if !can_move && (self.link == Link::Lost || (is_silent && has_other_node)) {
+        let can_take_over = has_other_node && now >= self.silent_at() + TAKEOVER_DELAY;
+        if !can_move && (self.link == Link::Lost || can_take_over) {
             self.finish(Err(Failure::JobOfOtherGroup));
         }
         if self
@@ -445,6 +465,7 @@ impl Session {
             // A working node finishes its writes first, because one that went to another group
             // could not be repeated.
             None if has_other_node
+                && can_move
                 && (has_failed || self.pipeline.oldest_write_time().is_none()) =>
             {
                 Step::Switch
@@ -457,6 +478,7 @@ impl Session {
     pub(crate) fn deadline(&self, now: Instant) -> Instant {
         let deadlines = [
             Some(self.silent_at()),
+            Some(self.silent_at() + TAKEOVER_DELAY),
             self.outage.map(|(_, since)| since + self.resume_timeout),
             self.disconnect_at(),
             self.shutdown.refused.map(|reserve| reserve.reply_at),

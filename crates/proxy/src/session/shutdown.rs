@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use trellis_types::Seconds;
 use trellis_wire::beanstalk::{Reply, Request, proxy::ProxyMessage};
 
-use super::{CommandKind, Session};
+use super::{CommandKind, RefusedReserve, Session};
 
 /// A closing proxy disconnects a producer after it has been idle for this long, and at the latest
 /// this long after closing began. This exceeds the usual gap between `use` and `put`.
@@ -18,22 +18,6 @@ pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// The delay of the reply to a refused reserve, which keeps a worker that retries from spinning.
 const REPLY_DELAY: Duration = Duration::from_secs(1);
-
-#[derive(Default)]
-pub(super) struct Shutdown {
-    pub(super) is_stopping: bool,
-    closing_since: Option<Instant>,
-    /// The current node has been told to end the session's reserve.
-    pub(super) has_canceled_reserve: bool,
-    /// The client's oldest unanswered command, if it is a reserve that no node will answer.
-    pub(super) refused: Option<RefusedReserve>,
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct RefusedReserve {
-    has_timeout: bool,
-    pub(super) reply_at: Instant,
-}
 
 impl Session {
     pub(crate) fn on_stopping(&mut self) {

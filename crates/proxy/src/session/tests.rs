@@ -387,10 +387,12 @@ fn a_node_that_waits_for_bytes_that_were_sent_long_ago_is_left() {
 }
 
 #[test]
-fn a_job_of_another_group_closes_the_connection_as_soon_as_another_node_works() {
+fn a_job_of_another_group_closes_the_connection_once_the_worker_can_take_it_over() {
     let mut fixture = Fixture::new();
     fixture.reserve(REMOTE_JOB);
     fixture.now += SILENCE_MAX;
+    assert_eq!(fixture.step(true), Step::Search);
+    fixture.now = fixture.session.deadline(fixture.now);
     assert_eq!(fixture.step(false), Step::Search);
     assert_eq!(
         fixture.step(true),

@@ -34,6 +34,9 @@ const PAGE_MESSAGES: usize = 1_000;
 /// If messages remain, an action pauses for as long as its command took, up to this limit, so that
 /// other clients make progress.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Each node copies the body of a deleted message to the history, after it has applied the command.
+/// The shortest pause of such a deletion keeps it from outrunning their disks.
+const HISTORY_PAUSE_MIN: Duration = Duration::from_millis(75);
 
 pub(crate) async fn act(
     cx: &Context<'_>,
@@ -250,7 +253,16 @@ pub async fn act_on_selection(
     .await?;
     selection.record_changed(done);
     if selection.remaining() > 0 {
-        sleep(start.elapsed().min(PAUSE_MAX)).await;
+        let has_history = local.read_local(|replica| {
+            let queue = replica.machine.queue(selection.queue(), replica.now);
+            let managed = queue.and_then(|queue| queue.managed);
+            managed.is_some_and(|managed| managed.policy.history.is_some())
+        });
+        let pause_min = match has_history {
+            Ok(true) if is_delete => HISTORY_PAUSE_MIN,
+            _ => Duration::ZERO,
+        };
+        sleep(start.elapsed().clamp(pause_min, PAUSE_MAX)).await;
     }
     Ok(done)
 }

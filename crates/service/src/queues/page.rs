@@ -193,8 +193,8 @@ struct ScanTotals {
     skipped_tubes: u64,
 }
 
-/// Scans one page of tubes from `start` on, and updates `scanned`. Returns those that match, and the
-/// start of the next page.
+/// Scans one page of tubes from `start` on, and updates `scanned`. Returns those that match, and
+/// the start of the next page.
 fn scan(
     cluster: &ClusterHandle,
     start: TubeCursor,

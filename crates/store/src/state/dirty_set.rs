@@ -44,7 +44,7 @@ pub(super) struct DirtySet {
     encoded_rows: Vec<u8>,
     /// When the open window received its first change.
     dirty_since: Option<Instant>,
-    /// The size of the new bodies and history records in the open window.
+    /// What the new bodies and history records count toward the open window's limit.
     bytes: usize,
     /// The bodies of jobs that were created in the last window and deleted by the entry that closed
     /// it. They are not written, but are kept until the next entry so that replies can still pin
@@ -95,6 +95,10 @@ const EXTRA_ENCODES_PER_ENTRY: usize = 16;
 const ROW_COST_BYTES: usize = 512;
 /// Rows other than jobs count this many times as much, because none is encoded ahead.
 const OTHER_ROW_WEIGHT: usize = 4;
+
+/// What a history record adds if the writer must read its body from the disk. `apply` may have to
+/// wait for a whole window, so one must not take many reads.
+const BODY_READ_COST_BYTES: usize = 8 * 1024;
 
 /// The typical size of an encoded row, for reserving buffer space.
 const ENCODED_ROW_BYTES: usize = 48;
@@ -160,6 +164,7 @@ impl DirtySet {
                 };
                 if record.body_bytes() > 0 {
                     record.body = self.body(job).or_else(|| cached_body(job));
+                    self.bytes += record.body.as_ref().map_or(BODY_READ_COST_BYTES, |_| 0);
                 }
                 self.bytes += record.bytes();
                 self.records.push(record);

@@ -73,8 +73,8 @@ impl SystemdNotifier {
         self.send("STOPPING=1");
     }
 
-    /// Replaces the sockets that systemd keeps open during a restart and passes to the next process.
-    /// The unit must set `FileDescriptorStoreMax`.
+    /// Replaces the sockets that systemd keeps open during a restart and passes to the next
+    /// process. The unit must set `FileDescriptorStoreMax`.
     pub(crate) fn store_sockets<'a>(&self, sockets: impl Iterator<Item = &'a (impl AsFd + 'a)>) {
         let Some((_, address)) = self.socket.as_deref() else {
             return;

@@ -3,8 +3,8 @@
 //! The command checks all conditions before it changes anything. It removes an empty queue at once.
 //! Otherwise it marks the queue as closed and being deleted, and the queue's retention timer then
 //! deletes the messages, a bounded number per log entry. Those in flight come last, and below
-//! feature level 5 all at once. The mark and the timer are replicated, so the deletion finishes even
-//! if the node that requested it fails.
+//! feature level 5 all at once. The mark and the timer are replicated, so the deletion finishes
+//! even if the node that requested it fails.
 
 use trellis_types::{Seconds, Timestamp, limits};
 

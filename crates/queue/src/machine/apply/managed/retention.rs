@@ -175,8 +175,8 @@ impl Machine {
             .take(SAMPLE_SIZE)
     }
 
-    /// Returns when each message of a queue or tube would expire under `retention`, with its position
-    /// in the scan that begins at `start`. Messages in flight are left out.
+    /// Returns when each message of a queue or tube would expire under `retention`, with its
+    /// position in the scan that begins at `start`. Messages in flight are left out.
     pub fn expiry_times(
         &self,
         name: &TubeName,
