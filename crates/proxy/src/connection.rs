@@ -25,6 +25,10 @@ use crate::{
 /// little.
 const READ_BYTES: (usize, usize) = (1024, 64 * 1024);
 
+/// A client that has hung up is dropped once no node has been usable for this long. It may only
+/// have half-closed, so a DNS lookup or one failure behind a load balancer must not suffice.
+const ABANDON_DELAY: Duration = Duration::from_secs(1);
+
 /// How long a client may take to read its last replies.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -70,10 +74,9 @@ async fn find_first_node(
     let (nodes, settings) = (&context.nodes, context.settings);
     // The nodes may be starting together with the proxy.
     let first_limit = settings.resume_timeout.max(settings.outage_timeout);
-    // A half-close looks the same, so it counts only while the client would have to wait.
     let has_left = async {
         drop(client.wait_hung_up().await);
-        nodes.wait_for_outage(Duration::ZERO, Duration::ZERO).await;
+        nodes.wait_for_outage(ABANDON_DELAY, ABANDON_DELAY).await;
     };
     let limit = tokio::select! {
         biased;
@@ -111,6 +114,8 @@ struct Connection<'a> {
     /// until the session has been resumed.
     previous: Vec<Link>,
     search: Search<'a>,
+    /// The search is for a node that can resume the session, and not for any node.
+    seeks_own_cluster: bool,
     client_input: ReadBuffer,
 }
 
@@ -151,6 +156,7 @@ impl<'a> Connection<'a> {
             link: Link::new(dialed),
             previous: Vec::new(),
             search: Search::None,
+            seeks_own_cluster: true,
             client_input: ReadBuffer::default(),
         }
     }
@@ -165,6 +171,9 @@ impl<'a> Connection<'a> {
             // A client whose socket is always readable must not keep the thread from the others.
             consume_budget().await;
             let now = Instant::now();
+            if self.seeks_own_cluster != self.session.can_move() {
+                (self.seeks_own_cluster, self.search) = (!self.seeks_own_cluster, Search::None);
+            }
             let step = self
                 .session
                 .advance(matches!(self.search, Search::Found(_)), now);
@@ -248,7 +257,7 @@ impl<'a> Connection<'a> {
                 Ok(true) | Err(_) => session.on_client_lost(),
             },
             _ = client.wait_broken(), if has_hung_up && !is_client_lost => session.on_client_lost(),
-            () = context.nodes.wait_for_outage(Duration::ZERO, Duration::ZERO), if may_abandon => session.abandon(),
+            () = context.nodes.wait_for_outage(ABANDON_DELAY, ABANDON_DELAY), if may_abandon => session.abandon(),
         }
     }
 
@@ -264,8 +273,8 @@ impl<'a> Connection<'a> {
         };
         if must_start {
             self.context.nodes.avoid(self.link.node.node(), now);
-            let cluster = self.session.cluster().to_owned();
-            let dialing = Box::pin(self.dialer.dial(Some(cluster), is_urgent));
+            let cluster = (self.seeks_own_cluster).then(|| self.session.cluster().to_owned());
+            let dialing = Box::pin(self.dialer.dial(cluster, is_urgent));
             self.search = Search::Dialing { dialing, is_urgent };
         }
     }

@@ -86,9 +86,17 @@ impl<'a> Dialer<'a> {
         };
         // `pending` has the node of each attempt in progress.
         let (mut attempts, mut pending) = (FuturesUnordered::new(), Vec::new());
+        let (mut failed, mut retries) = (None, 0);
         loop {
             let changed = pin!(nodes.changed.notified());
-            let next = best_untried(&pending).map(|(_, node)| node);
+            let best = best_untried(&pending).map(|(_, node)| node);
+            retries = best
+                .as_ref()
+                .map_or(retries, |_| self.attempts_per_node() - 1);
+            // A load balancer may alternate between a node that probes reach and one that fails.
+            let retry = failed.take().filter(|_| best.is_none() && retries > 0);
+            retries -= usize::from(retry.is_some());
+            let next = best.or(retry);
             match next.clone() {
                 Some(node) => {
                     let used = NodeUse::new(&node);
@@ -114,6 +122,7 @@ impl<'a> Dialer<'a> {
                         return dialed;
                     }
                     nodes.avoid(&node, Instant::now());
+                    failed = Some(node);
                 }
                 () = sleep(NEXT_ATTEMPT_DELAY), if next.is_some() => {
                     next.inspect(|node| nodes.avoid(node, Instant::now()));
@@ -144,7 +153,7 @@ impl<'a> Dialer<'a> {
             (Some(welcome), Some(cluster)) if welcome.cluster != cluster => {
                 Err("it belongs to another shard or cluster")
             }
-            (Some(welcome), _) if self.context.nodes.is_foreign(node, &welcome.cluster) => {
+            (Some(welcome), None) if self.context.nodes.is_foreign(node, &welcome.cluster) => {
                 Ok(Rank::Foreign)
             }
             (Some(welcome), _) if welcome.is_slow => Ok(Rank::Slow),

@@ -208,10 +208,6 @@ impl Node {
     pub(crate) fn health(&self) -> Health {
         self.health.lock().clone()
     }
-
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.connections.get() > 0
-    }
 }
 
 impl fmt::Display for Node {

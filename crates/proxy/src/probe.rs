@@ -54,8 +54,9 @@ async fn probe_node(context: &ProxyContext, node: &Arc<Node>) {
             backoff = BACKOFF.1.min(backoff * 2);
         } else {
             backoff = BACKOFF.0;
-            // The sessions on a node notice its failure by themselves.
-            if is_working(node) && node.is_in_use() && !is_reported {
+            let is_recent =
+                matches!(node.health(), Health::Usable { at, .. } if at.elapsed() < interval);
+            if is_recent && !is_reported {
                 continue;
             }
         }

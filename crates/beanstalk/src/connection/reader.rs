@@ -466,6 +466,10 @@ impl<B: NodeHandle> Reader<'_, B> {
                 proxied.on_wait();
             }
             self.readable().await?;
+            // Input has arrived, even if the node has no capacity to read it yet.
+            if let Some(proxied) = &mut self.proxied {
+                proxied.on_read(0);
+            }
         }
     }
 

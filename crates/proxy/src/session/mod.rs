@@ -191,6 +191,12 @@ impl Session {
         &self.node.cluster
     }
 
+    /// Returns whether another node could resume the session. Otherwise a node of any group lets
+    /// the client take over its jobs.
+    pub(crate) fn can_move(&self) -> bool {
+        !self.client.has_jobs_outside(self.node.group)
+    }
+
     /// Returns whether the connection to the current node is still open.
     pub(crate) fn is_linked(&self) -> bool {
         self.link != Link::Lost
@@ -433,7 +439,7 @@ impl Session {
             self.outage.get_or_insert((MoveReason::Silent, now));
         }
         let has_failed = self.has_failed(now);
-        let can_move = !self.client.has_jobs_outside(self.node.group);
+        let can_move = self.can_move();
         let is_leaving = self.must_leave && self.link == Link::Active && can_move;
 
         self.decode_next();

@@ -4,6 +4,8 @@ use std::{
     collections::BTreeMap,
     future::pending,
     net::{IpAddr, Ipv4Addr},
+    os::fd::AsFd,
+    thread,
     time::Duration,
 };
 
@@ -66,6 +68,10 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
         &addresses,
         Proxy::new(settings, tcp_connector(tls)),
     ));
+    if result.is_err() {
+        // Clients would otherwise hang in the backlog for as long as the proxy fails to start.
+        SystemdNotifier::from_env().store_sockets([]);
+    }
     // A DNS lookup may still be blocking its thread.
     runtime.shutdown_background();
     result
@@ -156,14 +162,22 @@ fn open_listeners(
         ListenAddress::Unix(path) if !path.exists() => false,
         _ => addresses.contains(address),
     });
-    notifier.store_sockets(listeners.values());
+    notifier.store_sockets(listeners.values().map(AsFd::as_fd));
     for address in addresses {
         if !listeners.contains_key(address) {
-            let listener = Listener::bind(address).map_err(system_failure)?;
+            // systemd may not have closed the socket of an overlapping address yet.
+            let listener = Listener::bind(address).or_else(|error| {
+                if !are_stored {
+                    return Err(error);
+                }
+                thread::sleep(Duration::from_millis(200));
+                Listener::bind(address)
+            });
+            let listener = listener.map_err(system_failure)?;
             listeners.insert(address.clone(), listener);
         }
     }
-    notifier.store_sockets(listeners.values());
+    notifier.store_sockets(listeners.values().map(AsFd::as_fd));
     Ok(listeners)
 }
 

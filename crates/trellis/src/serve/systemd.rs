@@ -6,7 +6,7 @@ use std::{
     io::{self, IoSlice},
     mem::MaybeUninit,
     os::{
-        fd::{AsFd, BorrowedFd},
+        fd::BorrowedFd,
         linux::net::SocketAddrExt as _,
         unix::net::{SocketAddr, UnixDatagram},
     },
@@ -75,13 +75,13 @@ impl SystemdNotifier {
 
     /// Replaces the sockets that systemd keeps open during a restart and passes to the next
     /// process. The unit must set `FileDescriptorStoreMax`.
-    pub(crate) fn store_sockets<'a>(&self, sockets: impl Iterator<Item = &'a (impl AsFd + 'a)>) {
+    pub(crate) fn store_sockets<'a>(&self, sockets: impl IntoIterator<Item = BorrowedFd<'a>>) {
         let Some((_, address)) = self.socket.as_deref() else {
             return;
         };
         self.send(&format!("FDSTOREREMOVE=1\nFDNAME={STORED_NAME}"));
         for socket in sockets {
-            if let Err(error) = store(address, socket.as_fd()) {
+            if let Err(error) = store(address, socket) {
                 tracing::warn!(%error, "a restart will refuse connections, because the service manager got no socket");
             }
         }
