@@ -32,7 +32,9 @@ pub(super) fn start(world: &World) -> Proxy {
     });
     let settings = ProxySettings {
         resume_timeout: RESUME_TIMEOUT,
-        outage_timeout: Duration::from_secs(3),
+        // I21 requires a new client to be served from the moment the cluster works again, whereas a
+        // proxy that is closing new connections needs a probe to notice that.
+        outage_timeout: Duration::from_secs(3_600),
         connections_max: usize::MAX,
     };
     let proxy = Proxy::new(settings, connector);
