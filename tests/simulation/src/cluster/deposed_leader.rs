@@ -16,8 +16,8 @@ use trellis_types::{JobId, Priority, Seconds};
 
 use super::{fault::Fault, world::World};
 
-/// With this many reads in flight, a further one waits, and joins the first retry.
-const STUCK_READS: u32 = 12;
+/// This many reads all start at once, and a single further one waits and joins the first retry.
+const STUCK_READS: u32 = 9;
 /// The first client number. Even ones do not use the proxy.
 const FIRST_CLIENT: u32 = 1_000;
 /// The follower's first request for a read index times out after a second. These times are counted
