@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use trellis_consensus::{Membership, time};
 use trellis_types::limits;
 
 /// The usual upper limit of [`NodeSettings::ready_within`].
@@ -95,6 +96,17 @@ impl NodeSettings {
     pub fn ready_within(&self) -> Duration {
         let limit = self.commit_timeout.min(READY_WITHIN_MAX);
         limit.max(self.election_timeout_max * 2)
+    }
+
+    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned. A
+    /// single node orphans none, because it is a drop-in replacement for beanstalkd, whose restart
+    /// releases them.
+    pub(crate) fn orphan_ms(&self, membership: &Membership, age: Duration) -> u64 {
+        match self.keep_reservations {
+            _ if membership.members.len() <= 1 => 0,
+            KeepReservations::Ttr => u64::MAX,
+            KeepReservations::Lease => time::millis(self.node_lease.saturating_sub(age)),
+        }
     }
 }
 

@@ -32,8 +32,7 @@ use trellis_types::{ConnectionId, IncarnationId, NodeId, SessionId, Timestamp, T
 
 use self::read_queue::ReadQueue;
 use crate::{
-    CloseReason, ClusterClock, KeepReservations, NodeSettings, PeerCalls, QueueMetrics,
-    ServingState, WallClock,
+    CloseReason, ClusterClock, NodeSettings, PeerCalls, QueueMetrics, ServingState, WallClock,
     budget::Budget,
     drain_policy::ClientDrain,
     groups::state::ShardingState,
@@ -318,20 +317,6 @@ impl NodeContext {
     pub(crate) fn is_single_node(&self) -> bool {
         self.consensus()
             .is_none_or(|consensus| consensus.membership().members.len() <= 1)
-    }
-
-    /// Returns how long the reservations of a node that last responded `age` ago remain orphaned. A
-    /// single node orphans none, because it is a drop-in replacement for beanstalkd, whose restart
-    /// releases them.
-    pub(crate) fn orphan_ms(&self, age: Duration) -> u64 {
-        match self.settings.keep_reservations {
-            _ if self.is_single_node() => 0,
-            KeepReservations::Ttr => u64::MAX,
-            KeepReservations::Lease => {
-                let remaining = self.settings.node_lease.saturating_sub(age);
-                time::millis(remaining)
-            }
-        }
     }
 
     /// Removes from `connections` those that have a reservation in this group.

@@ -1,6 +1,9 @@
 //! Passes the outcome of each applied entry to this node's sessions and metrics.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use trellis_consensus::{ApplyObserver, Membership, Position, time};
 use trellis_queue::{Machine, Outcome, managed::Totals};
@@ -129,7 +132,10 @@ impl ApplyObserver for DataPlaneObserver {
         self.effects.merge(sessions.take_effects());
     }
 
-    fn on_membership(&mut self, _: &Membership) {}
+    fn on_membership(&mut self, membership: &Membership) {
+        let orphan_ms = self.context.settings.orphan_ms(membership, Duration::ZERO);
+        self.context.sessions.lock().orphan_ms = orphan_ms;
+    }
 
     fn on_state_discarded(&mut self) {
         self.context.with_sessions(|sessions| {
@@ -158,12 +164,29 @@ impl ApplyObserver for DataPlaneObserver {
 
 #[cfg(test)]
 mod tests {
-    use trellis_consensus::testing::MemoryState;
+    use trellis_consensus::{Member, testing::MemoryState};
     use trellis_queue::Event;
     use trellis_types::{Epoch, IncarnationId, NodeId};
 
     use super::*;
     use crate::{DataPlane, NodeSettings, ServingState};
+
+    /// A node can be drained in the moment after its cluster has formed or grown.
+    #[test]
+    fn sessions_orphan_reservations_from_the_entry_that_adds_a_second_member() {
+        let settings = NodeSettings::default();
+        let lease_ms = time::millis(settings.node_lease);
+        let data_plane = DataPlane::new(NodeId(1), settings, Arc::new(MemoryState::new()));
+        let mut observer = data_plane.apply_observer();
+        for (count, expected) in [(1, 0), (2, lease_ms), (1, 0)] {
+            let members = (1..=count).map(|id| (NodeId(id), Member::default()));
+            observer.on_membership(&Membership {
+                members: members.collect(),
+                ..Membership::default()
+            });
+            assert_eq!(data_plane.0.sessions.lock().orphan_ms, expected, "{count}");
+        }
+    }
 
     /// An entry's effects run at the end of its round. If they published the phase that was current
     /// when the entry was applied, a node that was fenced in between would report that it is

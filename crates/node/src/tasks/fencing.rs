@@ -79,9 +79,7 @@ pub(crate) async fn check_timeouts(context: Arc<NodeContext>) {
         context.discards.lock().flush(now);
         let last_contact = *context.last_leader_contact.lock();
         let mut next_kick = None;
-        let orphan_ms = context.orphan_ms(Duration::ZERO);
         let is_busy = context.with_sessions(|sessions| {
-            sessions.orphan_ms = orphan_ms;
             let is_disconnected = last_contact.is_none_or(|last_contact| {
                 now.saturating_duration_since(last_contact) > fence_after
             });

@@ -100,7 +100,8 @@ impl LeaderTask {
         commands: &mut Vec<LeaderCommand>,
     ) {
         let age = self.liveness.age(incarnation, time::now());
-        let keep_ms = self.context.orphan_ms(age.unwrap_or_default());
+        let settings = &self.context.settings;
+        let keep_ms = settings.orphan_ms(&self.consensus.membership(), age.unwrap_or_default());
         if keep_ms > 0
             && self
                 .consensus
