@@ -12,7 +12,6 @@ pub use streams::{
 };
 pub use table::align_columns;
 pub(crate) use text::{
-    format_duration, format_milliseconds, one_line, setting_change, setting_text,
-    unreachable_groups_warning,
+    format_duration, format_milliseconds, one_line, setting_change, unreachable_groups_warning,
 };
-pub use text::{job_count, message_count, value_text};
+pub use text::{job_count, message_count, setting_text, value_text};

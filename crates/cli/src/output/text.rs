@@ -38,7 +38,7 @@ pub(crate) fn setting_change(name: &str, old: &Value, new: &Value) -> String {
 }
 
 /// Formats the value of the setting `name`. `max_retries none` would read as no retries.
-pub(crate) fn setting_text(name: &str, value: &Value) -> String {
+pub fn setting_text(name: &str, value: &Value) -> String {
     match (name, value) {
         ("max_retries", Value::Null) => "unlimited".to_owned(),
         _ => value_text(value),

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::consumer::CONSUMER;
 use crate::{
     exit::Failure,
-    output::{check_secret_printed, one_line, setting_change, value_text},
+    output::{check_secret_printed, one_line, setting_change, setting_text},
     sqs_attributes::SQS,
 };
 
@@ -114,7 +114,7 @@ impl Step {
             .settings
             .iter()
             .map(|(name, change)| match self.change {
-                Change::Created => format!("{name} {}", value_text(&change.after)),
+                Change::Created => format!("{name} {}", setting_text(name, &change.after)),
                 _ => setting_change(name, &change.before, &change.after),
             });
         let settings: Vec<_> = settings.collect();

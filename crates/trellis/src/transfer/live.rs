@@ -177,10 +177,9 @@ impl LiveImport<'_> {
                 );
                 return Err(Failure::new(Exit::Temporary, reason).into());
             }
-            let reserved = job_count_text(counts.total());
             self.copier
                 .progress
-                .update(|_| format!("waiting for {reserved} reserved by workers"));
+                .update(|_| format!("waiting for the remaining jobs: {}", counts.text()));
             thread::sleep(POLL_INTERVAL);
         }
     }

@@ -17,7 +17,7 @@ use trellis_api::{
 };
 use trellis_cli::{
     client::Client,
-    output::{message_count, value_text},
+    output::{message_count, setting_text},
     preflight::{dead_letter_order, parse_change, preview},
     queues::backlog,
 };
@@ -227,8 +227,8 @@ impl RestorePlan {
         for (setting, saved) in saved.iter().filter(|(key, saved)| current[key] != **saved) {
             self.warnings.push(format!(
                 "{name} exists and keeps {setting} {}; the backup has {}",
-                value_text(&current[setting]),
-                value_text(saved)
+                setting_text(setting, &current[setting]),
+                setting_text(setting, saved)
             ));
         }
         if load.messages == 0 {
