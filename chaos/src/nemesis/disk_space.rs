@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, EXIT_DISK_FAILED, node_name, wait_until};
 
 /// An amount of free space that is below the threshold for low disk space, but enough for the node
 /// to keep running.
-const LOW_FREE_BYTES: u64 = 48 << 20;
+pub(super) const LOW_FREE_BYTES: u64 = 48 << 20;
 
 /// How long the cluster may take to notice that disks have become low or have recovered.
 const REACTION_TIMEOUT: Duration = Duration::from_secs(20);

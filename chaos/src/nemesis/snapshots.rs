@@ -2,15 +2,15 @@
 
 use std::{thread, time::Duration};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use rand::{RngExt, rngs::StdRng};
 use trellis_testkit::admin::http_request;
 
-use super::{InjectedFault, Nemesis, OneShotNemesis};
+use super::{InjectedFault, Nemesis, OneShotNemesis, disk_space::LOW_FREE_BYTES};
 use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until};
 
-/// How long a node may take to create a snapshot, or to purge its log afterward.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a node may take to create a snapshot, or the cluster to purge what a follower lacks.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long after a node is ready its status may still show an older snapshot.
 const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
@@ -23,41 +23,44 @@ struct LaggingFollower {
     flushed_index: u64,
 }
 
-/// Kills a follower and makes the other members take snapshots and purge the entries that it lacks,
-/// so that it can catch up only from a snapshot. Returns that follower.
+/// Makes the other members take snapshots and purge the entries that a follower lacks, and kills
+/// that follower, so that it can catch up only from a snapshot. Returns that follower.
+///
+/// The others retain more log for a stopped member than the workload writes in minutes, but none
+/// for a member that is excluded for lack of disk space. The follower's volume is therefore filled.
 fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<LaggingFollower> {
     let node = cluster.random_follower(random)?;
-    let flushed_index = cluster.status(node)?["flushed"]
-        .as_u64()
-        .unwrap_or_default();
-    cluster.kill(node)?;
-    // Give the others time to notice the failure and to append more entries.
-    thread::sleep(Duration::from_secs(3));
-    for other in cluster.running_members() {
-        let response =
-            cluster.admin_request(other, "POST", "/v1/snapshot", "{}", SNAPSHOT_TIMEOUT)?;
-        if response.status != 200 {
-            bail!("snapshot: {} {}", response.status, response.body);
-        }
-    }
-    let running = cluster.running_members();
-    wait_until(
+    let mut others = cluster.running_members();
+    others.retain(|other| *other != node);
+    cluster.volume(node)?.fill(LOW_FREE_BYTES)?;
+    let flushed_index = wait_until(
         SNAPSHOT_TIMEOUT,
         "the log is purged beyond the follower's last entry",
         || {
-            for other in &running {
-                let status = cluster.status(*other)?;
-                let purged = status["purged"].as_u64().unwrap_or_default();
-                if purged <= flushed_index {
-                    bail!(
-                        "{} has purged up to {purged}; the follower has {flushed_index}",
-                        node_name(*other)
-                    );
+            let follower = cluster.status(node)?;
+            ensure!(follower["left_out"] == true, "it is not excluded");
+            let flushed_index = follower["flushed"].as_u64().unwrap_or_default();
+            for &other in &others {
+                let status = cluster.status(other)?;
+                let index_of = |field: &str| status[field].as_u64().unwrap_or_default();
+                if index_of("snapshot") <= flushed_index {
+                    let path = "/v1/snapshot?wait=true";
+                    let response =
+                        cluster.admin_request(other, "POST", path, "{}", SNAPSHOT_TIMEOUT)?;
+                    ensure!(response.status == 200, "snapshot: {}", response.body);
                 }
+                ensure!(
+                    index_of("purged") > flushed_index,
+                    "{} has purged up to {}; the follower has {flushed_index}",
+                    node_name(other),
+                    index_of("purged")
+                );
             }
-            Ok(())
+            Ok(flushed_index)
         },
     )?;
+    cluster.kill(node)?;
+    cluster.volume(node)?.remove_ballast()?;
     Ok(LaggingFollower {
         node,
         flushed_index,
