@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use trellis_queue::LeaderCommand;
+use trellis_queue::{LeaderCommand, Setting};
 use trellis_rpc::pb;
 use trellis_types::{IncarnationId, NodeId};
 
@@ -49,10 +49,9 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// Resolves to the entry's index. After an error, the entry may still commit.
     fn propose(&self, commands: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>>;
 
-    /// Sets the feature level that all initial members support, or 0 if one did not report its
-    /// level. If this node becomes the new cluster's first leader, it applies that level before any
-    /// client is served.
-    fn set_initial_level(&self, level: u32);
+    /// Sets the replicated settings of a new cluster. If this node becomes its first leader, it
+    /// applies them before any client is served.
+    fn set_initial_settings(&self, settings: Vec<Setting>);
 
     /// Tells the leader how many bytes of entries a majority of disks can store. If they are used
     /// up before the next call, the leader refuses puts.

@@ -40,6 +40,8 @@ pub struct Cluster {
     next_id: u64,
     /// The node lease of nodes that are started from now on: the default, or [`SHORT_LEASE`].
     pub lease: Duration,
+    /// The limit per tube of nodes that are started from now on, or 0 for none.
+    pub default_messages_max: u64,
 }
 
 /// A simulated machine. Its address and data directory outlive the node that runs on it.
@@ -95,6 +97,7 @@ impl Cluster {
             hosts: BTreeMap::new(),
             next_id: 1,
             lease: NodeSettings::default().node_lease,
+            default_messages_max: 0,
         };
         let initial_members: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         for name in names {
@@ -222,7 +225,7 @@ impl Cluster {
                 address: self.address(name),
             })
             .collect();
-        let lease = self.lease;
+        let (lease, default_messages_max) = (self.lease, self.default_messages_max);
         let host = self.host(name);
         assert!(host.process.is_none(), "{name} runs already");
         let parts = BootParts {
@@ -246,7 +249,7 @@ impl Cluster {
                 join: host.join.clone(),
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: limits::JOBS_MAX_DEFAULT,
-                default_messages_max: 0,
+                default_messages_max,
                 // The tests share the machine, whose load must not make a node slow.
                 slow_node_delay: Duration::from_secs(2),
             },
@@ -389,6 +392,12 @@ impl Cluster {
 
     /// Puts one job through the named node, and returns its ID.
     pub fn put(&self, name: &str, body: &str) -> u64 {
+        let result = self.try_put(name, body);
+        result.unwrap_or_else(|reply| panic!("expected INSERTED, got {reply}"))
+    }
+
+    /// Like [`Self::put`], but returns a refusal in its debug format.
+    pub fn try_put(&self, name: &str, body: &str) -> Result<u64, String> {
         let put = Request::Put {
             priority: Priority(0),
             delay: Seconds(0),
@@ -396,8 +405,8 @@ impl Cluster {
             body: Bytes::copy_from_slice(body.as_bytes()),
         };
         self.request_reply(name, put, |reply| match reply {
-            SessionReply::Inserted(job) => job.0,
-            other => panic!("expected INSERTED, got {other:?}"),
+            SessionReply::Inserted(job) => Ok(job.0),
+            other => Err(format!("{other:?}")),
         })
     }
 

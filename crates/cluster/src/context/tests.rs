@@ -4,7 +4,7 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, ready},
 };
-use trellis_queue::LeaderCommand;
+use trellis_queue::{LeaderCommand, Setting};
 use trellis_rpc::TcpNetwork;
 use trellis_types::IncarnationId;
 
@@ -76,7 +76,7 @@ impl DataPlaneControl for BlockRecorder {
     fn propose(&self, _: Vec<LeaderCommand>) -> BoxFuture<'_, Result<u64, String>> {
         ready(Ok(0)).boxed()
     }
-    fn set_initial_level(&self, _: u32) {}
+    fn set_initial_settings(&self, _: Vec<Setting>) {}
     fn set_disk_quota(&self, _: u64) {}
     fn refuses_puts(&self) -> bool {
         false

@@ -18,6 +18,7 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Member, time};
+use trellis_queue::{Feature, Setting};
 use trellis_types::NodeId;
 
 use super::{
@@ -66,8 +67,14 @@ pub(crate) async fn start_participating(
     let _ = context.participating_since.set(time::now());
     context.set_stage(Stage::Running);
     if let Some(InitialCluster { members, level }) = initial_cluster {
-        if let Some(data_plane) = context.data_plane.get() {
-            data_plane.set_initial_level(level);
+        // The level is 0 if an initial member did not report its own.
+        if let Some(data_plane) = context.data_plane.get().filter(|_| level > 0) {
+            let mut settings = vec![Setting::FeatureLevel(level)];
+            let messages_max = context.default_messages_max;
+            if messages_max > 0 && Feature::DefaultMessagesMax.is_enabled_at(level) {
+                settings.push(Setting::DefaultMessagesMax(messages_max));
+            }
+            data_plane.set_initial_settings(settings);
         }
         let names: Vec<String> = members.iter().map(|member| member.name.clone()).collect();
         consensus

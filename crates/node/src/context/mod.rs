@@ -14,7 +14,7 @@ mod read_queue;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64},
+        atomic::{AtomicBool, AtomicU64},
     },
     time::Instant,
 };
@@ -27,6 +27,7 @@ use tokio::{
 use tonic::Status;
 use tracing::{info, warn};
 use trellis_consensus::{BodyStore, Consensus, DiskQuota, time};
+use trellis_queue::Setting;
 use trellis_rpc::pb;
 use trellis_types::{ConnectionId, IncarnationId, NodeId, SessionId, Timestamp, TubeName};
 
@@ -62,8 +63,8 @@ pub(crate) struct NodeContext {
     pub(crate) leader: Mutex<Option<LeaderHandle>>,
     /// While this node leads: how many more bytes of entries fit on the disks of a majority.
     pub(crate) disk_quota: DiskQuota,
-    /// The feature level of a cluster that this node bootstraps, or 0 if it has not been set.
-    pub(crate) initial_level: AtomicU32,
+    /// The replicated settings of a cluster that this node bootstraps.
+    pub(crate) initial_settings: Mutex<Vec<Setting>>,
     pub(crate) started_at: Instant,
     /// See `DataPlane::report_incident`.
     pub(crate) incidents: Mutex<Incidents>,
@@ -131,7 +132,7 @@ impl NodeContext {
             reads: ReadQueue::default(),
             leader: Mutex::new(None),
             disk_quota: DiskQuota::default(),
-            initial_level: AtomicU32::new(0),
+            initial_settings: Mutex::default(),
             started_at: time::now(),
             incidents: Mutex::default(),
             discards: Mutex::default(),

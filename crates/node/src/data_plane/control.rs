@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use futures::future::BoxFuture;
 use trellis_cluster::DataPlaneControl;
-use trellis_queue::LeaderCommand;
+use trellis_queue::{LeaderCommand, Setting};
 use trellis_rpc::pb;
 use trellis_types::{IncarnationId, NodeId};
 
@@ -82,8 +82,8 @@ impl DataPlaneControl for DataPlane {
         })
     }
 
-    fn set_initial_level(&self, level: u32) {
-        self.0.initial_level.store(level, Ordering::Relaxed);
+    fn set_initial_settings(&self, settings: Vec<Setting>) {
+        *self.0.initial_settings.lock() = settings;
     }
 
     fn set_disk_quota(&self, bytes: u64) {

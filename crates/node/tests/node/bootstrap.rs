@@ -6,6 +6,16 @@ use trellis_queue::FEATURE_LEVEL;
 use trellis_rpc::ClusterId;
 
 #[test]
+fn the_default_limit_per_tube_applies_to_the_first_client() {
+    let mut cluster = Cluster::new(&["n1"]);
+    cluster.default_messages_max = 1;
+    cluster.start("n1");
+    cluster.wait_ready(&["n1"]);
+    cluster.put("n1", "first");
+    assert_eq!(cluster.try_put("n1", "second"), Err("OutOfMemory".into()));
+}
+
+#[test]
 fn a_single_node_bootstraps_at_once_and_keeps_its_data() {
     let mut cluster = Cluster::new(&["n1"]);
     cluster.start("n1");

@@ -1,6 +1,8 @@
 //! Tests of low disk space, readiness and the status.
 
+use trellis_cluster::DiskThreshold;
 use trellis_harness::nodes::{Cluster, SHORT_LEASE};
+use trellis_types::limits;
 
 #[test]
 fn the_cluster_continues_without_a_node_that_is_low_on_disk() {
@@ -56,6 +58,35 @@ fn puts_are_refused_while_no_majority_has_space() {
         (all.into_iter().all(accepts_puts) && cluster.status("n2").left_out).then_some(())
     });
     cluster.put("n3", "after");
+}
+
+#[test]
+fn a_leader_forgets_how_little_space_it_had_in_an_earlier_term() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::new(&all);
+    let set_free = |cluster: &Cluster, bytes| {
+        for name in all {
+            cluster.dir(name).disk.set_free(bytes);
+        }
+    };
+    // This leaves room for 30 kB of entries.
+    set_free(&cluster, DiskThreshold::default().bytes + 90_000);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let first = cluster.wait_leader(&all);
+    cluster.wait("the leader's first check of all disks", |cluster| {
+        (cluster.status(&first).job_bytes_max < limits::JOB_BYTES_MAX_DEFAULT).then_some(())
+    });
+    let transfer = |to: &str| {
+        let handle = cluster.node(to).cluster().clone();
+        let moved = cluster.block_on(to, handle.transfer_leader(Some(to)));
+        assert!(moved.is_ok(), "{moved:?}");
+        assert_eq!(cluster.wait_leader(&all), to);
+    };
+    transfer(if first == "n1" { "n2" } else { "n1" });
+    set_free(&cluster, 1 << 39);
+    transfer(&first);
+    cluster.put(&first, &"x".repeat(40_000));
 }
 
 /// Otherwise a load balancer would keep sending clients to a node that can only return errors.

@@ -8,7 +8,7 @@ mod streams;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -158,7 +158,9 @@ impl LeaderTask {
         mut events: mpsc::Receiver<LeaderEvent>,
         mut role: watch::Receiver<Role>,
     ) {
-        self.set_initial_level().await;
+        // What remains of the quota of an earlier term says nothing about the disks now.
+        self.context.disk_quota.set(u64::MAX);
+        self.propose_initial_settings().await;
         self.suspend_dead(|_| true).await;
         let mut applied = self.consensus.applied();
         let mut checks = time::ticker(CHECK_INTERVAL);
@@ -192,12 +194,12 @@ impl LeaderTask {
         self.close_all_streams(Reason::NotLeader);
     }
 
-    /// Sets the feature level of a new cluster, before any incarnation is opened.
-    async fn set_initial_level(&mut self) {
-        let initial = self.context.initial_level.load(Ordering::Relaxed);
+    /// Proposes the settings of a new cluster, before any incarnation is opened.
+    async fn propose_initial_settings(&mut self) {
+        let settings = self.context.initial_settings.lock().clone();
         let level = self.consensus.with_machine(Machine::feature_level);
-        if level == 0 && initial > 0 {
-            let commands = vec![LeaderCommand::Set(Setting::FeatureLevel(initial))];
+        if level == 0 && !settings.is_empty() {
+            let commands = settings.into_iter().map(LeaderCommand::Set).collect();
             self.propose_commands(commands, None).await;
         }
     }
