@@ -4,9 +4,10 @@ use std::{thread, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::{RngExt, rngs::StdRng};
+use trellis_checker::history::FaultStage;
 use trellis_testkit::admin::http_request;
 
-use super::{InjectedFault, Nemesis, OneShotNemesis, disk_space::LOW_FREE_BYTES};
+use super::{InjectedFault, Nemesis, NemesisKind, OneShotNemesis, disk_space::LOW_FREE_BYTES};
 use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until};
 
 /// How long a node may take to create a snapshot, or the cluster to purge what a follower lacks.
@@ -32,6 +33,7 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<Laggi
     let node = cluster.random_follower(random)?;
     let mut others = cluster.running_members();
     others.retain(|other| *other != node);
+    record_low_disk(cluster, node, FaultStage::Begin);
     cluster.volume(node)?.fill(LOW_FREE_BYTES)?;
     let flushed_index = wait_until(
         SNAPSHOT_TIMEOUT,
@@ -61,10 +63,19 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<Laggi
     )?;
     cluster.kill(node)?;
     cluster.volume(node)?.remove_ballast()?;
+    record_low_disk(cluster, node, FaultStage::End);
     Ok(LaggingFollower {
         node,
         flushed_index,
     })
+}
+
+/// The checker must know of a low disk, because the leader then deletes message history.
+fn record_low_disk(cluster: &Cluster, node: usize, stage: FaultStage) {
+    if let (Some(workload), Some(kind)) = (cluster.workload(), NemesisKind::named("disk-low")) {
+        let name = node_name(node);
+        workload.record_nemesis(kind.fault_number, kind.name, &[&name], stage, true);
+    }
 }
 
 /// Waits until the follower is ready, and verifies that it has a snapshot that is newer than its
