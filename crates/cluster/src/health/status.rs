@@ -328,7 +328,8 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
         jobs: server.ready + server.reserved + server.delayed + server.buried,
         tubes: server.tubes,
         job_bytes: server.job_bytes,
-        time_ms: time.0,
+        // While a snapshot is being installed, the index is 0 but the machine has its old time.
+        time_ms: if applied == 0 { 0 } else { time.0 },
         puts_refused_here: data_plane.is_some_and(|data_plane| data_plane.refuses_puts()),
         puts_refused: puts_refused_for.is_some(),
         puts_refused_for,
