@@ -7,6 +7,7 @@ import schemathesis
 
 # The API limits these fields in bytes (docs/reference/limits.md), but `maxLength` in JSON Schema counts characters.
 BYTES_MAX = {"key": 128, "error": 200, "id": 255, "dedup_id": 255}
+POINTER_BYTES_MAX = 255
 
 
 def exceeds_only_in_bytes(value: object, field: str = "") -> bool:
@@ -15,8 +16,8 @@ def exceeds_only_in_bytes(value: object, field: str = "") -> bool:
         return any(exceeds_only_in_bytes(item, name) for name, item in value.items())
     if isinstance(value, list):
         return any(exceeds_only_in_bytes(item) for item in value)
-    if isinstance(value, str) and field in BYTES_MAX:
-        return len(value) <= BYTES_MAX[field] < len(value.encode(errors="replace"))
+    if isinstance(value, str) and (field in BYTES_MAX or value.startswith("/")):
+        return len(value) <= BYTES_MAX.get(field, POINTER_BYTES_MAX) < len(value.encode(errors="replace"))
     return False
 
 

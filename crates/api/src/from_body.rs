@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use trellis_queue::managed::{BodyRule, DedupMode, DedupRule, Pointer};
 use trellis_types::{Seconds, limits};
@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 use crate::{
     error::Problem,
     fields::{check_length, check_range},
+    lenient,
     patch::{Range, Setting, describe_range, given, patch},
 };
 
@@ -21,7 +22,6 @@ patch! {
     /// Where new messages have their attributes in a JSON body, as JSON Pointers (RFC 6901). A
     /// value that the sender gives takes precedence. In a change, omitted parts keep their value.
     #[derive(PartialEq, Eq)]
-    #[serde(expecting = "an object with key, labels or dedup")]
     pub struct FromBody {
         /// One to four pointers, whose values are joined with `/`.
         key: Option<Vec<String>>,
@@ -34,7 +34,7 @@ patch! {
 
 /// Deduplication by values in the body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, expecting = "an object with id and mode")]
+#[serde(deny_unknown_fields)]
 pub struct BodyDedup {
     /// One to four pointers. The empty pointer means the whole body.
     pub id: Vec<String>,
@@ -79,6 +79,10 @@ impl Setting for Vec<String> {}
 impl Setting for BTreeMap<String, String> {}
 
 impl Setting for BodyDedup {
+    fn parse<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+        lenient::object(value)
+    }
+
     fn check(&self, _: &str, _: Option<Range>) -> Result<(), Problem> {
         let field = "from_body.dedup.max_wait_s";
         if self.max_wait_s.is_some() && self.mode != BodyDedupMode::Latest {

@@ -49,6 +49,13 @@ pub(crate) fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de
     Option::deserialize(value).map(Option::unwrap_or_default)
 }
 
+/// Deserializes an [`Object`].
+pub(crate) fn object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<T, D::Error> {
+    Object::deserialize(value).map(|Object(object)| object)
+}
+
 /// Deserializes an [`Object`] or `null`.
 pub(crate) fn optional_object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,

@@ -3,6 +3,7 @@
 #![expect(dead_code, reason = "these types are never constructed")]
 
 use serde_json::{Value, json};
+use trellis_types::limits;
 use utoipa::{IntoParams, IntoResponses};
 
 use crate::{
@@ -213,6 +214,24 @@ fn add_constraints(schemas: &mut Value) {
     headers["propertyNames"] =
         json!({"type": "string", "pattern": "^[!#$%&'*+.^_`|~0-9A-Za-z-]+$"});
     headers["additionalProperties"] = json!({"type": "string", "pattern": "^[ -~]*$"});
+
+    let pointer = |min_length: usize| {
+        json!({
+            "type": "string", "pattern": "^(/([^~]|~[01])*)?$",
+            "minLength": min_length, "maxLength": limits::POINTER_BYTES_MAX,
+        })
+    };
+    for (schema, field, min_length) in [("FromBody", "key", 1), ("BodyDedup", "id", 0)] {
+        let pointers = &mut schemas[schema]["properties"][field];
+        pointers["items"] = pointer(min_length);
+        pointers["minItems"] = json!(1);
+        pointers["maxItems"] = json!(limits::POINTERS_MAX);
+    }
+    let labels = &mut schemas["FromBody"]["properties"]["labels"];
+    labels["maxProperties"] = json!(limits::LABELS_MAX);
+    labels["propertyNames"] =
+        json!({"type": "string", "minLength": 1, "maxLength": limits::KEY_BYTES_MAX});
+    labels["additionalProperties"] = pointer(1);
 
     ChangedSettings::describe(schemas);
     // `ChangedSettings` is also used as an optional body, so `complete_document` has removed its

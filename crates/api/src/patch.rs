@@ -104,6 +104,10 @@ macro_rules! patch {
         )*}
 
         impl $crate::patch::Setting for $name {
+            fn parse<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+                $crate::lenient::object(value)
+            }
+
             fn check(&self, path: &str, _: Option<$crate::patch::Range>) -> Result<(), Problem> {
                 $(if let Some(value) = &self.$field {
                     let path = format!("{path}.{}", stringify!($field));

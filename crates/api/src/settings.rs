@@ -178,7 +178,6 @@ patch! {
 patch! {
     /// Per-key settings to change. Omitted settings keep their value.
     #[derive(Copy, PartialEq)]
-    #[serde(expecting = "an object with concurrency, ordered, fair, rate or max_messages")]
     pub struct ChangedPerKey {
         /// Maximum number of messages in flight per key.
         concurrency: Option<u32> = 1..=u32::MAX.into(),
@@ -469,9 +468,14 @@ mod tests {
             let problem = change.apply(&Policy::default()).expect_err(rule);
             assert_eq!(json!(problem)["field"], field, "{rule}");
         }
-        assert!(
-            changes(r#"{"from_body": {"dedup": {"id": ["/a"], "mode": "until_done"}}}"#).is_err()
-        );
+        for rule in [
+            r#"{"dedup": {"id": ["/a"], "mode": "until_done"}}"#,
+            r#"{"dedup": [["/a"]]}"#,
+            r#"[["/a"]]"#,
+        ] {
+            let change = changes(&format!(r#"{{"from_body": {rule}}}"#));
+            assert!(change.is_err(), "{rule}");
+        }
     }
 
     #[test]

@@ -18,7 +18,6 @@ const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
 patch! {
     /// The settings that apply only to SQS requests. In a change, omitted ones keep their value.
     #[derive(Copy)]
-    #[serde(expecting = "an object with SQS settings")]
     pub struct SqsSettings {
         /// `DelaySeconds`. Default: 0.
         delay_s: u32 = 0..=DELAY_SECONDS_MAX.into(),
