@@ -7,7 +7,7 @@ use rand::{RngExt, rngs::StdRng};
 use trellis_checker::history::FaultStage;
 use trellis_testkit::admin::http_request;
 
-use super::{InjectedFault, Nemesis, NemesisKind, OneShotNemesis, disk_space::LOW_FREE_BYTES};
+use super::{InjectedFault, Nemesis, OneShotNemesis, disk_space::LOW_FREE_BYTES};
 use crate::cluster::{Cluster, LinkSettings, READY_TIMEOUT, node_name, wait_until};
 
 /// How long a node may take to create a snapshot, or the cluster to purge what a follower lacks.
@@ -15,6 +15,9 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long after a node is ready its status may still show an older snapshot.
 const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
+
+/// The number of that fault in the fault report.
+const FULL_DISK: u32 = 30;
 
 /// A killed follower that can catch up only from a snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -72,9 +75,8 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<Laggi
 
 /// The checker must know of a low disk, because the leader then deletes message history.
 fn record_low_disk(cluster: &Cluster, node: usize, stage: FaultStage) {
-    if let (Some(workload), Some(kind)) = (cluster.workload(), NemesisKind::named("disk-low")) {
-        let name = node_name(node);
-        workload.record_nemesis(kind.fault_number, kind.name, &[&name], stage, true);
+    if let Some(workload) = cluster.workload() {
+        workload.record_nemesis(FULL_DISK, "disk-low", &[&node_name(node)], stage, true);
     }
 }
 
