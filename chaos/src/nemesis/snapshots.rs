@@ -16,7 +16,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(45);
 /// How long after a node is ready its status may still show an older snapshot.
 const STATUS_LAG_MAX: Duration = Duration::from_secs(5);
 
-/// The number of that fault in the fault report.
+/// The number by which the checker and the fault report know a low or full disk.
 const FULL_DISK: u32 = 30;
 
 /// A killed follower that can catch up only from a snapshot.
