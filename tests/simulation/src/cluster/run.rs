@@ -11,7 +11,7 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -47,6 +47,9 @@ const BOOTSTRAP_TIMEOUT_MS: u64 = 30_000;
 /// How long the cluster may take to recover after the faults end. This includes replacing a member
 /// that lost its disk.
 const RECOVERY_TIMEOUT_MS: u64 = 60_000;
+
+/// For this long after recovery, a put may still be refused, or the checker may excuse a takeover.
+const SETTLING_MS: u64 = 10_000;
 
 /// How long the clients may take to receive their outstanding replies after the load stops.
 const LAST_REPLIES_TIMEOUT_MS: u64 = 20_000;
@@ -312,6 +315,7 @@ fn run_phases(
         return abort_run(world, "not all nodes have recovered");
     }
 
+    let settled_at = world.now + SETTLING_MS;
     clients.stopped.store(true, Ordering::Relaxed);
     if config.seed % 4 == 3 {
         world.run_until(HEALTHY_PHASE_MS, |world| {
@@ -324,6 +328,19 @@ fn run_phases(
         running_clients.load(Ordering::Relaxed) == 0
     }) {
         return abort_run(world, "a client has not received its last reply");
+    }
+    // This follows the faults, because a node that has recovered must keep its jobs again.
+    world.run_until(settled_at.saturating_sub(world.now), |_| false);
+    let has_run_rivals = Arc::new(AtomicBool::new(false));
+    let (flag, rivals) = (
+        has_run_rivals.clone(),
+        recording::run_rivals(clients.clone()),
+    );
+    world.spawn_client(async move { flag.store(rivals.await.is_some(), Ordering::Relaxed) });
+    if !world.run_until(LAST_REPLIES_TIMEOUT_MS, |_| {
+        has_run_rivals.load(Ordering::Relaxed)
+    }) {
+        return abort_run(world, "the recovered cluster does not serve a worker");
     }
     let drained = Arc::new(Mutex::new(None));
     let slot = drained.clone();

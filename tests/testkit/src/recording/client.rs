@@ -82,6 +82,12 @@ impl<P: Environment> RecordingClient<P> {
         }
     }
 
+    /// Connects to `node`. If the attempt fails, the next request returns `None`.
+    pub(super) async fn connect_to(&mut self, node: usize) {
+        self.node = node;
+        self.connect().await;
+    }
+
     pub(super) fn is_connected(&self) -> bool {
         self.connection.is_some()
     }
@@ -174,8 +180,7 @@ pub async fn request_once<P: Environment>(
     call: Call,
 ) -> Option<Reply> {
     let mut client = RecordingClient::new(shared, number);
-    client.node = node;
-    client.connect().await;
+    client.connect_to(node).await;
     let reply = client.request(&call).await;
     client.close(ClosedBy::Client);
     reply

@@ -22,6 +22,7 @@ pub mod managed;
 mod no_reply;
 mod paced;
 mod real_environment;
+mod rivals;
 mod tubes;
 mod webhook;
 
@@ -31,6 +32,7 @@ pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;
 pub use paced::{PACED_BODY_BYTES, PACED_PUTS_PER_SECOND, run_paced_writers};
 pub use real_environment::{ApiConfig, NodeAddress};
+pub use rivals::run_rivals;
 
 use no_reply::NoReplyError;
 use real_environment::RealEnvironment;
