@@ -104,11 +104,13 @@ fn a_fair_queue_delays_a_small_key_by_at_most_one_message() {
         fixture.send_message(client, "mail", keyed_message("large"));
     }
     let small = fixture.send_message(client, "mail", keyed_message("small"));
-    let first: Vec<_> = (0..2)
-        .filter_map(|_| fixture.lease_one(client, "mail"))
-        .map(|lease| lease.job)
-        .collect();
-    assert!(first.contains(&small), "{first:?}");
+    // With nothing in flight at either pull, only the turns can favor the small key.
+    let first = fixture.lease_one(client, "mail").expect("a message");
+    fixture.settle(client, "mail", first, Disposition::Ack);
+    assert_eq!(
+        fixture.lease_one(client, "mail").map(|lease| lease.job),
+        Some(small)
+    );
 }
 
 /// The large key has 100,000 messages. The test bypasses the fixture, which would check the whole
