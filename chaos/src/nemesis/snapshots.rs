@@ -73,10 +73,11 @@ fn make_follower_lag(cluster: &mut Cluster, random: &mut StdRng) -> Result<Laggi
     })
 }
 
-/// The checker must know of a low disk, because the leader then deletes message history.
+/// The checker must know of a low disk, because the leader then deletes message history. It only
+/// prepares the install, so it does not count toward the run's minimum of faults.
 fn record_low_disk(cluster: &Cluster, node: usize, stage: FaultStage) {
     if let Some(workload) = cluster.workload() {
-        workload.record_nemesis(FULL_DISK, "disk-low", &[&node_name(node)], stage, true);
+        workload.record_nemesis(FULL_DISK, "disk-low", &[&node_name(node)], stage, false);
     }
 }
 

@@ -20,6 +20,9 @@ use trellis_checker::{
 struct ManagedFixture {
     scenario: Scenario,
     level: u32,
+    /// The records before the scenario begins, and the time at which it does.
+    earlier: Vec<Record>,
+    began_at: u64,
     records: Vec<Record>,
     now: u64,
     deliveries: usize,
@@ -44,6 +47,8 @@ fn history(change: impl FnOnce(&mut Scenario)) -> ManagedFixture {
     ManagedFixture {
         scenario,
         level: 3,
+        earlier: Vec::new(),
+        began_at: 1,
         records: Vec::new(),
         now: SECOND,
         deliveries: 0,
@@ -128,6 +133,16 @@ impl ManagedFixture {
         })
     }
 
+    /// Lets the scenario begin only now. Of its records so far, only the faults are kept.
+    fn begin_now(&self) -> Self {
+        let mut next = self.clone();
+        next.earlier = std::mem::take(&mut next.records);
+        next.earlier
+            .retain(|record| matches!(record, Record::Nemesis { .. }));
+        next.began_at = self.now;
+        next.send(0)
+    }
+
     fn audit(&self, left: &[usize], change: impl FnOnce(&mut Counters)) -> Self {
         let mut counters = Counters {
             backlog: left.len() as u64,
@@ -163,16 +178,15 @@ impl ManagedFixture {
             scenario: Box::new(self.scenario.clone()),
             level: self.level,
         };
-        let first = [
-            Record::Header(header),
-            Record::Managed {
-                t: 1,
-                scenario: 0,
-                event,
-            },
-        ];
-        let verdict =
-            check(first.into_iter().chain(self.records.clone())).expect("a valid history");
+        let mut records = vec![Record::Header(header)];
+        records.extend(self.earlier.clone());
+        records.push(Record::Managed {
+            t: self.began_at,
+            scenario: 0,
+            event,
+        });
+        records.extend(self.records.clone());
+        let verdict = check(records).expect("a valid history");
         let found: Vec<_> = verdict
             .findings
             .iter()
@@ -513,6 +527,25 @@ fn history_contradicts_no_client_and_has_gaps_only_for_a_reason() {
         .fault(47)
         .event(read(false, true, true))
         .assert_violates(&[M10]);
+}
+
+#[test]
+fn a_full_disk_excuses_only_the_gaps_in_history_that_it_can_have_caused() {
+    let gap = || Event::HistoryRead {
+        attempts: 1,
+        gaps: vec![String::new()],
+        is_short: false,
+        contradiction: None,
+    };
+    let started = history(|_| {});
+    let full = started.fault(30);
+    full.event(gap()).assert_passes();
+    full.wait(15).begin_now().event(gap()).assert_passes();
+    let later = full.wait(25).begin_now();
+    later.event(gap()).assert_violates(&[M10]);
+    started.event(gap()).fault(30).assert_violates(&[M10]);
+    // The install of a snapshot alone is no reason.
+    started.fault(45).event(gap()).assert_violates(&[M10]);
 }
 
 #[test]
