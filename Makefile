@@ -41,7 +41,7 @@ Develop
   test             Run the tests that need no root, Git history or other languages (TIERS="main compat" runs several tiers)
   test-compat      Test with client libraries, SQS SDKs, a browser, nginx and the examples of the manual
   test-upgrade     Test beside the previous release, which it builds from the Git history
-  test-faults      Run short network, disk and memory faults and more simulation seeds; needs root
+  test-faults      Run short network, disk and memory faults; needs root
   check            Check formatting, conventions, clippy and doctests, and run the next four targets
   check-image      Compile the server from only the files that the Docker context admits
   check-deploy     Check the files in deploy/
