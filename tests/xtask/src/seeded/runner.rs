@@ -19,6 +19,8 @@ const CARGO_SCRIPT: &str = "tests/scripts/cargo.sh";
 
 /// A single test that runs for this long is considered hung. The format is that of `timeout(1)`.
 const TEST_TIMEOUT: &str = "3m";
+/// Also for a test of the simulation, which takes minutes on a slow machine. A timeout there would
+/// count as a caught bug.
 const SUITE_TIMEOUT: &str = "15m";
 
 /// The exit code of nextest if a test has failed. Its other errors have different codes.
@@ -105,8 +107,12 @@ impl Check<'_> {
                     build_program(scratch, "trellis")?;
                 }
                 let filter = format!("test(/(^|::){name}$/)");
+                let timeout = match package {
+                    "trellis-sim" => SUITE_TIMEOUT,
+                    _ => TEST_TIMEOUT,
+                };
                 command
-                    .arg(TEST_TIMEOUT)
+                    .arg(timeout)
                     .args(build_tests(scratch, &[package], &filter)?);
             }
             Self::Suite(suite) => {
@@ -140,7 +146,7 @@ impl Check<'_> {
         Ok(match *self {
             Self::Test { name, .. } if timed_out => Verdict::Failed(Failure {
                 test: name.to_owned(),
-                message: format!("still running after {TEST_TIMEOUT}"),
+                message: "still running at its time limit".to_owned(),
             }),
             Self::Suite(_) if timed_out || is_rejected => Verdict::Inconclusive,
             Self::Suite(Suite {
