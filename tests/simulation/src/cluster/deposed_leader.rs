@@ -4,9 +4,7 @@
 //! Random faults hardly ever test that, because such a leader gives up within a second. This
 //! schedule does, in three nodes that have no other load yet. The checker judges the reads.
 
-use std::sync::Arc;
-
-use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use trellis_checker::{
     history::{Body, Call, FaultStage, Reply},
     workload::Profile,
@@ -79,12 +77,12 @@ pub(super) fn run(world: &mut World) {
         body: Body::generate("deposed", 16),
     };
     let inserted = request(world, STUCK_READS, new, put);
-    while inserted.lock().is_none() && world.now < start + RETRY_AT_MS {
+    while !inserted.is_finished() && world.now < start + RETRY_AT_MS {
         world.tick();
     }
 
     world.net.cut(new_id, follower_id);
-    let reply = inserted.lock().take();
+    let reply = world.join(0, inserted).flatten();
     let is_unaware = (world.hosts[old].status()).is_some_and(|status| status.role == "leader");
     match reply {
         Some(Reply::Inserted { job }) if is_unaware => {
@@ -102,13 +100,8 @@ pub(super) fn run(world: &mut World) {
     world.run_until(2_000, |_| false);
 }
 
-/// Starts a request, and returns the place of its reply.
-fn request(world: &World, client: u32, node: usize, call: Call) -> Arc<Mutex<Option<Reply>>> {
-    let reply = Arc::new(Mutex::new(None));
-    let (slot, clients) = (reply.clone(), world.clients.clone());
-    world.spawn_client(async move {
-        let result = request_once(clients, FIRST_CLIENT + 2 * client, node, call).await;
-        *slot.lock() = result;
-    });
-    reply
+/// Starts a request on a new connection.
+fn request(world: &World, client: u32, node: usize, call: Call) -> JoinHandle<Option<Reply>> {
+    let clients = world.clients.clone();
+    world.spawn_client(request_once(clients, FIRST_CLIENT + 2 * client, node, call))
 }

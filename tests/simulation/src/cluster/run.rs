@@ -11,12 +11,11 @@ use std::{
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use trellis_checker::{
     Verdict, check,
@@ -331,27 +330,13 @@ fn run_phases(
     }
     // This follows the faults, because a node that has recovered must keep its jobs again.
     world.run_until(settled_at.saturating_sub(world.now), |_| false);
-    let has_run_rivals = Arc::new(AtomicBool::new(false));
-    let (flag, rivals) = (
-        has_run_rivals.clone(),
-        recording::run_rivals(clients.clone()),
-    );
-    world.spawn_client(async move { flag.store(rivals.await.is_some(), Ordering::Relaxed) });
-    if !world.run_until(LAST_REPLIES_TIMEOUT_MS, |_| {
-        has_run_rivals.load(Ordering::Relaxed)
-    }) {
+    let rivals = world.spawn_client(recording::run_rivals(clients.clone()));
+    if world.join(LAST_REPLIES_TIMEOUT_MS, rivals) != Some(Some(())) {
         return abort_run(world, "the recovered cluster does not serve a worker");
     }
-    let drained = Arc::new(Mutex::new(None));
-    let slot = drained.clone();
-    let drain_clients = clients.clone();
-    world.spawn_client(async move {
-        let remaining = recording::drain(drain_clients, DRAIN_TIMEOUT).await;
-        *slot.lock() = Some(remaining);
-    });
+    let drain = world.spawn_client(recording::drain(clients.clone(), DRAIN_TIMEOUT));
     let timeout_ms = u64::try_from(DRAIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX) * 2;
-    world.run_until(timeout_ms, |_| drained.lock().is_some());
-    if drained.lock().is_none() {
+    if world.join(timeout_ms, drain).is_none() {
         return abort_run(world, "the drain phase does not finish");
     }
     // The checker reports scenarios that do not complete.
@@ -401,21 +386,15 @@ fn finish_upgrade(world: &World, load: &Load) {
 fn record_final_states(world: &mut World) -> bool {
     let clients = world.clients.clone();
     // Read the nodes concurrently, because one takes many simulated seconds.
-    let mut results = Vec::new();
+    let mut reads = Vec::new();
     for node in 0..clients.nodes.len() {
-        let result = Arc::new(Mutex::new(None));
-        let (slot, task_clients) = (result.clone(), clients.clone());
-        world.spawn_client(async move {
-            let timeout = Duration::from_secs(20);
-            let state = recording::final_state(&task_clients, node, timeout).await;
-            *slot.lock() = Some(state);
-        });
-        results.push(result);
+        let clients = clients.clone();
+        reads.push(world.spawn_client(async move {
+            recording::final_state(&clients, node, Duration::from_secs(20)).await
+        }));
     }
-    for result in results {
-        world.run_until(120_000, |_| result.lock().is_some());
-        let state = result.lock().take();
-        match state {
+    for read in reads {
+        match world.join(120_000, read) {
             Some(Ok(state)) => clients.recorder.write(&Record::Final(state)),
             Some(Err(message)) => return abort_run(world, &message),
             None => return abort_run(world, "reading the final state does not finish"),

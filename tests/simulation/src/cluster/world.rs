@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures::FutureExt as _;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -215,11 +216,17 @@ impl World {
     }
 
     /// Spawns a task on the clients' runtime.
-    pub(super) fn spawn_client(
+    pub(super) fn spawn_client<T: Send + 'static>(
         &self,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) -> JoinHandle<()> {
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
         self.client_runtime.spawn(task)
+    }
+
+    /// Runs until a client task has finished, for at most `timeout_ms`, and returns its result.
+    pub(super) fn join<T>(&mut self, timeout_ms: u64, task: JoinHandle<T>) -> Option<T> {
+        self.run_until(timeout_ms, |_| task.is_finished());
+        task.now_or_never()?.ok()
     }
 
     /// Advances the simulation by one millisecond.
