@@ -42,7 +42,7 @@ done
 needs_server() {
     [ -z "${TRELLIS_BIN:-}" ] || return 1
     case "$command $*" in
-        *--no-run*) return 1 ;;
+        *--no-run* | *--doc*) return 1 ;;
         test* | "nextest run"*) ;;
         *) return 1 ;;
     esac

@@ -34,7 +34,8 @@ if [ ! -x "$program" ]; then
     rm -rf "$target"
     mkdir -p "$target/debug/deps"
     if [ -d "$CARGO_TARGET_DIR/debug/.fingerprint" ]; then
-        (cd "$CARGO_TARGET_DIR/debug" && find .fingerprint build deps \( -name '*trellis*' -prune \) -o \
+        # Cargo's own lock keeps another build from changing the files meanwhile.
+        (cd "$CARGO_TARGET_DIR/debug" && exec 8<.cargo-lock && flock 8 && find .fingerprint build deps \( -name '*trellis*' -prune \) -o \
             \( -path 'deps/*' ! -name '*.rlib' ! -name '*.rmeta' ! -name '*.so' ! -name '*.d' \) -o -type f -print0 |
             tar -c --null -T - | tar -x -C "$target/debug")
     fi
@@ -44,6 +45,8 @@ if [ ! -x "$program" ]; then
     # With today's profiles, which end the manifest, the copied dependencies are up to date.
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
+    # The checker is compiled only because that test could use it.
+    printf '[profile.dev.package.trellis-checker]\nopt-level = 0\n' >>"$source/Cargo.toml"
     # Releases up to 0.3.0 have a prerelease of openraft, whose debug assertions fail during a purge.
     printf '[profile.dev.package.openraft]\ndebug = 0\ndebug-assertions = false\n' >>"$source/Cargo.toml"
     # Releases up to 0.2.0 do not find the cached RocksDB by themselves.
