@@ -54,8 +54,8 @@ Develop
   screenshots      Regenerate docs/images (BASE_PORT=$(BASE_PORT))
 
 Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
-  nightly          Run mixed clusters with older releases, then model, sim, chaos, disks, soak, memory-check, api-check,
-                   sqs-check and seeded-bugs; about 3 hours, needs root
+  nightly          Run the tests with older releases, applications and further simulation seeds, then model, sim, chaos, disks,
+                   soak, memory-check, api-check, sqs-check and seeded-bugs; about 3 hours, needs root
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   app-check        Run Laravel, Symfony and other workers behind HAProxy and the proxy, through restarts, crashes, a freeze,
