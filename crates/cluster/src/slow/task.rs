@@ -21,7 +21,7 @@ use trellis_types::{NodeId, Timestamp};
 use super::{
     delay::{LogHistory, LogSample},
     judge::{Judge, Observation},
-    verdicts::{Evidence, Verdicts},
+    verdicts::{Evidence, Expiry, Verdicts},
 };
 use crate::{
     ClusterContext, DataPlaneControl,
@@ -34,8 +34,6 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often the leader repeats its verdicts, with new evidence.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A follower drops verdicts that are not repeated, because its leader may be an earlier release.
-const VERDICT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// From this delay on, a node's waiters are served last (design 6.5).
 const LAGGING_AFTER: Duration = Duration::from_secs(1);
@@ -70,11 +68,13 @@ pub(crate) async fn watch_delays(context: Arc<ClusterContext>, consensus: Consen
     // The checks continue during a proposal, because a slow leader may never commit it.
     let mut proposal = pin!(Fuse::terminated());
     let mut role = consensus.role();
+    let mut expiry = Expiry::new(time::now());
     loop {
-        let term = role.borrow_and_update().leader_term();
+        let current = *role.borrow_and_update();
         let now = time::now();
         watcher.sample_log(now);
-        let interval = if let Some(term) = term {
+        expiry.observe(current, now);
+        let interval = if let Some(term) = current.leader_term() {
             let commands = watcher.check_followers(term, now);
             if !commands.is_empty() && proposal.is_terminated() {
                 proposal.set(admin::propose(&context, commands).fuse());
@@ -82,7 +82,8 @@ pub(crate) async fn watch_delays(context: Arc<ClusterContext>, consensus: Consen
             LEADER_CHECK_INTERVAL
         } else {
             watcher.judge = None;
-            if now > *context.verdicts_at.lock() + VERDICT_AGE_MAX {
+            let adopted_at = *context.verdicts_at.lock();
+            if expiry.is_due(adopted_at, now) {
                 context.set_verdicts(Verdicts::default());
             }
             REPORT_INTERVAL

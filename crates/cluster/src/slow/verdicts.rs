@@ -1,10 +1,17 @@
 //! The leader's verdicts, as every node knows them.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    time::{Duration, Instant},
+};
 
-use trellis_consensus::time;
+use trellis_consensus::{Role, time};
 use trellis_rpc::pb::{self, slow_node::Symptom};
 use trellis_types::NodeId;
+
+/// How long a node waits for verdicts after its role or leader has changed.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A new leader starts from the verdicts of its predecessor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +36,44 @@ impl Verdicts {
     pub(crate) fn suspects(&self, node: NodeId, minority: usize) -> bool {
         let mut latest = self.resigned.iter().rev().take(minority);
         self.slow.contains_key(&node) || latest.any(|resigned| *resigned == node)
+    }
+}
+
+/// Decides when a node that does not lead drops its verdicts.
+///
+/// A leader of an earlier release sends none, and a learner receives none, so nothing would withdraw
+/// them. Those of the current leader never expire: its silence more likely means that this node's
+/// link is still bad.
+pub(super) struct Expiry {
+    role: Role,
+    role_since: Instant,
+}
+
+impl Expiry {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            role: Role::Stopped,
+            role_since: now,
+        }
+    }
+
+    pub(super) fn observe(&mut self, role: Role, now: Instant) {
+        if role != self.role {
+            (self.role, self.role_since) = (role, now);
+        }
+    }
+
+    /// Whether verdicts that this node adopted at `adopted_at` have expired.
+    pub(super) fn is_due(&self, adopted_at: Instant, now: Instant) -> bool {
+        let has_lifeline = matches!(
+            self.role,
+            Role::Follower {
+                leader: Some(_),
+                ..
+            }
+        );
+        let is_confirmed = has_lifeline && adopted_at >= self.role_since;
+        !is_confirmed && now > self.role_since + CONFIRMATION_TIMEOUT
     }
 }
 
@@ -71,5 +116,33 @@ impl From<pb::LifelineReply> for Verdicts {
             resigned: reply.resigned.into_iter().map(NodeId).collect(),
             resigning_term: Some(reply.resigning_term).filter(|term| *term > 0),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verdicts_expire_only_if_the_current_leader_has_sent_none() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let leader = Some(NodeId(1));
+        let mut expiry = Expiry::new(start);
+
+        // A lossy link stalls the lifeline.
+        expiry.observe(Role::Follower { term: 1, leader }, at(1));
+        expiry.observe(Role::Follower { term: 1, leader }, at(60));
+        assert!(!expiry.is_due(at(2), at(600)));
+
+        // The next leader has the full time to confirm verdicts of any age.
+        expiry.observe(Role::Follower { term: 2, leader }, at(600));
+        assert!(!expiry.is_due(at(2), at(610)));
+        assert!(expiry.is_due(at(2), at(611)));
+        assert!(!expiry.is_due(at(601), at(611)));
+
+        // The last message of a lifeline may arrive just after a demotion.
+        expiry.observe(Role::Learner { term: 2, leader }, at(700));
+        assert!(expiry.is_due(at(700), at(711)));
     }
 }
