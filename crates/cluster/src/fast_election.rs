@@ -106,6 +106,9 @@ pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consen
             && let Some(member) = context.membership().members.remove(&leader)
         {
             tokio::select! {
+                // A former leader's last message must not pass for one of its successor.
+                biased;
+                changed = role.changed() => if changed.is_err() { return },
                 _ = follow_lifeline(&context, &member, term) => {
                     if has_left(&context, &member, term).await
                         && *role.borrow() == current
@@ -116,7 +119,6 @@ pub(crate) async fn watch_leader(context: Arc<ClusterContext>, consensus: Consen
                     }
                     sleep(RETRY_DELAY).await;
                 }
-                changed = role.changed() => if changed.is_err() { return },
             }
         } else if role.changed().await.is_err() {
             return;

@@ -41,9 +41,9 @@ impl Verdicts {
 
 /// Decides when a node that does not lead drops its verdicts.
 ///
-/// A leader of an earlier release sends none, and a learner receives none, so nothing would withdraw
-/// them. Those of the current leader never expire: its silence more likely means that this node's
-/// link is still bad.
+/// A leader of an earlier release sends none, and a learner receives none, so nothing would
+/// withdraw them. Those of the current leader never expire: its silence more likely means that this
+/// node's link is still bad.
 pub(super) struct Expiry {
     role: Role,
     role_since: Instant,
