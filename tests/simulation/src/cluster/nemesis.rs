@@ -56,8 +56,16 @@ impl Nemesis {
         let mut active = std::mem::take(&mut self.active_faults);
         // End stale disk faults first, so that the repair of another fault cannot restart a node
         // from its stale disk.
-        active.sort_by_key(|active| active.fault != Fault::StaleDisk);
+        active.sort_by_key(|active| match active.fault {
+            Fault::StaleDisk => 0,
+            Fault::RemoveMember => 2,
+            _ => 1,
+        });
         for active in active {
+            // A removal cannot be called off, and could drain its node after the recorded end.
+            if active.fault == Fault::RemoveMember {
+                world.run_until(active.ends_at_ms.saturating_sub(world.now), |_| false);
+            }
             self.end_fault(world, active);
         }
         for index in 0..world.hosts.len() {
