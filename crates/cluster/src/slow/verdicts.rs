@@ -65,14 +65,14 @@ impl Expiry {
 
     /// Whether verdicts that this node adopted at `adopted_at` have expired.
     pub(super) fn is_due(&self, adopted_at: Instant, now: Instant) -> bool {
-        let has_lifeline = matches!(
+        let follows_leader = matches!(
             self.role,
             Role::Follower {
                 leader: Some(_),
                 ..
             }
         );
-        let is_confirmed = has_lifeline && adopted_at >= self.role_since;
+        let is_confirmed = follows_leader && adopted_at >= self.role_since;
         !is_confirmed && now > self.role_since + CONFIRMATION_TIMEOUT
     }
 }

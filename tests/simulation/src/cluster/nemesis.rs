@@ -55,7 +55,7 @@ impl Nemesis {
     pub(super) fn heal_all(&mut self, world: &mut World) {
         let mut active = std::mem::take(&mut self.active_faults);
         // End stale disk faults first, so that the repair of another fault cannot restart a node
-        // from its stale disk.
+        // from its stale disk. End removals last, so that no other fault lasts through their wait.
         active.sort_by_key(|active| match active.fault {
             Fault::StaleDisk => 0,
             Fault::RemoveMember => 2,
