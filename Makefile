@@ -68,7 +68,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
   sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
-  chaos            Inject faults into real clusters; 30 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
+  chaos            Inject faults into real clusters; 40 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; SCENARIO=name for one scenario, SCENARIO=groups:name to run it with two groups)
   disks            Run nodes on faulty disks; 15 minutes, needs root (DISKS="power-cut slow-follower" SEED=$(SEED) CUTS=10)
   seeded-bugs      Verify that the tests detect deliberate bugs, the patches in tests/mutations (BUGS=name,name;
