@@ -111,6 +111,17 @@ def test_a_web_page_cannot_use_a_port_without_tokens(binary: Path, tmp_path: Pat
         assert text(send_http("GET", url, {}), "QueueUrl") == f"{cluster.endpoint}/{ACCOUNT}/{name}"
 
 
+def test_a_web_page_cannot_use_a_proxy_that_signs_its_requests(cluster: Cluster, queue: Queue) -> None:
+    url = f"{queue.url}?{encode('SendMessage', MessageBody='sent')}"
+    browser = {"User-Agent": "Mozilla/5.0"}
+    for method, headers in (("GET", browser), ("POST", {"Origin": "https://other.example"})):
+        request = AWSRequest(method, url, FORM)
+        SigV4Auth(Credentials(cluster.key.id, cluster.key.secret), "sqs", REGION).add_auth(request)
+        assert text(send_http(method, url, dict(request.headers) | headers), "Code") == "AccessDenied"
+    assert queue.counts() == (0, 0, 0)
+    assert send_http("GET", presign(cluster.key, url), browser).status == 200
+
+
 def test_get_caller_identity_names_the_key(cluster: Cluster) -> None:
     key = cluster.create_key(["read:nothing"])
     identity = sts(cluster, key).get_caller_identity()

@@ -1,10 +1,10 @@
 //! Detects cross-site requests and DNS rebinding from the headers that browsers send. Without these
-//! checks, a web page could use its visitor's network access to reach a port that requires no
-//! token.
+//! checks, a web page could use its visitor's access: to a port that requires no token, or to a
+//! reverse proxy that adds one.
 
 use std::{borrow::Cow, net::IpAddr};
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, Method};
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<Cow<'a, str>> {
     Some(String::from_utf8_lossy(headers.get(name)?.as_bytes()))
@@ -26,6 +26,29 @@ fn page_header(headers: &HeaderMap) -> Option<(&'static str, Cow<'_, str>)> {
 /// If a page from another host or port sent the request, returns the header that shows this, for an
 /// error message.
 pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
+    let host = header_text(headers, "host").unwrap_or_default();
+    cross_site_header_at(&host, headers)
+}
+
+/// Like [`cross_site_header`], for a request that may use any host name. A reverse proxy may then
+/// replace `Host`, as long as another header shows that the page is the proxy's own. A page can set
+/// neither of those headers without a CORS preflight, which is refused.
+pub(crate) fn cross_site_header_for_any_host(headers: &HeaderMap) -> Option<String> {
+    let is_same_origin =
+        header_text(headers, "sec-fetch-site").is_some_and(|site| site == "same-origin");
+    // Each proxy of a chain may append the host that it was asked for.
+    let is_from_forwarded_host = header_text(headers, "x-forwarded-host").is_some_and(|hosts| {
+        let first = hosts.split(',').next().unwrap_or_default();
+        cross_site_header_at(first.trim(), headers).is_none()
+    });
+    if is_same_origin || is_from_forwarded_host {
+        return None;
+    }
+    cross_site_header(headers)
+}
+
+/// Like [`cross_site_header`], for a request that the browser sent to `host`.
+fn cross_site_header_at(host: &str, headers: &HeaderMap) -> Option<String> {
     let site = header_text(headers, "sec-fetch-site");
     if let Some(site) = site
         .as_deref()
@@ -34,7 +57,6 @@ pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
         return Some(format!("Sec-Fetch-Site: {site}"));
     }
     let (name, url) = page_header(headers)?;
-    let host = header_text(headers, "host").unwrap_or_default();
     // A proxy that terminates TLS changes the scheme, so that is not compared.
     let page_host = url
         .split_once("://")
@@ -42,8 +64,8 @@ pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     let page_host = page_host.filter(|page_host| !page_host.is_empty());
     // A proxy may drop the port. That is harmless if the browser has compared the origins itself.
     let is_same = |page_host: &str| {
-        page_host.eq_ignore_ascii_case(&host)
-            || (site.is_some() && without_port(page_host).eq_ignore_ascii_case(&host))
+        page_host.eq_ignore_ascii_case(host)
+            || (site.is_some() && without_port(page_host).eq_ignore_ascii_case(host))
     };
     match page_host {
         Some(page_host) if is_same(page_host) => None,
@@ -58,10 +80,20 @@ pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
         || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
 }
 
-/// Whether the client is a web browser. A page cannot change `User-Agent` without a CORS preflight,
-/// which is refused.
-pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
-    header_text(headers, "user-agent").is_some_and(|agent| agent.starts_with("Mozilla/"))
+/// Whether a web browser sent a GET request, as any link or image can make it do. A page cannot
+/// change `User-Agent` without a CORS preflight, which is refused.
+pub(crate) fn is_browser_get(method: &Method, headers: &HeaderMap) -> bool {
+    // PowerShell's HTTP client also calls itself Mozilla.
+    let is_browser = header_text(headers, "user-agent")
+        .is_some_and(|agent| agent.starts_with("Mozilla/") && !agent.contains("PowerShell/"));
+    is_browser && method == Method::GET
+}
+
+/// Whether a browser's request lacks every header that tells where it came from. Over plain HTTP, a
+/// page achieves that with an image and a referrer policy.
+pub(crate) fn may_be_from_hidden_page(method: &Method, headers: &HeaderMap) -> bool {
+    let shows_source = headers.contains_key("sec-fetch-site") || page_header(headers).is_some();
+    is_browser_get(method, headers) && !shows_source
 }
 
 /// Returns the name in `Host`, unless it is an IP address, `localhost` or in `allowed`. With DNS
@@ -96,15 +128,21 @@ fn without_port(host: &str) -> &str {
 mod tests {
     use super::*;
 
+    /// Returns the headers of a request to 127.0.0.1:11302.
+    fn request(headers: &[(&'static str, &'static str)]) -> HeaderMap {
+        let mut request_headers = HeaderMap::new();
+        request_headers.insert("host", "127.0.0.1:11302".parse().expect("a value"));
+        for (name, value) in headers {
+            request_headers.insert(*name, value.parse().expect("a value"));
+        }
+        request_headers
+    }
+
     #[test]
     fn only_a_page_from_the_same_host_and_port_is_same_origin() {
-        let check = |headers: &[(&'static str, &'static str)]| {
-            let mut request_headers = HeaderMap::new();
-            request_headers.insert("host", "127.0.0.1:11302".parse().expect("a value"));
-            for (name, value) in headers {
-                request_headers.insert(*name, value.parse().expect("a value"));
-            }
-            cross_site_header(&request_headers)
+        let is_cross_site = |headers| {
+            let headers = request(headers);
+            [cross_site_header, cross_site_header_for_any_host].map(|find| find(&headers).is_some())
         };
         for same_origin in [
             &[][..],
@@ -121,7 +159,7 @@ mod tests {
             ],
             &[("origin", "https://127.0.0.1:11302")],
         ] {
-            assert_eq!(check(same_origin), None, "{same_origin:?}");
+            assert_eq!(is_cross_site(same_origin), [false; 2], "{same_origin:?}");
         }
         for cross_origin in [
             &[("origin", "http://evil.example")][..],
@@ -136,7 +174,48 @@ mod tests {
                 ("origin", "http://127.0.0.1:11302"),
             ],
         ] {
-            assert!(check(cross_origin).is_some(), "{cross_origin:?}");
+            assert_eq!(is_cross_site(cross_origin), [true; 2], "{cross_origin:?}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_may_replace_the_host_only_where_any_host_is_allowed() {
+        for (header, is_own_page) in [
+            (("sec-fetch-site", "same-origin"), true),
+            (("x-forwarded-host", "ops.example:8080"), true),
+            (("x-forwarded-host", "ops.example:8080, inner"), true),
+            (("sec-fetch-site", "same-site"), false),
+            (("x-forwarded-host", "ops.example"), false),
+            (("x-forwarded-host", "queues.ops.example:8080"), false),
+            (("x-forwarded-host", ""), false),
+        ] {
+            let headers = request(&[("origin", "http://ops.example:8080"), header]);
+            let found = cross_site_header_for_any_host(&headers);
+            assert_eq!(found.is_none(), is_own_page, "{header:?}");
+            assert!(cross_site_header(&headers).is_some(), "{header:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_browsers_get_without_a_source_may_be_from_a_hidden_page() {
+        let browser = (
+            "user-agent",
+            "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0",
+        );
+        let script = (
+            "user-agent",
+            "Mozilla/5.0 (Windows NT 10.0) PowerShell/7.4.6",
+        );
+        for (method, headers, is_hidden) in [
+            (Method::GET, &[browser][..], true),
+            (Method::POST, &[browser], false),
+            (Method::GET, &[browser, ("sec-fetch-site", "none")], false),
+            (Method::GET, &[browser, ("referer", "http://a/")], false),
+            (Method::GET, &[script], false),
+            (Method::GET, &[], false),
+        ] {
+            let found = may_be_from_hidden_page(&method, &request(headers));
+            assert_eq!(found, is_hidden, "{method} {headers:?}");
         }
     }
 

@@ -553,6 +553,10 @@ fn the_original_adf_client_works_and_head_and_cross_site_requests_change_nothing
         request("GET", "clear.json", "referer: http://other.example/\r\n").0,
         403
     );
+    assert_eq!(
+        request("GET", "clear.json", "user-agent: Mozilla/5.0\r\n").0,
+        403
+    );
     let count: serde_json::Value =
         serde_json::from_slice(&request("GET", "count", "").1).expect("JSON");
     assert_eq!(count["count"], 1, "{count}");

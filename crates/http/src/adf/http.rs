@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
+use trellis_api::{Code, Problem};
 use trellis_service::{Caller, Permit, check_owner};
 use trellis_wire::adf::{Action, Encoding};
 
@@ -15,7 +16,10 @@ use super::{
     actions::{ActionResult, error_text, push, run_queue_action},
     state::AdfState,
 };
-use crate::api::admission::refuse_unread;
+use crate::{
+    api::admission::{refuse, refuse_unread},
+    browser,
+};
 
 /// The query parameters of an action.
 #[derive(Debug, Default, Deserialize)]
@@ -67,6 +71,10 @@ pub(super) async fn serve_action(
             [(header::ALLOW, "GET, POST")],
         )
             .into_response();
+    }
+    if action != Action::Count && browser::may_be_from_hidden_page(&method, &headers) {
+        let detail = "a browser must send this action with POST, because any web page could cause a GET request";
+        return refuse(Problem::new(Code::NotAllowed, detail));
     }
     let body = if action.is_push() { body } else { Bytes::new() };
     let mut memory = Permit::default();

@@ -21,13 +21,21 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use axum::{Router, http::StatusCode, middleware, routing::get};
+use axum::{
+    Extension, Router,
+    extract::Request,
+    http::StatusCode,
+    middleware::{self, Next},
+    response::Response,
+    routing::get,
+};
+use trellis_api::tokens::Access;
 use trellis_node::Node;
-use trellis_service::{Authenticator, QueueService};
+use trellis_service::{Authenticator, Caller, Permission, QueueService};
 use trellis_wire::adf::Encoding;
 
 use crate::api::{
-    admission::{Admission, admit},
+    admission::{Admission, admit, refuse_unread},
     port::ApiPort,
     router::close_dismissed,
     settings::ApiSettings,
@@ -78,6 +86,20 @@ fn routes(adf: AdfState) -> Router {
                  /queue/ACTION.bin for HTTP\n";
             (StatusCode::NOT_FOUND, help)
         })
+        .layer(middleware::from_fn(require_all_queues))
         .layer(middleware::from_fn_with_state(adf.admission.clone(), admit))
         .with_state(adf)
+}
+
+/// Middleware that requires every permission on every queue, because the actions check none. The
+/// port trusts all clients except webhooks.
+async fn require_all_queues(
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match caller.check(Permission::Queue(Access::Admin, "*")) {
+        Ok(()) => next.run(request).await,
+        Err(denied) => refuse_unread(denied.into(), request.headers()),
+    }
 }

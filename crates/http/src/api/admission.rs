@@ -65,8 +65,7 @@ impl Admission {
         }
     }
 
-    /// Applies the browser checks to a caller that is accepted without a token, and forbids long
-    /// polls on an overflow connection.
+    /// Applies the browser checks, and forbids long polls on an overflow connection.
     pub(super) fn check_caller(
         &self,
         caller: Caller,
@@ -75,8 +74,8 @@ impl Admission {
     ) -> Result<Caller, Problem> {
         // A caller that lacks a required token skips these checks. It gets 401 from its route
         // instead, which makes the dashboard prompt for a token.
-        if caller.is_identified() && !caller.has_token() {
-            self.check_browser(headers)?;
+        if caller.is_identified() {
+            self.check_browser(&caller, headers)?;
         }
         Ok(if client.is_overflow {
             caller.without_waiting()
@@ -85,14 +84,23 @@ impl Admission {
         })
     }
 
-    /// Without a token, the network is the only protection. Refuses cross-site requests and DNS
-    /// rebinding, which would let a web page use its visitor's network access.
-    fn check_browser(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let detail = if let Some(header) = browser::cross_site_header(headers) {
+    /// Refuses cross-site requests and DNS rebinding, which would let a web page use its visitor's
+    /// access. A token waives only the check of the host name, because a reverse proxy may add the
+    /// token to every request of a signed-in browser.
+    fn check_browser(&self, caller: &Caller, headers: &HeaderMap) -> Result<(), Problem> {
+        let (cross_site_header, disallowed_host) = if caller.has_token() {
+            (browser::cross_site_header_for_any_host(headers), None)
+        } else {
+            (
+                browser::cross_site_header(headers),
+                browser::disallowed_host(headers, &self.0.allowed_hosts),
+            )
+        };
+        let detail = if let Some(header) = cross_site_header {
             format!(
                 "cross-origin requests ({header}) are not allowed; a reverse proxy must forward the Host header with its port"
             )
-        } else if let Some(name) = browser::disallowed_host(headers, &self.0.allowed_hosts) {
+        } else if let Some(name) = disallowed_host {
             format!(
                 "the host name {name:?} is not allowed: use the IP address, or add the name to api_hosts"
             )

@@ -3,7 +3,7 @@
 use axum::{
     body::Body,
     extract::{ConnectInfo, Request},
-    http::{Method, request::Parts},
+    http::{header, request::Parts},
     response::Response,
 };
 use trellis_api::{Code, Problem, RawResponse};
@@ -49,9 +49,10 @@ async fn call(
         .check_caller(admitted.caller, client, &parts.headers)
         .map_err(refuse)?;
     let caller = &admitted.caller;
-    // A link or an image can send a GET request without any header that names its page.
-    if parts.method == Method::GET && !caller.has_token() && browser::is_browser(&parts.headers) {
-        let detail = "browsers cannot send SQS requests with GET to a port that requires no token";
+    // A reverse proxy may have added a signature in a header, but a page must know one in the URL.
+    let is_presigned = caller.has_token() && !parts.headers.contains_key(header::AUTHORIZATION);
+    if !is_presigned && browser::is_browser_get(&parts.method, &parts.headers) {
+        let detail = "browsers can send SQS requests with GET only to a presigned URL, on a port that requires tokens";
         return Err(refuse(Problem::new(Code::NotAllowed, detail)));
     }
     let body = admission

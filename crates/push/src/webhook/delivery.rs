@@ -17,6 +17,7 @@ use super::{
     breaker::FailureKind,
     config::WebhookConfig,
     connections::Connections,
+    headers::{QUEUE_ATTEMPT, WEBHOOK_ID},
     redact,
     secret::sign,
     url_policy::{Lookup, UrlPolicy, UrlPolicyError},
@@ -159,11 +160,11 @@ impl WebhookClient {
         }
         let request = request
             .header(header::CONTENT_TYPE, content_type)
-            .header("webhook-id", id)
+            .header(WEBHOOK_ID, id)
             .header("webhook-timestamp", webhook.now)
             .header("webhook-signature", signature)
             .header("queue-name", webhook.queue.as_str())
-            .header("queue-attempt", webhook.attempt)
+            .header(QUEUE_ATTEMPT, webhook.attempt)
             .body(webhook.body);
         let request = match request {
             Ok(request) => request,

@@ -1,10 +1,16 @@
-//! Custom request headers of a webhook.
+//! The request headers of a webhook.
 
 use std::{collections::BTreeMap, fmt};
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
 
+/// The header that identifies the message, as in the Standard Webhooks specification.
+pub(super) const WEBHOOK_ID: &str = "webhook-id";
+/// The header that counts the deliveries of the message.
+pub(super) const QUEUE_ATTEMPT: &str = "queue-attempt";
+
+/// The maximum number of custom headers.
 const COUNT_MAX: usize = 16;
 /// The limit for all names and values together.
 const BYTES_MAX: usize = 8 * 1024;
@@ -18,19 +24,27 @@ const RESERVED: [&str; 18] = [
     "host",
     "keep-alive",
     "proxy-connection",
-    "queue-attempt",
+    QUEUE_ATTEMPT,
     "queue-name",
     "te",
     "trailer",
     "transfer-encoding",
     "upgrade",
     "user-agent",
-    "webhook-id",
+    WEBHOOK_ID,
     "webhook-signature",
     "webhook-timestamp",
 ];
 
-/// Header values by lowercase name. The values are secrets, so `Debug` omits them.
+/// Whether a request is the delivery of a webhook by a Trellis node.
+///
+/// Every release sends both headers, and a user can neither replace nor remove them. Other senders
+/// of webhooks also use `webhook-id`, so that alone proves nothing.
+pub fn is_webhook_delivery(headers: &HeaderMap) -> bool {
+    headers.contains_key(WEBHOOK_ID) && headers.contains_key(QUEUE_ATTEMPT)
+}
+
+/// Custom header values by lowercase name. The values are secrets, so `Debug` omits them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Headers(BTreeMap<String, String>);

@@ -22,7 +22,7 @@ mod url_policy;
 pub use delivery::Transport;
 pub(crate) use delivery::{DeliveryOutcome, WebhookClient};
 pub(crate) use dispatcher::Dispatcher;
-pub use headers::Headers;
+pub use headers::{Headers, is_webhook_delivery};
 pub use redact::{url_origin, url_without_credentials};
 pub use secret::Secret;
 pub(crate) use url_policy::{Lookup, PolicyResolver, ResolveError, system_lookup};

@@ -11,6 +11,7 @@ use http::HeaderMap;
 use tokio::time::Instant;
 use trellis_api::{Code, Problem, tokens::Access, workers::WORKER_NAME};
 use trellis_node::ForwardedCaller;
+use trellis_push::is_webhook_delivery;
 use trellis_queue::{Protocol, WorkerInfo};
 use trellis_tls::RateLimitedLog;
 use trellis_types::{AllowList, limits};
@@ -26,7 +27,7 @@ const ANONYMOUS: &str = "-";
 /// cache's normal TTL, this makes a revocation take effect within two seconds.
 const VERIFICATION_TTL: Duration = Duration::from_millis(500);
 
-/// Which clients of a port need a token.
+/// Which clients of a port need a token. The webhooks of Trellis always do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TokenPolicy {
     /// No client needs a token: the port trusts all of them.
@@ -155,14 +156,32 @@ impl AccessControl {
     /// Identifies a caller. Only the tokens of the access file are recognized; the `Authenticator`
     /// adds the replicated ones.
     pub fn caller(&self, endpoints: Endpoints, headers: &HeaderMap) -> Caller {
+        self.caller_under(self.0.policy, endpoints, headers)
+    }
+
+    /// As [`Self::caller`], with another policy than the port's.
+    fn caller_under(
+        &self,
+        policy: TokenPolicy,
+        endpoints: Endpoints,
+        headers: &HeaderMap,
+    ) -> Caller {
+        // A webhook comes from a node's address, but any administrator of a queue chooses its URL
+        // and body.
+        let is_webhook = is_webhook_delivery(headers);
+        let is_trusted = match policy {
+            _ if is_webhook => false,
+            TokenPolicy::Nobody => true,
+            TokenPolicy::Remote => endpoints.is_local(headers),
+            TokenPolicy::All => false,
+        };
         let token = match &self.0.file {
             Some(file) => file.bearer(headers),
             None => token_file::bearer(headers).and(Err(TokenError::Invalid)),
         };
-        let is_trusted = match self.0.policy {
-            TokenPolicy::Nobody => true,
-            TokenPolicy::Remote => endpoints.is_local(headers),
-            TokenPolicy::All => false,
+        let token = match token {
+            Err(TokenError::Missing) if is_webhook => Err(TokenError::MissingInWebhook),
+            token => token,
         };
         Caller {
             control: self.clone(),
@@ -223,10 +242,12 @@ impl AccessControl {
         headers: &HeaderMap,
         is_direct: bool,
     ) -> Result<(), PermissionError> {
-        let mut caller = self.caller(endpoints, headers);
-        if self.0.policy == TokenPolicy::Nobody {
-            caller.is_trusted = is_direct && endpoints.is_local(headers);
-        }
+        let policy = match self.0.policy {
+            TokenPolicy::Nobody if is_direct => TokenPolicy::Remote,
+            TokenPolicy::Nobody => TokenPolicy::All,
+            policy => policy,
+        };
+        let caller = self.caller_under(policy, endpoints, headers);
         caller.check(Permission::Backup)
     }
 }
@@ -509,6 +530,28 @@ mod tests {
                 open.check_backup(ends, &headers, true).is_ok(),
             ];
             assert_eq!(trusted, [is_local; 5], "from {client} to {server}");
+        }
+    }
+
+    #[test]
+    fn a_webhook_is_not_trusted_under_any_policy() {
+        let headers = |names: &[&'static str]| -> HeaderMap {
+            let header = |name| (http::HeaderName::from_static(name), 1.into());
+            names.iter().copied().map(header).collect()
+        };
+        let own = headers(&["webhook-id", "queue-attempt"]);
+        let of_another_product = headers(&["webhook-id"]);
+        for policy in [TokenPolicy::Nobody, TokenPolicy::Remote] {
+            let port = AccessControl::new(AllowList::default(), policy, None);
+            let ends = Endpoints::LOOPBACK;
+            for (headers, is_trusted) in [(&own, false), (&of_another_product, true)] {
+                let trusted = [
+                    port.caller(ends, headers).is_identified(),
+                    port.key_caller(ends, headers, None).is_identified(),
+                    port.check_backup(ends, headers, true).is_ok(),
+                ];
+                assert_eq!(trusted, [is_trusted; 3], "{policy:?}, {headers:?}");
+            }
         }
     }
 }

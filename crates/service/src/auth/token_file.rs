@@ -52,6 +52,8 @@ impl TokenRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TokenError {
     Missing,
+    /// A webhook has no token. It needs one even where other clients do not.
+    MissingInWebhook,
     /// The token is malformed or unknown, or its secret is wrong.
     Invalid,
     Expired,
@@ -320,6 +322,7 @@ impl fmt::Display for TokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Missing => "no token was provided",
+            Self::MissingInWebhook => "a webhook is never trusted without a token",
             Self::Invalid => "unknown token",
             Self::Expired => "the token has expired",
         })

@@ -163,6 +163,11 @@ impl Decoder {
                             };
                             return DecodeStep::NeedMore;
                         }
+                        if self.leading_empty_lines.is_some()
+                            && let Some(foreign) = ForeignProtocol::detect_overlong(window)
+                        {
+                            return self.reject(foreign);
+                        }
                         if self.proxy_lines == ProxyLines::Hello {
                             self.proxy_lines = ProxyLines::None;
                         }
@@ -187,9 +192,7 @@ impl Decoder {
                         if let Some(foreign) =
                             ForeignProtocol::detect(&window[..length], empty_lines)
                         {
-                            self.buffer.clear();
-                            self.state = State::Discard;
-                            return DecodeStep::Foreign(foreign);
+                            return self.reject(foreign);
                         }
                         self.leading_empty_lines = match line {
                             Ok(_) => None,
@@ -287,6 +290,13 @@ impl Decoder {
                 }
             }
         }
+    }
+
+    /// Discards the buffer and all further input of a client that uses another protocol.
+    fn reject(&mut self, foreign: ForeignProtocol) -> DecodeStep {
+        self.buffer.clear();
+        self.state = State::Discard;
+        DecodeStep::Foreign(foreign)
     }
 
     fn take_body(&mut self, length: usize) -> Bytes {

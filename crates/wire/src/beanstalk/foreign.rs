@@ -3,8 +3,8 @@
 /// A protocol other than beanstalkd's. The server must close the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForeignProtocol {
-    /// An HTTP request. Any web page can make a browser send one, and its body would otherwise run
-    /// as commands.
+    /// An HTTP request. A web page or a webhook can send one, and its body would otherwise run as
+    /// commands.
     Http,
     /// A PROXY protocol header. Replying to it would shift every later reply by one command.
     Proxy,
@@ -32,11 +32,18 @@ impl ForeignProtocol {
                 b'0'..=b'9'
             ]
         );
-        // A long URL makes the decoder discard the request line unread, but a browser also sends a
-        // Host header.
+        // This finds a request whose overlong first line has a full URL instead of a path.
         let is_host = line
             .get(..5)
             .is_some_and(|name| name.eq_ignore_ascii_case(b"host:"));
         (is_request_line || is_host).then_some(Self::Http)
+    }
+
+    /// Classifies an overlong line by its start. The sender of an HTTP request chooses the URL, and
+    /// so can make both the request line and the Host header too long for [`Self::detect`].
+    pub(super) fn detect_overlong(start: &[u8]) -> Option<Self> {
+        let method_length = start.iter().position(|byte| !byte.is_ascii_uppercase())?;
+        let is_request_line = method_length > 0 && start[method_length..].starts_with(b" /");
+        is_request_line.then_some(Self::Http)
     }
 }

@@ -6,12 +6,15 @@ use super::{BODY_BYTES_MAX, decode_all, drain};
 
 #[test]
 fn another_protocol_is_recognized_before_any_command_however_it_is_split() {
-    let long_url = format!("POST /{} HTTP/1.1\r\nhOST: a\r\n\r\n", "x".repeat(500));
+    let long = "x".repeat(500);
+    let long_url = format!("POST http://a/{long} HTTP/1.1\r\nhOST: a\r\n\r\n");
+    let long_path_and_host = format!("POST /{long} HTTP/1.1\r\nhost: {long}\r\n\r\n");
     for (start, expected) in [
         (&b"POST / HTTP/1.1\r\n"[..], ForeignProtocol::Http),
         (b"use /a HTTP/1.0\r\n", ForeignProtocol::Http),
         (b"PRI * HTTP/2.0\r\n", ForeignProtocol::Http),
         (long_url.as_bytes(), ForeignProtocol::Http),
+        (long_path_and_host.as_bytes(), ForeignProtocol::Http),
         (
             b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n",
             ForeignProtocol::Proxy,
