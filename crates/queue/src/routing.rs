@@ -84,6 +84,17 @@ impl RoutingTable {
         self.names.values().chain(self.prefixes.values())
     }
 
+    /// Returns everything that the table consists of, for the digest: its version, groups and rules.
+    pub(crate) fn parts(&self) -> (u64, &[GroupEntry], impl Iterator<Item = &RoutingRule>) {
+        let Self {
+            version,
+            groups,
+            names,
+            prefixes,
+        } = self;
+        (*version, groups, names.values().chain(prefixes.values()))
+    }
+
     pub fn group(&self, number: GroupId) -> Option<&GroupEntry> {
         self.groups.iter().find(|group| group.number == number)
     }

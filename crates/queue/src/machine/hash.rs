@@ -3,6 +3,8 @@
 //!
 //! It is implemented here, because it must be the same on every platform and in every release.
 
+#![deny(unused_variables)]
+
 use trellis_types::{IncarnationId, SessionId};
 
 use crate::WorkerInfo;
@@ -32,6 +34,20 @@ impl RowHasher {
             .wrapping_add(PRIME_4);
     }
 
+    pub(super) fn write_words<const N: usize>(&mut self, words: [u64; N]) {
+        words.into_iter().for_each(|word| self.write_u64(word));
+    }
+
+    pub(super) fn write_length(&mut self, length: usize) {
+        self.write_u64(u64::try_from(length).unwrap_or(u64::MAX));
+    }
+
+    /// Hashes `None` too, so this suits only a field that its row has always had.
+    pub(super) fn write_option(&mut self, value: Option<u64>) {
+        self.write_u64(value.is_some().into());
+        self.write_u64(value.unwrap_or_default());
+    }
+
     /// Hashes a field that a later feature level added. A value of 0 is omitted, so the hash stays
     /// as older releases compute it.
     pub(super) fn write_tagged(&mut self, tag: u64, value: u64) {
@@ -52,10 +68,16 @@ impl RowHasher {
     /// `None` is omitted, because workers were added in feature level 3.
     pub(super) fn write_worker(&mut self, worker: Option<&WorkerInfo>) {
         if let Some(worker) = worker {
-            self.write_tagged(7, worker.protocol as u64);
-            self.write_str(&worker.address);
-            self.write_str(&worker.name);
-            self.write_str(&worker.token);
+            let WorkerInfo {
+                protocol,
+                address,
+                name,
+                token,
+            } = worker;
+            self.write_tagged(7, *protocol as u64);
+            self.write_str(address);
+            self.write_str(name);
+            self.write_str(token);
         }
     }
 
@@ -64,13 +86,25 @@ impl RowHasher {
     }
 
     pub(super) fn write_incarnation(&mut self, incarnation: IncarnationId) {
-        self.write_u64(incarnation.node.0);
-        self.write_u64(incarnation.epoch.0);
+        let IncarnationId { node, epoch } = incarnation;
+        self.write_u64(node.0);
+        self.write_u64(epoch.0);
     }
 
     pub(super) fn write_session(&mut self, session: SessionId) {
-        self.write_incarnation(session.incarnation);
-        self.write_u64(session.connection.0);
+        let SessionId {
+            incarnation,
+            connection,
+        } = session;
+        self.write_incarnation(incarnation);
+        self.write_u64(connection.0);
+    }
+
+    pub(super) fn write_labels(&mut self, labels: &[(String, String)]) {
+        for (name, value) in labels {
+            self.write_str(name);
+            self.write_str(value);
+        }
     }
 
     /// Hashes the length first, so that the boundary between two consecutive strings is
@@ -80,7 +114,7 @@ impl RowHasher {
     }
 
     pub(super) fn write_bytes(&mut self, bytes: &[u8]) {
-        self.write_u64(u64::try_from(bytes.len()).unwrap_or(u64::MAX));
+        self.write_length(bytes.len());
         for chunk in bytes.chunks(8) {
             let little_endian = chunk
                 .iter()

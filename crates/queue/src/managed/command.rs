@@ -144,15 +144,32 @@ impl Message {
 
     /// Returns the feature level that sending this message requires.
     pub fn level(&self) -> u32 {
-        let mode = self.dedup.map(|dedup| dedup.mode);
+        // No `..`: a new field must not compile until it has a level.
+        let Self {
+            dedup,
+            imported,
+            trailer_bytes,
+            keeps_key_order,
+            ttr,
+            // Every level with managed queues has these.
+            body: _,
+            priority: _,
+            delay_ms: _,
+            position: _,
+            key: _,
+            labels: _,
+            // This matters only to a queue that reads bodies, which has a level of its own.
+            is_copy: _,
+        } = self;
+        let mode = dedup.map(|dedup| dedup.mode);
         let has_full_window = mode == Some(DedupMode::FullWindow);
         managed_level([
-            (Feature::ImportedState, self.imported.is_some()),
+            (Feature::ImportedState, imported.is_some()),
             (
                 Feature::Sqs,
-                self.trailer_bytes > 0 || self.keeps_key_order || has_full_window,
+                *trailer_bytes > 0 || *keeps_key_order || has_full_window,
             ),
-            (Feature::MessageTtr, self.ttr.is_some()),
+            (Feature::MessageTtr, ttr.is_some()),
             (Feature::LatestMessage, mode == Some(DedupMode::Latest)),
         ])
     }

@@ -102,10 +102,19 @@ fn lost_reservations(
 }
 
 fn size(record: &ResumableRow) -> u64 {
-    let reservations = match &record.owner {
+    let ResumableRow {
+        owner,
+        replies,
+        // `RECORD_BYTES` covers these.
+        key: _,
+        generation: _,
+        first_own_sequence: _,
+        reserve: _,
+    } = record;
+    let reservations = match owner {
         SessionOwner::Attached(_) => 0,
         SessionOwner::Detached(detached) => detached.reservations.len(),
     };
-    let items = u64::try_from(record.replies.len().saturating_add(reservations));
+    let items = u64::try_from(replies.len().saturating_add(reservations));
     RECORD_BYTES.saturating_add(items.unwrap_or(u64::MAX).saturating_mul(ITEM_BYTES))
 }

@@ -3,11 +3,14 @@
 //! Each item is charged a fixed size plus the length of its strings. All replicas must agree on
 //! these sizes, so they are constants of feature level 3. Below that level, an item has a *weight*
 //! instead: the number of jobs that it counts as.
+//!
+//! The items are destructured without `..`, so that a new field does not compile until it is either
+//! charged or listed as covered by a fixed size.
 
 use trellis_types::limits::JOB_MEMORY_BYTES;
 
 use super::queue::ManagedQueue;
-use crate::managed::{Attributes, DedupRecord, Document, Policy, Resolution};
+use crate::managed::{Attributes, DedupRecord, Document, Policy, QueueConfig, Resolution};
 
 /// Reserved for every message of a queue when it arrives, because a failure cannot be refused. It
 /// covers the attributes, the error text and the entry in the dead-letter index.
@@ -37,13 +40,26 @@ pub(crate) fn message_bytes() -> u64 {
 }
 
 /// Returns the size of a message's labels and key index entries, which never change while it is in
-/// a queue. [`FAILURE_BYTES`] covers its other attributes.
+/// a queue.
 pub(crate) fn attribute_bytes(attributes: &Attributes) -> u64 {
-    let labels = attributes.labels.iter();
+    let Attributes {
+        labels,
+        message_group,
+        // `FAILURE_BYTES` covers these.
+        failures: _,
+        error: _,
+        reported_attempt: _,
+        dedup: _,
+        arrival: _,
+        dead_letter: _,
+        first_delivered: _,
+        sqs_redeliveries: _,
+    } = attributes;
     labels
+        .iter()
         .map(|(name, value)| fixed_plus_length(LABEL_BYTES, name.len().saturating_add(value.len())))
         .fold(
-            attributes.message_group.map_or(0, |_| KEYED_BYTES),
+            message_group.map_or(0, |_| KEYED_BYTES),
             u64::saturating_add,
         )
 }
@@ -66,15 +82,41 @@ pub(crate) fn document_bytes(name: &str, value_bytes: usize) -> u64 {
 }
 
 pub(crate) fn stored_document_bytes(document: &Document) -> u64 {
-    document_bytes(&document.name, document.value.len())
+    let Document {
+        name,
+        value,
+        kind: _,
+        version: _,
+    } = document;
+    document_bytes(name, value.len())
 }
 
 /// Returns the size of a queue's configuration. Annotations are opaque here, so any annotations are
 /// charged as a webhook. They count three times, because their parsed form takes twice their size.
 pub(crate) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
-    let history_bytes = policy.history.map_or(0, |_| HISTORY_BYTES);
+    let Policy {
+        history,
+        from_body,
+        // `QUEUE_BYTES` covers these.
+        max_retries: _,
+        retry_delay: _,
+        retry_delay_max: _,
+        dead_letter_queue: _,
+        exhausted: _,
+        processing_timeout: _,
+        retention: _,
+        messages_max: _,
+        bytes_max: _,
+        operations_per_day: _,
+        concurrency: _,
+        rate: _,
+        per_key: _,
+        closed: _,
+        history_bytes: _,
+    } = policy;
+    let history_bytes = history.map_or(0, |_| HISTORY_BYTES);
     // A pointer is stored as text and as tokens.
-    let pointers = policy.from_body.iter().flat_map(|rule| rule.pointers());
+    let pointers = from_body.iter().flat_map(|rule| rule.pointers());
     let bytes = pointers
         .map(|pointer| fixed_plus_length(POINTER_BYTES, pointer.as_str().len().saturating_mul(2)))
         .fold(history_bytes, u64::saturating_add);
@@ -86,13 +128,17 @@ pub(crate) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
 
 /// Returns the size of a queue with its statistics, but without its messages.
 pub(crate) fn managed_bytes(managed: &ManagedQueue) -> u64 {
+    let QueueConfig {
+        policy,
+        annotations,
+        version: _,
+        salt: _,
+        deleting: _,
+    } = &managed.config;
     Resolution::ALL
         .iter()
         .map(|resolution| time_bucket_bytes(managed.stats.series(*resolution).closed.len()))
-        .fold(
-            queue_bytes(&managed.config.policy, &managed.config.annotations),
-            u64::saturating_add,
-        )
+        .fold(queue_bytes(policy, annotations), u64::saturating_add)
 }
 
 pub(crate) fn time_bucket_bytes(buckets: usize) -> u64 {
@@ -118,6 +164,12 @@ pub(crate) fn attributes_weight(attributes: &Attributes) -> u64 {
 
 /// Returns the number of jobs that a record counts as in the memory limit.
 pub(crate) fn record_weight(record: &DedupRecord) -> u64 {
-    let messages = u64::try_from(record.messages.len()).unwrap_or(u64::MAX);
+    let DedupRecord {
+        messages,
+        fingerprint: _,
+        expires_at: _,
+        waiter: _,
+    } = record;
+    let messages = u64::try_from(messages.len()).unwrap_or(u64::MAX);
     1_u64.saturating_add(messages / 8)
 }

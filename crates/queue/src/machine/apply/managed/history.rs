@@ -12,9 +12,9 @@
 use trellis_types::{Timestamp, limits};
 
 use crate::{
-    Change, Feature, Key, Outcome, TubeId,
-    machine::{Machine, digest::managed::record_fingerprint, state::reduce},
-    managed::{HistoryRecord, HistorySegment, SegmentRecord},
+    Change, Feature, Key, Outcome, TubeId, WorkerInfo,
+    machine::{Machine, digest::history::record_fingerprint, state::reduce},
+    managed::{Attempt, HistoryRecord, HistorySegment, MessageExit, SegmentRecord},
 };
 
 /// A new segment starts when the newest one has reached 1/32 of the queue's age limit or size
@@ -248,23 +248,66 @@ impl Machine {
 /// Estimates the bytes that the store writes for a record. All replicas must compute the same
 /// value, so the formula is part of feature level 3.
 fn record_bytes(record: &HistoryRecord) -> u64 {
-    let attempt = record.attempt.iter().flat_map(|attempt| {
-        let worker = attempt.worker.iter();
-        let texts = worker.flat_map(|info| [&info.address, &info.name, &info.token]);
-        texts.chain([&attempt.error]).map(String::len)
-    });
-    let exit = record.exit.iter().flat_map(|exit| {
-        let labels = exit.labels.iter();
-        let labels = labels.flat_map(|(name, value)| [INDEX_BYTES, name.len(), value.len()]);
-        let key = exit.key.iter().flat_map(|key| [INDEX_BYTES, key.len()]);
-        let body = usize::try_from(exit.body_bytes).ok();
-        labels
-            .chain(key)
-            .chain(body.filter(|_| exit.keeps_body))
-            .chain([exit.error.len()])
-    });
-    let bytes = attempt
-        .chain(exit)
-        .fold(RECORD_BYTES, usize::saturating_add);
+    let HistoryRecord {
+        attempt,
+        exit,
+        job: _,
+        at: _,
+    } = record;
+    let bytes = RECORD_BYTES
+        .saturating_add(attempt.as_ref().map_or(0, attempt_bytes))
+        .saturating_add(exit.as_ref().map_or(0, exit_bytes));
     u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+fn attempt_bytes(attempt: &Attempt) -> usize {
+    let Attempt {
+        worker,
+        error,
+        // `RECORD_BYTES` covers these.
+        number: _,
+        started: _,
+        outcome: _,
+        http_status: _,
+    } = attempt;
+    let worker_texts = worker.iter().flat_map(|worker| {
+        let WorkerInfo {
+            address,
+            name,
+            token,
+            protocol: _,
+        } = worker.as_ref();
+        [address, name, token]
+    });
+    worker_texts
+        .map(String::len)
+        .fold(error.len(), usize::saturating_add)
+}
+
+fn exit_bytes(exit: &MessageExit) -> usize {
+    let MessageExit {
+        error,
+        key,
+        labels,
+        body_bytes,
+        keeps_body,
+        // The trailer is part of the body.
+        trailer_bytes: _,
+        // `RECORD_BYTES` covers these.
+        reason: _,
+        created: _,
+        priority: _,
+        ttr: _,
+        attempts: _,
+        failures: _,
+    } = exit;
+    let labels = labels
+        .iter()
+        .flat_map(|(name, value)| [INDEX_BYTES, name.len(), value.len()]);
+    let key = key.iter().flat_map(|key| [INDEX_BYTES, key.len()]);
+    let body = usize::try_from(*body_bytes).ok().filter(|_| *keeps_body);
+    labels
+        .chain(key)
+        .chain(body)
+        .fold(error.len(), usize::saturating_add)
 }
