@@ -157,8 +157,8 @@ impl Maintenance {
         }
     }
 
-    /// Updates whether this node is excluded, and its write budget. The leader also updates the
-    /// cluster's write budget and the "puts refused" flag.
+    /// Updates whether this node is excluded, its write budget and the cluster's. The leader also
+    /// updates the "puts refused" flag.
     async fn check_disks(&mut self) {
         let Self {
             context,
@@ -251,32 +251,46 @@ impl Maintenance {
         } else {
             write_budget(threshold, &[budget(&own_report)]).max(1)
         };
-        consensus.set_append_quota(grace.unwrap_or(own_budget));
+        let append_quota = grace.unwrap_or(own_budget);
+        consensus.set_append_quota(append_quota);
 
-        if context.leader_term().is_none() {
-            self.leader_since = None;
-            return;
-        }
-        let since = *self.leader_since.get_or_insert_with(time::now);
-        if time::since(since) < LIVE_REPORT_AGE_MAX {
-            // This node has only just become the leader, so some reports may be missing.
-            return;
-        }
+        self.leader_since = context
+            .leader_term()
+            .map(|_| self.leader_since.unwrap_or_else(time::now));
+        let all_could_report = self
+            .leader_since
+            .is_some_and(|since| time::since(since) >= LIVE_REPORT_AGE_MAX);
+        // A missing report means that the voter stores nothing only once it has had time to report.
+        let unreported = (
+            DiskSpace::default(),
+            if all_could_report { u64::MAX } else { 0 },
+        );
         let voter_usage: Vec<_> = rows
             .iter()
-            .map(|(_, row)| match row {
-                Some((report, _)) => budget(report),
-                None => (DiskSpace::default(), u64::MAX),
+            .map(|(_, row)| {
+                row.as_ref()
+                    .map_or(unreported, |(report, _)| budget(report))
             })
             .collect();
+        let majority_budget = write_budget(threshold, &voter_usage);
+        let set_disk_quota = |bytes| {
+            if let Some(data_plane) = context.data_plane.get() {
+                data_plane.set_disk_quota(bytes);
+            }
+        };
+        let current = consensus.with_machine(|machine| machine.server().puts_refused);
+        if !all_could_report {
+            // A follower keeps a quota too, so that it has one from the first entry of its term. It
+            // cannot propose the refusal here, so it leaves one byte whose use triggers that.
+            let quota = majority_budget.min(append_quota);
+            set_disk_quota(if current { 0 } else { quota.max(1) });
+            return;
+        }
         // The leader stores every entry that it proposes, so its own budget also applies until it
         // has transferred leadership.
-        let budget = write_budget(threshold, &voter_usage).min(own_budget);
-        if let Some(data_plane) = context.data_plane.get() {
-            data_plane.set_disk_quota(budget);
-        }
+        let budget = majority_budget.min(own_budget);
+        set_disk_quota(budget);
         let wanted = disk_monitor.refuses_puts() || budget == 0;
-        let current = consensus.with_machine(|machine| machine.server().puts_refused);
         if wanted != current {
             info!(
                 wanted,

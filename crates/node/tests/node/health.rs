@@ -60,32 +60,59 @@ fn puts_are_refused_while_no_majority_has_space() {
     cluster.put("n3", "after");
 }
 
-#[test]
-fn a_leader_forgets_how_little_space_it_had_in_an_earlier_term() {
-    let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
-    let set_free = |cluster: &Cluster, bytes| {
-        for name in all {
-            cluster.dir(name).disk.set_free(bytes);
-        }
-    };
-    // This leaves room for 30 kB of entries.
+const ALL: [&str; 3] = ["n1", "n2", "n3"];
+
+fn set_free(cluster: &Cluster, bytes: u64) {
+    for name in ALL {
+        cluster.dir(name).disk.set_free(bytes);
+    }
+}
+
+/// Starts a cluster whose disks have room for 30 kB of entries. Returns it with its leader and a
+/// follower.
+fn start_nearly_full() -> (Cluster, String, &'static str) {
+    let mut cluster = Cluster::new(&ALL);
     set_free(&cluster, DiskThreshold::default().bytes + 90_000);
     cluster.start_all();
-    cluster.wait_ready(&all);
-    let first = cluster.wait_leader(&all);
+    cluster.wait_ready(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     cluster.wait("the leader's first check of all disks", |cluster| {
-        (cluster.status(&first).job_bytes_max < limits::JOB_BYTES_MAX_DEFAULT).then_some(())
+        (cluster.status(&leader).job_bytes_max < limits::JOB_BYTES_MAX_DEFAULT).then_some(())
     });
-    let transfer = |to: &str| {
-        let handle = cluster.node(to).cluster().clone();
-        let moved = cluster.block_on(to, handle.transfer_leader(Some(to)));
-        assert!(moved.is_ok(), "{moved:?}");
-        assert_eq!(cluster.wait_leader(&all), to);
-    };
-    transfer(if first == "n1" { "n2" } else { "n1" });
-    set_free(&cluster, 1 << 39);
-    transfer(&first);
+    let follower = if leader == "n1" { "n2" } else { "n1" };
+    (cluster, leader, follower)
+}
+
+fn transfer_leadership(cluster: &Cluster, to: &str) {
+    let handle = cluster.node(to).cluster().clone();
+    let moved = cluster.block_on(to, handle.transfer_leader(Some(to)));
+    assert!(moved.is_ok(), "{moved:?}");
+    assert_eq!(cluster.wait_leader(&ALL), to);
+}
+
+#[test]
+fn a_new_leader_limits_its_first_entries_to_the_free_space() {
+    let (cluster, _, successor) = start_nearly_full();
+    transfer_leadership(&cluster, successor);
+    let put = cluster.try_put(successor, &"x".repeat(40_000));
+    assert_eq!(put, Err("OutOfMemory".into()));
+}
+
+#[test]
+fn a_leader_forgets_how_little_space_it_had_in_an_earlier_term() {
+    let (cluster, first, successor) = start_nearly_full();
+    transfer_leadership(&cluster, successor);
+    // The status shows no quota, but it does show when a node has noticed the end of a shortage.
+    for (free, short_nodes) in [(1 << 20, 3), (1 << 39, 0)] {
+        set_free(&cluster, free);
+        cluster.wait("the former leader to check all disks", |cluster| {
+            let status = cluster.status(&first);
+            let is_current = status.short_of_disk.len() == short_nodes
+                && status.puts_refused == (short_nodes > 0);
+            is_current.then_some(())
+        });
+    }
+    transfer_leadership(&cluster, &first);
     cluster.put(&first, &"x".repeat(40_000));
 }
 

@@ -158,8 +158,6 @@ impl LeaderTask {
         mut events: mpsc::Receiver<LeaderEvent>,
         mut role: watch::Receiver<Role>,
     ) {
-        // What remains of the quota of an earlier term says nothing about the disks now.
-        self.context.disk_quota.set(u64::MAX);
         self.propose_initial_settings().await;
         self.suspend_dead(|_| true).await;
         let mut applied = self.consensus.applied();
