@@ -7,14 +7,18 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::fields::present;
+use crate::{fields::present, lenient::objects_by_name};
 
 /// What an SQS client sent with a message, besides its body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SqsMetadata {
     /// The message attributes.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(
+        default,
+        deserialize_with = "objects_by_name",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
     #[schema(required = false)]
     pub attributes: BTreeMap<String, MessageAttribute>,
     /// The `AWSTraceHeader`.

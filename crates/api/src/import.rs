@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use crate::{
     attributes::SqsMetadata,
     fields::{integer, present},
+    lenient::{present_object, present_objects},
     messages::DeathReason,
     send::labels,
 };
@@ -25,6 +26,7 @@ pub const IMPORT_REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 #[serde(deny_unknown_fields)]
 pub struct ImportedMessages {
     /// In delivery order. An empty list only checks that the queue supports imports.
+    #[serde(deserialize_with = "present_objects")]
     #[schema(max_items = 100)]
     pub messages: Vec<ImportedMessage>,
 }
@@ -98,7 +100,7 @@ pub struct ImportedMessage {
     /// The origin of a dead letter.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "present_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = DeadLetterOrigin, required = false)]
@@ -107,7 +109,7 @@ pub struct ImportedMessage {
     /// the bodies.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "present_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = SqsMetadata, required = false)]

@@ -1,6 +1,6 @@
 //! Lenient deserializers for the JSON that clients in other languages commonly produce.
 
-use std::{fmt, marker::PhantomData};
+use std::{collections::BTreeMap, fmt, marker::PhantomData};
 
 use serde::{
     Deserialize, Deserializer,
@@ -54,6 +54,31 @@ pub(crate) fn object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<T, D::Error> {
     Object::deserialize(value).map(|Object(object)| object)
+}
+
+/// Deserializes an [`Object`] for a field that may be omitted, but not `null`.
+pub(crate) fn present_object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Option<T>, D::Error> {
+    object(value).map(Some)
+}
+
+/// Deserializes an array of [`Object`]s that may not be `null`.
+pub(crate) fn present_objects<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Vec<T>, D::Error> {
+    let objects = Vec::<Object<T>>::deserialize(value)?;
+    Ok(objects.into_iter().map(|Object(object)| object).collect())
+}
+
+/// Deserializes a map whose values are [`Object`]s.
+pub(crate) fn objects_by_name<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<BTreeMap<String, T>, D::Error> {
+    let objects = BTreeMap::<String, Object<T>>::deserialize(value)?.into_iter();
+    Ok(objects
+        .map(|(name, Object(object))| (name, object))
+        .collect())
 }
 
 /// Deserializes an [`Object`] or `null`.

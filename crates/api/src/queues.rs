@@ -8,6 +8,7 @@ use crate::{
     consumer::{Consumer, NewConsumer},
     fields::{integer, present},
     from_body::BodySample,
+    lenient::{object, present_object},
     series::{Range, Series},
     settings::{ChangedSettings, Settings},
     sqs::SqsSettings,
@@ -268,12 +269,12 @@ pub struct DeleteQuery {
 #[serde(deny_unknown_fields)]
 pub struct ProposedChange {
     /// The settings to change.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "object")]
     pub settings: ChangedSettings,
     /// The consumer to set.
     #[serde(
         default,
-        deserialize_with = "present",
+        deserialize_with = "present_object",
         skip_serializing_if = "Option::is_none"
     )]
     #[schema(value_type = NewConsumer, required = false)]

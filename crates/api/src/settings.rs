@@ -1,6 +1,6 @@
 //! Queue settings. CONTRIBUTING.md explains how to add one.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 use trellis_queue::managed::{self, Policy};
 use trellis_types::Seconds;
@@ -10,6 +10,7 @@ use crate::{
     error::Problem,
     fields::parse_queue,
     from_body::FromBody,
+    lenient,
     patch::{Range, Setting, describe_range, given, patch},
     sqs::SqsSettings,
 };
@@ -85,7 +86,7 @@ pub enum Exhausted {
 
 /// A delivery rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields, expecting = "an object with starts and per_s")]
+#[serde(deny_unknown_fields)]
 pub struct Rate {
     /// Deliveries per interval.
     #[serde(deserialize_with = "Setting::parse")]
@@ -309,6 +310,10 @@ impl ChangedSettings {
 impl Setting for Exhausted {}
 
 impl Setting for Rate {
+    fn parse<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+        lenient::object(value)
+    }
+
     fn check(&self, path: &str, _: Option<Range>) -> Result<(), Problem> {
         self.starts
             .check(&format!("{path}.starts"), Some(RATE_DELIVERIES))?;

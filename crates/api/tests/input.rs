@@ -2,8 +2,11 @@
 
 use serde_json::json;
 use trellis_api::{
+    Problem,
     delivery::{Pull, Settle},
     fields::parse_json,
+    import::ImportedMessages,
+    queues::ProposedChange,
     send::NewMessages,
     worker::WorkerFrame,
 };
@@ -40,6 +43,33 @@ fn an_array_is_not_read_field_by_field() {
             messages(json).to_string().contains("expected an object"),
             "{}",
             messages(json)
+        );
+    }
+}
+
+#[test]
+fn a_nested_array_is_not_read_field_by_field() {
+    let changes = [
+        json!({"settings": [5]}),
+        json!({"settings": {"rate": [5, 60]}}),
+        json!({"settings": {"per_key": {"rate": [5]}}}),
+        json!({"consumer": ["url", "https://example.com/"]}),
+    ];
+    let imports = [
+        json!({"messages": [["AA=="]]}),
+        json!({"messages": [{"body_base64": "", "died": ["mail"]}]}),
+        json!({"messages": [{"body_base64": "", "sqs": [{}]}]}),
+        json!({"messages": [{"body_base64": "", "sqs": {"attributes": {"a": ["String", "b"]}}}]}),
+    ];
+    let changes =
+        changes.map(|json| parse_json::<ProposedChange>(json.to_string().as_bytes()).err());
+    let imports =
+        imports.map(|json| parse_json::<ImportedMessages>(json.to_string().as_bytes()).err());
+    for (case, problem) in changes.into_iter().chain(imports).enumerate() {
+        let is_refused = |problem: &_| Problem::detail(problem).contains("expected an object");
+        assert!(
+            problem.as_ref().is_some_and(is_refused),
+            "{case}: {problem:?}"
         );
     }
 }
