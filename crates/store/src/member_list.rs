@@ -57,15 +57,18 @@ pub fn is_only_voter(dir: &Path) -> bool {
     }
 }
 
-/// Returns the name of the node that owns `dir`, if it is recorded and can be read.
-pub fn local_name(dir: &Path) -> Option<String> {
-    let name = fs::read_to_string(dir.join(NAME_FILE)).ok()?;
-    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+/// Returns the name of the node that owns `dir`, or `None` if none is recorded.
+pub fn local_name(dir: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(dir.join(NAME_FILE)) {
+        Ok(name) => Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Durably records the name that [`local_name`] returns.
 pub fn write_local_name(dir: &Path, name: &str) -> io::Result<()> {
-    if local_name(dir).as_deref() == Some(name) {
+    if local_name(dir).is_ok_and(|recorded| recorded.as_deref() == Some(name)) {
         return Ok(());
     }
     replace_file(&dir.join(NAME_FILE), format!("{name}\n").as_bytes())

@@ -11,7 +11,8 @@ pub(crate) enum ConfigCommand {
     ///
     /// Exits with 78 if it is invalid.
     Check {
-        /// Do not open the certificate and token files, which may exist only on the node's machine.
+        /// Do not require the certificate and token files or a readable data directory, which may
+        /// exist only on the node's machine.
         #[arg(long)]
         skip_files: bool,
         #[command(flatten)]

@@ -4,7 +4,7 @@ use trellis_cli::output::{notice, print};
 
 use crate::{
     args::ConfigCommand,
-    config::settings::load_settings,
+    config::{self, Config, settings::Settings},
     exit::{Exit, Failure},
     serve::{runtimes::configured_threads, security::PortSecurity},
 };
@@ -13,7 +13,14 @@ use crate::{
 pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
     match command {
         ConfigCommand::Check { skip_files, serve } => {
-            let (_, settings) = load_settings(&serve)?;
+            let loaded = config::load(&serve)?;
+            if skip_files {
+                warn_of_unknown_name(&loaded.config);
+            } else if let Some(reason) = why_name_is_unknown(&loaded.config) {
+                let message = format!("{reason}; run this as the node's user, or add --skip-files");
+                return Err(Failure::new(Exit::Config, message));
+            }
+            let settings = Settings::check(&loaded)?;
             if let Some(warning) = settings.warnings.first() {
                 return Err(warning.clone().into());
             }
@@ -30,11 +37,32 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
             ));
         }
         ConfigCommand::Show(args) => {
-            let (loaded, settings) = load_settings(&args)?;
+            let loaded = config::load(&args)?;
+            warn_of_unknown_name(&loaded.config);
+            let settings = Settings::check(&loaded)?;
             let text = toml::to_string(&settings.effective_config(loaded.config))
                 .map_err(|error| Failure::new(Exit::Defect, error.to_string()))?;
             print(&text);
         }
     }
     Ok(())
+}
+
+/// A node without a configured name keeps the one in its data directory, which usually only the
+/// node's user can read. Other settings, such as `initial_members`, are checked against that name.
+fn why_name_is_unknown(config: &Config) -> Option<String> {
+    if !config.name.is_empty() {
+        return None;
+    }
+    let error = trellis_store::local_name(&config.data_dir).err()?;
+    Some(format!(
+        "name is not set, and the node's name cannot be read from the data directory {}: {error}",
+        config.data_dir.display()
+    ))
+}
+
+fn warn_of_unknown_name(config: &Config) {
+    if let Some(reason) = why_name_is_unknown(config) {
+        notice(&format!("warning: {reason}; assuming the host's name"));
+    }
 }

@@ -183,3 +183,23 @@ fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
     );
     drop(server);
 }
+
+#[test]
+fn the_hosts_name_does_not_silently_replace_a_name_that_cannot_be_read() {
+    let dir = temporary_dir().expect("a directory");
+    // Permissions would not stop root, but nobody can read below a link to itself.
+    let data = dir.path().join("data");
+    std::os::unix::fs::symlink(&data, &data).expect("a link");
+    let data = data.to_str().expect("a UTF-8 path");
+    for (arguments, code, reports) in [
+        (&["check"][..], 78, true),
+        (&["check", "--skip-files"], 0, true),
+        (&["show"], 0, true),
+        (&["check", "--name", "a"], 0, false),
+    ] {
+        let output = trellis(&[&["config"], arguments, &["--data-dir", data]].concat());
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let found = (output.status.code(), errors.contains("name cannot be read"));
+        assert_eq!(found, (Some(code), reports), "{arguments:?}: {errors}");
+    }
+}
