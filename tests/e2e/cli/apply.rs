@@ -71,6 +71,12 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
         printed.contains("queue mail: changed: max_retries 7 -> 2\n"),
         "{printed}"
     );
+    fs::write(&file, PROJECT.replace("= 7", "= 'unlimited'")).expect("written");
+    let (_, printed) = apply(&["--dry-run"]);
+    assert!(
+        printed.contains("max_retries 2 -> unlimited\n"),
+        "{printed}"
+    );
     fs::write(&file, PROJECT.replace("\"failed\"", "\"mail\"")).expect("written");
     let (code, printed) = apply(&[]);
     assert_eq!(code, Some(1));
