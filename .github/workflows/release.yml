@@ -52,7 +52,7 @@ jobs:
           - {arch: amd64, runner: ubuntu-24.04}
           - {arch: arm64, runner: ubuntu-24.04-arm}
     runs-on: ${{ matrix.runner }}
-    # The oldest supported C library, which is also the image's.
+    # The oldest supported C library.
     container: debian:12
     timeout-minutes: 120
     steps:
@@ -114,7 +114,6 @@ jobs:
           name: image-${{ matrix.arch }}
           path: image.tar
 
-  # A job of its own, so that the third-party action cannot publish or attest anything.
   sbom:
     needs: version
     runs-on: ubuntu-24.04
@@ -123,17 +122,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: anchore/sbom-action@v0
-        env:
-          SYFT_SOURCE_NAME: trellis
-          SYFT_SOURCE_VERSION: ${{ needs.version.outputs.version }}
-        with:
-          file: Cargo.lock
-          format: spdx-json
-          output-file: sbom.json
-          upload-artifact: false
-          upload-release-assets: false
-      - run: grep -q librocksdb-sys sbom.json
+      - run: sh tests/scripts/install.sh rust && . tests/scripts/cache.sh && python3 deploy/sbom.py >sbom.json
       - uses: actions/upload-artifact@v4
         with:
           name: sbom

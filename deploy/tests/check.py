@@ -118,8 +118,9 @@ def check_units():
 
 
 def check_python():
+    ruff = "--no-cache --config pyproject.toml . ../sbom.py"
     with tempfile.TemporaryDirectory() as cache:
-        for words in ("ruff check --no-cache", "ruff format --check --no-cache", f"mypy --cache-dir={cache}", "unittest test_chart"):
+        for words in (f"ruff check {ruff}", f"ruff format --check {ruff}", f"mypy --cache-dir={cache}", "unittest test_chart"):
             run(sys.executable, "-m", *words.split(), cwd=DEPLOY / "tests")
 
 
