@@ -19,7 +19,7 @@ TIERS ?= main
 PROFILE =
 
 # $(call server,PROFILE) builds the server, and starts a command in which $$server is its path.
-server = server=$$(sh tests/scripts/server.sh $(1)) || exit; . tests/scripts/cache.sh;
+server = . tests/scripts/target.sh; server=$$(sh tests/scripts/server.sh $(1)) || exit;
 # All long suites test the same build of the server.
 SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 # $(call driver,NAME) builds a program that runs a long suite. Building it together with the server would change the server's features.
@@ -43,7 +43,7 @@ Develop
   test-upgrade     Test beside the previous release, which it builds from the Git history
   test-faults      Run short network, disk and memory faults; needs root
   check            Check formatting, conventions, clippy and doctests, and run the next four targets
-  check-image      Compile the server from only the files that the Docker context admits
+  check-image      Compile the server from only the files that the Docker context admits, and check its SBOM
   check-deploy     Check the files in deploy/
   check-dashboard  Type-check and lint the dashboard
   check-scripts    Lint the GitHub workflows, the installation and packaging scripts, and Python checks
@@ -93,17 +93,18 @@ endef
 help:
 	@: $(info $(HELP))
 
+# The cluster does not inherit the lock on the target directory, so other checkouts can build while it runs.
 run:
 	@$(INSTALL) build
 	@$(call server,$(or $(PROFILE),dev)) cli=$$server; \
 		if [ -L trellis ] || [ ! -e trellis ]; then ln -sfn "$$server" trellis && cli=./trellis; fi; echo "The CLI is $$cli" >&2; \
 		[ $(or $(PROFILE),dev) != dev ] || echo "This server is unoptimized; use 'make run PROFILE=release' for measurements." >&2; \
-		exec "$$server" local --nodes $(NODES) --data-dir $(DATA_DIR) --base-port $(BASE_PORT)
+		exec "$$server" local --nodes $(NODES) --data-dir $(DATA_DIR) --base-port $(BASE_PORT) 7>&-
 
 build:
 	@$(INSTALL) build
 	@$(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench && \
-		echo "the binaries are trellis and trellis-bench in $${server%/*}" >&2
+		echo "the binaries are $$server and $$CARGO_TARGET_DIR/release/trellis-bench" >&2
 
 install:
 	@d="$(DESTDIR)$(PREFIX)/bin"; until [ -e "$$d" ]; do d=$$(dirname "$$d"); done; [ -w "$$d" ] || \
@@ -148,7 +149,8 @@ check:
 
 check-image:
 	@$(INSTALL) build python
-	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/image_context.py "$$BUILD_CACHE/image-context"
+	@. tests/scripts/target.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/image_context.py "$$BUILD_CACHE/image-context"
+	@. tests/scripts/cache.sh; cd deploy/tests && "$$BUILD_CACHE/deploy/bin/python" -B -m unittest --quiet test_sbom
 
 fmt:
 	@$(CARGO) fmt --all
@@ -166,7 +168,7 @@ check-scripts:
 	@$(INSTALL) scripts python
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
-		tests/scripts/packages.sh tests/scripts/server.sh tests/folders/level-*.sh tests/logs/record.sh
+		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/folders/level-*.sh tests/logs/record.sh
 	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
@@ -219,11 +221,11 @@ kustomize:
 
 bench: build
 	@$(INSTALL) test
-	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
+	@. tests/scripts/target.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
 
 bench-history: build
 	@$(INSTALL) memory
-	@. tests/scripts/cache.sh; python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
+	@. tests/scripts/target.sh; python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
 
 # SECONDS and ROUNDS are forwarded only if the user set them, because the benchmark has its own defaults.
 asked = $(if $(filter command environment,$(firstword $(origin $(1)))),$($(1)))
@@ -233,17 +235,17 @@ PEERS_KNOBS = $(if $(PEERS),--peers "$(PEERS)") $(if $(LOADS),--loads "$(LOADS)"
 
 bench-managed: build
 	@$(INSTALL) managed
-	@. tests/scripts/cache.sh; ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH" \
+	@. tests/scripts/target.sh; ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH" \
 		"$$CARGO_TARGET_DIR/release/trellis-bench" managed --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		--rounds $(or $(call asked,ROUNDS),5) $(if $(ONLY),--only "$(ONLY)") $(BENCH)
 
 bench-peers: build
 	@$(INSTALL) peers
-	@. tests/scripts/cache.sh; PATH="$$BUILD_CACHE/peers:$$PATH" "$$CARGO_TARGET_DIR/release/trellis-bench" peers \
+	@. tests/scripts/target.sh; PATH="$$BUILD_CACHE/peers:$$PATH" "$$CARGO_TARGET_DIR/release/trellis-bench" peers \
 		--trellis "$$CARGO_TARGET_DIR/release/trellis" $(PEERS_KNOBS) $(BENCH)
 
 bench-scale: build
-	@. tests/scripts/cache.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
+	@. tests/scripts/target.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		$(if $(ONLY),--only "$(ONLY)") $(if $(JOBS),--jobs $(JOBS)) $(if $(GONE),--gone $(GONE)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(BENCH)
 
@@ -281,21 +283,21 @@ chaos:
 # All suites write their results to the same directory.
 fault-report:
 	@$(call driver,trellis-chaos)
-	@. tests/scripts/cache.sh; mkdir -p "$(OUT)"; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" \
+	@. tests/scripts/target.sh; mkdir -p "$(OUT)"; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" \
 		--out "$(OUT)/fault-report.md" --page docs/internals/fault-report.md
 
 # Explores small configurations exhaustively and larger ones randomly, then removes each protocol rule in turn.
 model:
 	@$(INSTALL) build
 	@$(call driver,trellis-sim)
-	@. tests/scripts/cache.sh; sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; "$$sim" model exhaustive && \
+	@. tests/scripts/target.sh; sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; "$$sim" model exhaustive && \
 		"$$sim" model walk --seed $(SEED) --seconds $(SECONDS) && "$$sim" model mutations --seed $(SEED)
 
 # With SEED=n, the run's history is kept.
 sim:
 	@$(INSTALL) build
 	@$(call driver,trellis-sim)
-	@. tests/scripts/cache.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" cluster \
+	@. tests/scripts/target.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" cluster \
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 

@@ -4,7 +4,7 @@
 #   docker build -f deploy/Dockerfile -t trellis --build-context build=DIR . from the binary DIR/trellis, in seconds
 #
 # podman and buildah take the same arguments, but need `--format docker` to keep the health check. A prebuilt binary must run
-# with Debian 12's C library (glibc 2.36). For an image that you distribute, use an unpacked release archive as DIR, because it
+# with Debian 13's C library (glibc 2.41). For an image that you distribute, use an unpacked release archive as DIR, because it
 # has the third-party notices.
 
 FROM docker.io/library/rust:1.95-slim-bookworm AS build
@@ -12,8 +12,10 @@ RUN apt-get update && apt-get install --yes --no-install-recommends g++ libclang
 WORKDIR /src
 COPY . .
 # The cache keeps RocksDB and Cargo's output for the next build. Each architecture has its own, because the binary's path is the same.
+# Cargo compares file times, so the sources are touched while the cache is locked. Otherwise it could keep another checkout's build.
 ARG TARGETARCH
-RUN --mount=type=cache,id=trellis-$TARGETARCH,target=/cache \
+RUN --mount=type=cache,id=trellis-$TARGETARCH,target=/cache,sharing=locked \
+    find . -type f -exec touch {} + && \
     server=$(BUILD_CACHE=/cache sh tests/scripts/server.sh release) && install -D --strip "$server" /trellis && \
     BUILD_CACHE=/cache sh -c '. tests/scripts/cache.sh; sh deploy/notices.sh' >/THIRD-PARTY-NOTICES
 
@@ -24,8 +26,8 @@ COPY --from=build /[tT][rH]* /
 COPY LICENSE-APACHE LICENSE-MIT /
 
 # This base image provides the C and C++ libraries, CA certificates, and the user nonroot (65532).
-FROM gcr.io/distroless/cc-debian12:nonroot
-ARG VERSION=0.4.0
+FROM gcr.io/distroless/cc-debian13:nonroot
+ARG VERSION=0.5.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="trellis" \
       org.opencontainers.image.description="A replicated, highly available beanstalkd" \

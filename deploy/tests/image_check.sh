@@ -8,7 +8,7 @@ set -eu
 
 cd "$(dirname "$0")/../.."
 binary=$(realpath "$1") archive=${2:-}
-base=gcr.io/distroless/cc-debian12:nonroot
+base=gcr.io/distroless/cc-debian13:nonroot
 work=$(mktemp -d)
 container=trellis-image-check-$$
 trap 'podman rm --force --time 0 $container >/dev/null 2>&1; rm -rf "$work"' EXIT

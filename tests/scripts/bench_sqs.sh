@@ -7,7 +7,7 @@
 set -eu
 
 cd "$(dirname "$0")/../.."
-. tests/scripts/cache.sh
+. tests/scripts/target.sh
 
 die() { echo "bench_sqs: $*" >&2; exit 1; }
 

@@ -1,4 +1,5 @@
 # Sourced, not run: where things live that outlast a checkout. A fresh clone finds the last build there.
+# A script that uses the target directory sources target.sh instead.
 : "${HOME:=/}"
 BUILD_CACHE=${BUILD_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/trellis}
 CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$BUILD_CACHE/target}

@@ -6,7 +6,11 @@
 set -eu
 
 cd "$(dirname "$0")/../.."
-. tests/scripts/cache.sh
+if [ "${1:-}" = fmt ]; then
+    . tests/scripts/cache.sh
+else
+    . tests/scripts/target.sh
+fi
 
 case ${1:-} in
     xtask)

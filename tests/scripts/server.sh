@@ -7,7 +7,7 @@
 set -eu
 
 cd "$(dirname "$0")/../.."
-. tests/scripts/cache.sh
+. tests/scripts/target.sh
 
 profile=${1:-}
 case $profile in
@@ -23,4 +23,13 @@ if [ "$profile" = dev ]; then
 else
     cargo build --locked --profile "$profile" --package trellis --bin trellis >&2
 fi
-realpath --no-symlinks "$CARGO_TARGET_DIR/$directory/trellis"
+
+# Another checkout replaces the binary that Cargo wrote. This link keeps this checkout's build for `./trellis`, and for the nodes that a
+# running `trellis local` restarts.
+servers=$CARGO_TARGET_DIR/checkouts/$(pwd -P | cksum | cut -d ' ' -f 1)
+built=$CARGO_TARGET_DIR/$directory/trellis
+server=$servers/$directory/trellis
+mkdir -p "$servers/$directory"
+ln --symbolic --force --no-dereference "$(pwd -P)" "$servers/source"
+[ "$built" -ef "$server" ] || ln --force "$built" "$server" 2>/dev/null || cp --remove-destination "$built" "$server"
+realpath --no-symlinks "$server"

@@ -5,6 +5,7 @@ mod aliases;
 mod apply;
 mod bodies;
 mod changes;
+mod checkouts;
 mod commands;
 mod failover;
 mod history;

@@ -42,7 +42,7 @@ fn main() -> ExitCode {
 }
 
 /// Returns the root of the checkout that contains the current directory. It is not fixed at build
-/// time, because checkouts that share a target directory share this binary.
+/// time, because a plain `cargo xtask` may run a binary that another checkout has built.
 fn root() -> PathBuf {
     let current_dir = std::env::current_dir().unwrap_or_default();
     let root = current_dir
