@@ -71,9 +71,7 @@ write_level_3_log() {
         record ListMessageMoveTasks "{\"SourceArn\": \"$arn:orders-dead\"}"
     } | jq -s . >"$work/level-3/sqs.json"
 
-    ids=$(api queues/archived/search | jq -r '.messages[].id')
-    for each in 'queues/archived/search?label.place=stored' 'queues/archived/search?key=logged' $ids; do
-        case $each in msg_*) each=messages/$each ;; esac
-        api "$each" | jq --arg path "/$each" '{($path): .}'
-    done | jq -s add >"$work/level-3/history.json"
+    timelines=$(api queues/archived/search | jq -r '"messages/" + .messages[].id')
+    # shellcheck disable=SC2086 # one path per word
+    record_responses 'queues/archived/search?label.place=stored' 'queues/archived/search?key=logged' $timelines >"$work/level-3/history.json"
 }

@@ -1,11 +1,12 @@
 #!/bin/sh
-# Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq and nc.
+# Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq, nc and
+# libfaketime.
 #
-#   sh tests/folders/write-managed.sh fdfd316
+#   sh tests/folders/write-managed.sh 7a32837
 #
 # The archive has a data directory as kill -9 left it (node-0), a backup (backup.trellis), the release's own API
 # responses (expected.json), and a token and a webhook secret that are valid only for this data. Write it once per release.
-# level-3.sh and level-4.sh add to it.
+# The scripts level-N.sh add to it.
 set -eu
 
 cd "$(dirname "$0")"
@@ -16,7 +17,10 @@ work=$(mktemp -d)
 children=
 trap 'kill -9 $children 2>/dev/null || true; rm -rf "$work"' EXIT
 
-"$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
+# The file `clock` sets the speed of the node's clock.
+echo '+0 x1' >"$work/clock"
+LD_PRELOAD=$(dpkg --listfiles libfaketime | grep '/libfaketimeMT.so.1$') FAKETIME_TIMESTAMP_FILE=$work/clock FAKETIME_NO_CACHE=1 \
+    FAKETIME_XRESET=1 "$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
     --peer-listen "127.0.0.1:$((port + 1))" --admin-listen "127.0.0.1:$((port + 2))" \
     --set "api_listen=127.0.0.1:$((port + 3))" --set push_allow=127.0.0.0/8 --set keep_reservations=ttr 2>"$work/log" &
 node=$!
@@ -27,9 +31,12 @@ say() { printf '%bquit\r\n' "$1" | nc 127.0.0.1 "$port"; }
 api() { path=$1; shift; curl -sS --noproxy '*' --fail-with-body "http://$TRELLIS_API/v1/$path" "$@"; }
 queues() { "$program" queues "$@"; }
 await() { until api "queues/$1" 2>/dev/null | jq -e "$2" | grep -q true; do sleep 0.1; done; }
+# Prints an object that maps each of these paths to its response.
+record_responses() { for each; do api "$each" | jq --arg path "/$each" '{($path): .}'; done | jq -s add; }
 await default '.name == "default"'
 . ./level-3.sh
 . ./level-4.sh
+. ./level-5.sh
 
 # Message 1 is a dead letter, 2 awaits a retry and blocks 3, and 4 has another key.
 queues create ledger --per-key-ordered --per-key-fair --dead-letter-queue failed --create-dead-letter-queue
@@ -57,6 +64,7 @@ api tokens -d '{"name": "reader", "rights": ["read:ledger"]}' | jq -j .token >"$
 "$program" tubes place 'placed.*' --group 0
 write_level_3_state
 write_level_4_state
+write_level_5_state
 "$program" snapshot
 
 # The rest is only in the log. The webhook is paused, so nothing connects to its URL.
@@ -75,13 +83,15 @@ queues create ticks
 moved=$(queues send ticks 13 --label moved=yes --json | jq '.messages[0].id')
 api queues/ticks/actions -d "{\"action\": \"move\", \"to\": \"batch\", \"ids\": [$moved]}"
 write_level_3_log
+write_level_5_log
 
 paths='schedules tokens queues/ledger/keys'
 for queue in ledger failed limited plain hook batch ticks schedule%2Fonce archived options events.fifo; do
     paths="$paths queues/$queue/stats"
     for state in ready delayed dead; do paths="$paths queues/$queue/messages?state=$state"; done
 done
-for each in $paths; do api "$each" | jq --arg path "/$each" '{($path): .}'; done | jq -s add >"$work/expected.json"
+# shellcheck disable=SC2086 # one path per word
+record_responses $paths >"$work/expected.json"
 
 # A waiting pull, and two messages on their last attempt: 14 is reserved by a connection, and 15 is leased.
 queues create idle
@@ -95,10 +105,12 @@ printf 'reserve-job %s\r\n' "$reserved" | nc 127.0.0.1 "$port" &
 children="$children $!"
 await last '.in_flight == 1'
 queues pull last --idempotency-key pull
+start_level_5_change
 "$program" backup save "$work/backup.trellis"
 api queues/last | jq -e '.in_flight == 2'
+api queues/changing | jq -e '.settings_pending > 0'
 kill -9 $node
 wait $node || true
 rm -f "$work/node-0/LOCK" "$work/node-0/pid"
-tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4
+tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4 level-5
 ls -l "$commit.tar.gz"

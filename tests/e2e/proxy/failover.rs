@@ -131,10 +131,19 @@ fn a_rolling_restart_does_not_wait_for_running_jobs() {
     );
 }
 
-/// Sessions move from old nodes to old and new ones during the upgrade, and back in the rollback.
+#[test]
+fn release_7a32837_and_this_one_resume_the_sessions_of_both_proxies() {
+    check_sessions_beside(Release::V0_4);
+}
+
 #[test]
 fn release_fdfd316_and_this_one_resume_the_sessions_of_both_proxies() {
-    let (old, new) = (Release::V0_3.binary(), trellis_binary().expect("a binary"));
+    check_sessions_beside(Release::V0_3);
+}
+
+/// Sessions move from old nodes to old and new ones during the upgrade, and back in the rollback.
+fn check_sessions_beside(release: Release) {
+    let (old, new) = (release.binary(), trellis_binary().expect("a binary"));
     for proxy in [&old, &new] {
         let mut nodes = Nodes::prepare(3, &old);
         nodes.start_all();

@@ -11,16 +11,16 @@ use trellis_testkit::{
 };
 
 #[test]
-fn release_fdfd316_as_leader_is_replaced_by_a_fast_election() {
-    let (old, new) = (Release::V0_3.binary(), trellis_binary().expect("a binary"));
+fn release_7a32837_as_leader_is_replaced_by_a_fast_election() {
+    let (old, new) = (Release::V0_4.binary(), trellis_binary().expect("a binary"));
     for (candidate, voter) in [(&new, &new), (&new, &old), (&old, &new)] {
         check_election(&old, candidate, voter);
     }
 }
 
 #[test]
-fn release_fdfd316_as_follower_replaces_a_new_leader_by_a_fast_election() {
-    let (old, new) = (Release::V0_3.binary(), trellis_binary().expect("a binary"));
+fn release_7a32837_as_follower_replaces_a_new_leader_by_a_fast_election() {
+    let (old, new) = (Release::V0_4.binary(), trellis_binary().expect("a binary"));
     for (candidate, voter) in [(&old, &old), (&new, &old), (&old, &new)] {
         check_election(&new, candidate, voter);
     }
@@ -35,7 +35,7 @@ fn check_election(leader: &Path, candidate: &Path, voter: &Path) {
 /// Kills the leader, and asserts that a fast election replaces it in the next term. Returns whether
 /// the winner is the follower that runs `candidate`.
 fn elects_candidate(leader: &Path, candidate: &Path, voter: &Path) -> bool {
-    let mut nodes = Nodes::prepare(3, &Release::V0_3.binary());
+    let mut nodes = Nodes::prepare(3, &Release::V0_4.binary());
     nodes.start_all();
     // Among equal logs, the highest ID campaigns.
     let mut followers = [1, 2];

@@ -37,6 +37,11 @@ impl Release {
         commit: "fdfd316",
         level: 4,
     };
+    /// Release 0.4.0.
+    pub const V0_4: Self = Self {
+        commit: "7a32837",
+        level: 5,
+    };
 
     /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if
     /// the build fails.

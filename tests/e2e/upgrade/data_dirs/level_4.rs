@@ -1,5 +1,5 @@
-//! The archive of release 0.3.0, which also has a proxied session and an orphaned reservation. See
-//! `tests/folders/level-4.sh`.
+//! The archives from release 0.3.0 on, which also have a proxied session and an orphaned
+//! reservation. See `tests/folders/level-4.sh`.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -76,14 +76,25 @@ impl ReleaseFixture {
 
 #[test]
 fn the_data_directory_is_intact_and_keeps_its_session_and_its_orphan() {
-    let fixture = level_3::check_data_directory(Release::V0_3);
-    fixture.assert_orphan_is_taken_over();
-    fixture.assert_session_is_resumed();
+    check_data_directory(Release::V0_3);
 }
 
 #[test]
 fn the_backup_is_restored_with_its_session_and_its_orphan() {
-    let fixture = level_3::check_backup(Release::V0_3);
+    check_backup(Release::V0_3);
+}
+
+/// Returns the running node, for the checks of later levels.
+pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
+    let fixture = level_3::check_data_directory(release);
     fixture.assert_orphan_is_taken_over();
     fixture.assert_session_is_resumed();
+    fixture
+}
+
+pub(super) fn check_backup(release: Release) -> ReleaseFixture {
+    let fixture = level_3::check_backup(release);
+    fixture.assert_orphan_is_taken_over();
+    fixture.assert_session_is_resumed();
+    fixture
 }

@@ -3,6 +3,7 @@
 
 mod level_3;
 mod level_4;
+mod level_5;
 
 use std::{
     fs,
@@ -22,7 +23,7 @@ use trellis_testkit::{
 };
 
 /// Fields that depend on the time, on connections, or on what the running process has measured.
-const VOLATILE: [&str; 15] = [
+const VOLATILE: [&str; 16] = [
     "started_at",
     "complete_since",
     "summary",
@@ -37,6 +38,7 @@ const VOLATILE: [&str; 15] = [
     "per_minute",
     "operations_today",
     "waiting",
+    "workers_wanted",
     "examined",
 ];
 
