@@ -35,9 +35,9 @@ struct ClusterArgs {
     /// Run an inclusive range of seeds, such as 1..500
     #[arg(long, value_parser = parse_range)]
     seeds: Option<RangeInclusive<u64>>,
-    /// Number of seeds to run in parallel
-    #[arg(long, default_value_t = 2)]
-    jobs: usize,
+    /// Number of seeds to run in parallel. Default: the number of cores
+    #[arg(long)]
+    jobs: Option<usize>,
     /// Simulated seconds of fault injection in each run
     #[arg(long, default_value_t = 25)]
     seconds: u64,
@@ -158,9 +158,10 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
             seeds.start(),
             seeds.end()
         );
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let series = SeedSeries {
             seeds,
-            jobs: args.jobs,
+            jobs: args.jobs.unwrap_or(cores),
             seconds: args.seconds,
             history_dir: args.histories,
             commit,
@@ -244,10 +245,6 @@ fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
         if let Err(error) = written {
             println!("{}: {error}", file.display());
             return ExitCode::from(2);
-        }
-        // Histories are large, so a series keeps only those of runs that did not pass.
-        if outcome.passed() && std::fs::remove_file(&history).is_ok() {
-            return ExitCode::SUCCESS;
         }
     }
     println!("history: {}", history.display());

@@ -2,7 +2,7 @@
 //!
 //! A follower's request confirms the leader only if the follower's vote is current (ADR 0027).
 //! Random faults hardly ever test that, because such a leader gives up within a second. This
-//! schedule does, in three nodes that have no other load yet. The checker judges the reads.
+//! schedule does, in a cluster that has no other load yet. The checker judges the reads.
 
 use tokio::task::JoinHandle;
 use trellis_checker::{
@@ -28,10 +28,20 @@ pub(super) fn run(world: &mut World) {
     // The nodes' first entries and reports must have passed.
     world.run_until(2_000, |_| false);
     let old = world.leader().unwrap_or(0);
-    let (new, follower) = ((old + 1) % 3, (old + 2) % 3);
+    let count = world.hosts.len();
+    let (new, follower) = ((old + 1) % count, (old + 2) % count);
     let [old_id, new_id, follower_id] = [old, new, follower].map(|index| world.hosts[index].id);
+    // The old leader does not hear of the election.
+    let mut cuts = vec![(new_id, old_id)];
+    if count == 5 {
+        // One further node votes for the new leader and the other stays with the old one, so the
+        // follower again completes the majority of either.
+        let [voter_id, loyal_id] = [3, 4].map(|offset| world.hosts[(old + offset) % count].id);
+        cuts.extend([(voter_id, old_id), (new_id, loyal_id)]);
+    }
     let record = |world: &World, stage| {
-        let (number, hosts) = (Fault::OneWay.number(), [old, new, follower]);
+        let number = Fault::OneWay.number();
+        let hosts: Vec<_> = (0..count).map(|offset| (old + offset) % count).collect();
         world.record_fault(
             number,
             "deposed leader",
@@ -60,12 +70,14 @@ pub(super) fn run(world: &mut World) {
     delay(world, follower_id, old_id, 1);
     run_to(world, TRANSFER_AT_MS);
 
-    // The old leader sends no heartbeats during a transfer, and does not hear of the election.
+    // The old leader sends no heartbeats during a transfer.
     let name = world.hosts[new].name.clone();
     world.hosts[old].spawn(|node| async move {
         drop(node.cluster().transfer_leader(Some(&name)).await);
     });
-    world.net.cut(new_id, old_id);
+    for (from, to) in &cuts {
+        world.net.cut(*from, *to);
+    }
     world.run_until(100, |world| world.leader() == Some(new));
     // The client thus has its reply before the follower could learn that the put is committed.
     delay(world, new_id, follower_id, 10);
@@ -95,7 +107,9 @@ pub(super) fn run(world: &mut World) {
     run_to(world, END_AT_MS);
     delay(world, new_id, follower_id, 1);
     world.net.heal(new_id, follower_id);
-    world.net.heal(new_id, old_id);
+    for (from, to) in cuts {
+        world.net.heal(from, to);
+    }
     record(world, FaultStage::End);
     world.run_until(2_000, |_| false);
 }

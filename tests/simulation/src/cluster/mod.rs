@@ -42,6 +42,7 @@ mod proxy;
 mod restore;
 mod run;
 mod seeds;
+mod variant;
 mod webhooks;
 mod world;
 

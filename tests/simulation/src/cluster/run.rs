@@ -37,6 +37,7 @@ use super::{
     nemesis::Nemesis,
     net::Net,
     proxy,
+    variant::Variant,
     world::World,
 };
 
@@ -137,13 +138,9 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let describe_error = |error: std::io::Error| format!("{}: {error}", history_path.display());
     trellis_consensus::run_blocking_inline();
     let seed = config.seed;
-    let node_count = if seed.is_multiple_of(6) { 5 } else { 3 };
-    let profile = workload_profile(seed)?;
-    // Some seeds start at an earlier feature level. Level 1 is excluded, because it has no managed
-    // queues.
-    let earlier_level = (2..FEATURE_LEVEL)
-        .nth((seed / 5 % u64::from(FEATURE_LEVEL - 2)) as usize)
-        .filter(|_| seed % 5 == 4);
+    let variant = Variant::of(seed);
+    let (node_count, earlier_level) = (variant.nodes, variant.earlier_level);
+    let profile = workload_profile(variant.profile)?;
     let header = Header {
         version: VERSION,
         suite: "sim".to_owned(),
@@ -167,9 +164,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         local_reads: false,
         groups: Vec::new(),
         probe_tubes: None,
-        // Clients of plain tubes may guess job IDs only in runs without managed load, so some seeds
-        // have none.
-        managed: (seed % 11 != 10).then_some(ManagedLoad {
+        managed: variant.has_managed_load.then_some(ManagedLoad {
             concurrency: 6,
             all_faults_known: true,
         }),
@@ -222,13 +217,7 @@ fn acknowledged_min(config: &RunConfig) -> u64 {
     (config.seconds * 10).max(1)
 }
 
-fn workload_profile(seed: u64) -> Result<Profile, String> {
-    let name = match seed % 8 {
-        0 => "timers",
-        1 => "busy",
-        2 => "bodies",
-        _ => "mixed",
-    };
+fn workload_profile(name: &str) -> Result<Profile, String> {
     let named = Profile::named(name).map_err(|error| error.to_string())?;
     Ok(Profile {
         clients: named.clients.min(12),
@@ -253,7 +242,8 @@ fn run_phases(
         return abort_run(world, "no cluster has formed");
     }
 
-    if config.seed % 6 == 3 {
+    let variant = Variant::of(config.seed);
+    if variant.has_deposed_leader {
         deposed_leader::run(world);
     }
     let clients = world.clients.clone();
@@ -274,14 +264,18 @@ fn run_phases(
     let scenarios = world.spawn_client(load.clone().run(clients.clone()));
     duplication::set_duplication_rate(
         config.seed,
-        if config.seed.is_multiple_of(2) { 10 } else { 0 },
+        if variant.duplicates_messages { 10 } else { 0 },
     );
     let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
-    let injector = nemesis.insert(Nemesis::new(config.seed, world.now));
+    let injector = nemesis.insert(Nemesis::new(
+        config.seed,
+        variant.has_single_faults,
+        world.now,
+    ));
     injector
         .fault_counts
         .extend(lasting.map(|number| (number, 1)));
-    if injector.single_faults.is_some() {
+    if variant.has_single_faults {
         // These always have a put in flight when the proxy leaves a paused node.
         let writers = 2 * clients.nodes.len() as u32;
         let time = Duration::from_secs(config.seconds);
@@ -316,7 +310,7 @@ fn run_phases(
 
     let settled_at = world.now + SETTLING_MS;
     clients.stopped.store(true, Ordering::Relaxed);
-    if config.seed % 4 == 3 {
+    if variant.has_healthy_phase {
         world.run_until(HEALTHY_PHASE_MS, |world| {
             report_dead_letter_incidents(world);
             scenarios.is_finished()

@@ -24,6 +24,10 @@ const SEED_CPU_MAX: Duration = Duration::from_secs(300);
 /// The elapsed time after which a seed is considered to be blocked.
 const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
 
+/// About one seed in three sends a batch of webhooks. If none of this many does, the workload no
+/// longer tests batches.
+const SEEDS_TO_EXPECT_A_BATCH: u64 = 30;
+
 /// The parameters for running a range of seeds.
 #[derive(Clone, Debug)]
 pub struct SeedSeries {
@@ -54,6 +58,7 @@ struct Totals {
     /// The sum over all runs of the simulated time multiplied by the number of hosts.
     node_ms: u64,
     faults: BTreeMap<u32, u64>,
+    batched_webhooks: u64,
 }
 
 /// Runs the seeds, prints the failures and the totals, and returns whether all passed.
@@ -85,7 +90,11 @@ pub fn run_series(series: &SeedSeries) -> bool {
         return false;
     };
     print_totals(&totals, start.elapsed());
-    totals.failed.is_empty() && totals.inconclusive.is_empty()
+    let lacks_batches = totals.passed >= SEEDS_TO_EXPECT_A_BATCH && totals.batched_webhooks == 0;
+    if lacks_batches {
+        println!("INCONCLUSIVE: no seed sent webhooks in a batch");
+    }
+    totals.failed.is_empty() && totals.inconclusive.is_empty() && !lacks_batches
 }
 
 fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start: Instant) -> bool {
@@ -113,6 +122,7 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
         }
     }
     totals.simulated_ms += outcome.simulated_ms;
+    totals.batched_webhooks += outcome.batched_webhooks;
     totals.node_ms += outcome.simulated_ms * outcome.nodes as u64;
     for (fault, times) in &outcome.faults {
         *totals.faults.entry(*fault).or_default() += times;
@@ -124,6 +134,8 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     }
     if outcome.passed() {
         totals.passed += 1;
+        // Histories are large, so only those of runs that did not pass are kept.
+        let _ = std::fs::remove_file(series.history_dir.join(format!("seed-{seed}.jsonl")));
         let shares = outcome
             .verdict
             .map(|verdict| verdict.coverage.excused_shares());

@@ -1,137 +1,96 @@
-//! A short run of the cluster simulation. `make sim SEEDS=1..500` runs the full one.
+//! Single seeds of the cluster simulation. `make sim SEEDS=1..500` runs many.
 //!
-//! These tests start the `trellis-sim` binary, because a seed is deterministic only in a new
-//! process.
+//! Each test names what its seed selects, and asserts that where the outcome shows it. Seeded bugs
+//! rely on these seeds. The tests start the `trellis-sim` binary, because a seed is deterministic
+//! only in a new process.
 
-use std::{
-    path::Path,
-    process::{Command, Output},
-};
+use std::{fs, path::PathBuf, process::Command};
 
+use tempfile::TempDir;
 use trellis_checker::{
     Invariant, check,
     history::{self, Call, Record, Reply},
 };
+use trellis_sim::cluster::Outcome;
 use trellis_types::JobId;
 
-const SIM: &str = env!("CARGO_BIN_EXE_trellis-sim");
+/// The numbers of the lasting faults in `docs/internals/fault-report.md`.
+const SLOW_DISK: u32 = 29;
+const NARROW_LINK: u32 = 60;
+const LOSSY_LINK: u32 = 61;
+const LARGE_PACKETS_LOST: u32 = 62;
+const PAUSES: u32 = 63;
+const ALL_DISKS_SLOW: u32 = 64;
 
-fn run_simulation(dir: &Path, arguments: &[&str]) -> Output {
-    Command::new(SIM)
-        .args(["cluster", "--commit", "test", "--histories"])
-        .arg(dir)
-        .args(arguments)
-        .output()
-        .expect("the simulation starts")
+/// A finished run of one seed.
+struct Run {
+    seed: u64,
+    directory: TempDir,
+    exit_code: Option<i32>,
+    output: String,
 }
 
-fn output_text(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    text(&output.stdout) + &text(&output.stderr)
-}
-
-#[test]
-fn a_seed_reproduces_its_history_byte_for_byte() {
-    let first_dir = tempfile::tempdir().expect("a temporary directory");
-    let second_dir = tempfile::tempdir().expect("a temporary directory");
-    // Seed 4 starts at an earlier feature level and has a lasting fault. Seed 5 has neither.
-    for seed in ["4", "5"] {
-        let mut histories = Vec::new();
-        for dir in [first_dir.path(), second_dir.path()] {
-            let output = run_simulation(dir, &["--seed", seed, "--seconds", "12"]);
-            let file = dir.join(format!("seed-{seed}.jsonl"));
-            let history = std::fs::read(&file).unwrap_or_default();
-            assert!(history.len() > 100_000, "{}", output_text(&output));
-            histories.push(history);
+impl Run {
+    fn new(seed: u64, seconds: u64) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let output = Command::new(env!("CARGO_BIN_EXE_trellis-sim"))
+            .args(["cluster", "--commit", "test", "--histories", "."])
+            .args(["--outcome", "outcome.json"])
+            .args([format!("--seed={seed}"), format!("--seconds={seconds}")])
+            .current_dir(&directory)
+            .output()
+            .expect("the simulation starts");
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Self {
+            seed,
+            directory,
+            exit_code: output.status.code(),
+            output: text(&output.stdout) + &text(&output.stderr),
         }
-        let first_difference = histories[0]
-            .split(|byte| *byte == b'\n')
-            .zip(histories[1].split(|byte| *byte == b'\n'))
-            .find(|(one, other)| one != other);
-        if let Some((one, other)) = first_difference {
-            let text = |line| String::from_utf8_lossy(line).into_owned();
-            panic!(
-                "seed {seed} first differs at\n{}\n{}",
-                text(one),
-                text(other)
-            );
-        }
-        assert_eq!(histories[0].len(), histories[1].len(), "seed {seed}");
     }
-}
 
-#[test]
-fn the_first_seeds_pass() {
-    // These seeds also guard against a leader that proposes ticks in a busy loop after losing its
-    // majority, which would stop simulated time.
-    assert!(
-        run_seeds("1..4", "moved_sessions") > 0,
-        "the proxy moved no session"
-    );
-}
+    /// Runs a seed as `make sim` does. It must pass.
+    fn passing(seed: u64) -> Self {
+        let run = Self::new(seed, 25);
+        // The output begins with the command that replays the run.
+        assert_eq!(run.exit_code, Some(0), "{}", run.output);
+        run
+    }
 
-#[test]
-fn a_seed_with_single_faults_passes() {
-    // The seeded bugs in claims, orphans and the proxy's fence rely on this seed.
-    assert!(
-        run_seeds("7..7", "moved_sessions") > 0,
-        "the proxy moved no session"
-    );
-}
+    fn history_path(&self) -> PathBuf {
+        let name = format!("seed-{}.jsonl", self.seed);
+        self.directory.path().join(name)
+    }
 
-#[test]
-fn more_seeds_pass() {
-    // About one seed in three sends a batch of webhooks, so only this test runs enough seeds to
-    // expect one.
-    assert!(
-        run_seeds("8..15", "batched_webhooks") > 0,
-        "no seed sent webhooks in a batch"
-    );
-}
+    fn outcome(&self) -> Outcome {
+        let json = fs::read(self.directory.path().join("outcome.json")).expect("an outcome");
+        serde_json::from_slice(&json).expect("a valid outcome")
+    }
 
-/// Runs a range of seeds, which must pass. Returns the sum of one counter of their results.
-fn run_seeds(range: &str, counter: &str) -> u64 {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let results = dir.path().join("results.jsonl");
-    let path = results.to_str().expect("a UTF-8 path");
-    let output = run_simulation(
-        dir.path(),
-        &["--seeds", range, "--seconds", "25", "--results", path],
-    );
-    assert!(
-        output.status.success(),
-        "replay: make sim SEED=<the failed seed> SECONDS=25\n{}",
-        output_text(&output)
-    );
-    let results = std::fs::read_to_string(&results).expect("the results");
-    let counts = results
-        .lines()
-        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok()?[counter].as_u64());
-    counts.sum()
-}
+    /// Asserts that the run had the fault with this number.
+    fn assert_had(&self, fault: u32) {
+        assert!(
+            self.outcome().faults.contains_key(&fault),
+            "{}",
+            self.output
+        );
+    }
 
-#[test]
-fn a_run_without_faults_is_inconclusive() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let output = run_simulation(dir.path(), &["--seed", "1", "--seconds", "0"]);
-    assert_eq!(output.status.code(), Some(2), "{}", output_text(&output));
-    assert!(
-        output_text(&output).contains("INCONCLUSIVE"),
-        "{}",
-        output_text(&output)
-    );
+    fn assert_had_five_nodes(&self) {
+        let history = history::read_file(&self.history_path()).expect("a history");
+        let Some(Record::Header(header)) = history.first() else {
+            panic!("the history has no header");
+        };
+        assert_eq!(header.requirements.finals, 5);
+    }
 }
 
 /// The checker's own tests use short histories. Here it must find one violation among thousands of
 /// replies, in a run with faults and unknown outcomes.
 #[test]
-fn the_checker_finds_one_violation_injected_into_a_valid_history() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let output = run_simulation(dir.path(), &["--seed", "1", "--seconds", "25"]);
-    let history = history::read_file(&dir.path().join("seed-1.jsonl")).expect("a history");
-    let verdict = check(history.clone()).expect("a history");
-    assert!(verdict.passed(), "{verdict}\n{}", output_text(&output));
-
+fn seed_1_is_busy_and_the_checker_finds_a_violation_injected_into_its_history() {
+    let run = Run::passing(1);
+    let history = history::read_file(&run.history_path()).expect("a history");
     let corruptions: [(Invariant, Corruption); 4] = [
         (Invariant::I1, lose_job),
         (Invariant::I2, redeliver_deleted_job),
@@ -146,6 +105,72 @@ fn the_checker_finds_one_violation_injected_into_a_valid_history() {
             .any(|finding| finding.invariant == invariant);
         assert!(found, "{invariant} must be reported:\n{verdict}");
     }
+}
+
+#[test]
+fn seed_2_narrows_the_leaders_link() {
+    Run::passing(2).assert_had(NARROW_LINK);
+}
+
+#[test]
+fn seed_3_reads_from_a_deposed_leader() {
+    Run::passing(3);
+}
+
+/// This seed also starts at an earlier feature level.
+#[test]
+fn seed_4_narrows_a_followers_link_and_repeats_its_history_byte_for_byte() {
+    let runs = [Run::passing(4), Run::passing(4)];
+    runs[0].assert_had(NARROW_LINK);
+    let [first, second] =
+        runs.map(|run| fs::read_to_string(run.history_path()).expect("a history"));
+    for (number, (one, other)) in (1..).zip(first.lines().zip(second.lines())) {
+        assert_eq!(one, other, "line {number}");
+    }
+    assert_eq!(first.len(), second.len());
+}
+
+#[test]
+fn seed_6_has_five_nodes_and_a_lossy_link() {
+    let run = Run::passing(6);
+    run.assert_had_five_nodes();
+    run.assert_had(LOSSY_LINK);
+}
+
+#[test]
+fn seed_7_has_single_faults() {
+    let moved = Run::passing(7).outcome().moved_sessions;
+    assert!(moved > 0, "the proxy moved no session");
+}
+
+#[test]
+fn seed_8_pauses_a_follower() {
+    Run::passing(8).assert_had(PAUSES);
+}
+
+/// This seed also has no managed load.
+#[test]
+fn seed_10_slows_all_disks() {
+    Run::passing(10).assert_had(ALL_DISKS_SLOW);
+}
+
+#[test]
+fn seed_12_has_five_nodes_and_loses_large_packets() {
+    let run = Run::passing(12);
+    run.assert_had_five_nodes();
+    run.assert_had(LARGE_PACKETS_LOST);
+}
+
+#[test]
+fn seed_14_slows_one_disk() {
+    Run::passing(14).assert_had(SLOW_DISK);
+}
+
+#[test]
+fn a_run_without_faults_is_inconclusive() {
+    let run = Run::new(1, 0);
+    assert_eq!(run.exit_code, Some(2), "{}", run.output);
+    assert!(run.output.contains("INCONCLUSIVE"), "{}", run.output);
 }
 
 /// A function that injects one violation into a history.

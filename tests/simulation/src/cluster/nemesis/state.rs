@@ -36,14 +36,14 @@ pub(in crate::cluster) struct Nemesis {
 }
 
 impl Nemesis {
-    pub(in crate::cluster) fn new(seed: u64, now: u64) -> Self {
+    pub(in crate::cluster) fn new(seed: u64, has_single_faults: bool, now: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x6e65_6d65_7369_7300);
         let next_fault_ms = now + random.random_range(300..2_500);
         Self {
             random,
             next_fault_ms,
             active_faults: Vec::new(),
-            single_faults: (seed % 6 == 1).then_some(0),
+            single_faults: has_single_faults.then_some(0),
             lost_disks: 0,
             restore_deadline_ms: 0,
             extra_host: None,

@@ -67,7 +67,7 @@ fn a_stale_disk_fault_can_be_healed_at_any_time() {
             world.start(index);
         }
         wait_until_all_ready(&mut world);
-        let mut nemesis = Nemesis::new(seed, world.now);
+        let mut nemesis = Nemesis::new(seed, false, world.now);
         world.kill(0, true, 0);
         nemesis.save_stale_disk(&mut world, 0);
         world.start(0);

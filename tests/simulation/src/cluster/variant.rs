@@ -1,0 +1,76 @@
+//! What a seed selects, apart from its random choices and its [lasting fault](super::lasting).
+
+use trellis_queue::FEATURE_LEVEL;
+
+/// The shape of one run. The divisors differ, so that a range of seeds has most combinations.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Variant {
+    pub(super) nodes: usize,
+    /// The name of the workload of plain tubes.
+    pub(super) profile: &'static str,
+    /// If set, the cluster starts at this feature level and is upgraded during the faults.
+    pub(super) earlier_level: Option<u32>,
+    /// Without managed load, the clients of plain tubes may also guess job IDs.
+    pub(super) has_managed_load: bool,
+    /// Whether the managed load continues after the cluster has recovered.
+    pub(super) has_healthy_phase: bool,
+    /// Whether the run begins with [a deposed leader](super::deposed_leader).
+    pub(super) has_deposed_leader: bool,
+    /// Whether one node at a time has a fault, so that the checker excuses little.
+    pub(super) has_single_faults: bool,
+    pub(super) duplicates_messages: bool,
+}
+
+impl Variant {
+    pub(super) fn of(seed: u64) -> Self {
+        let (has_single_faults, has_deposed_leader) = (seed % 6 == 1, seed % 6 == 3);
+        let is_every_third_of_its_kind = seed / 6 % 3 == 2;
+        let has_five_nodes = seed.is_multiple_of(6)
+            || ((has_single_faults || has_deposed_leader) && is_every_third_of_its_kind);
+        // Level 1 is excluded, because it has no managed queues.
+        let earlier_levels = 2..FEATURE_LEVEL;
+        let turn = seed / 5 % earlier_levels.len() as u64;
+        Self {
+            nodes: if has_five_nodes { 5 } else { 3 },
+            profile: match seed % 8 {
+                0 => "timers",
+                1 => "busy",
+                2 => "bodies",
+                _ => "mixed",
+            },
+            earlier_level: (seed % 5 == 4).then_some(earlier_levels.start + turn as u32),
+            has_managed_load: seed % 11 != 10,
+            has_healthy_phase: seed % 4 == 3,
+            has_deposed_leader,
+            has_single_faults,
+            duplicates_messages: seed.is_multiple_of(2),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_seeds_run_each_variant_with_three_and_with_five_nodes() {
+        let variants: Vec<_> = (1..=50).map(Variant::of).collect();
+        let kinds: [fn(&Variant) -> bool; 5] = [
+            |variant| variant.has_single_faults,
+            |variant| variant.has_deposed_leader,
+            |variant| variant.has_healthy_phase,
+            |variant| variant.duplicates_messages,
+            |variant| variant.earlier_level.is_some(),
+        ];
+        for (index, is_of_kind) in kinds.into_iter().enumerate() {
+            for nodes in [3, 5] {
+                let matches = |variant: &Variant| is_of_kind(variant) && variant.nodes == nodes;
+                assert!(variants.iter().any(matches), "kind {index}, {nodes} nodes");
+            }
+        }
+        for level in 2..FEATURE_LEVEL {
+            let starts_there = |variant: &Variant| variant.earlier_level == Some(level);
+            assert!(variants.iter().any(starts_there), "level {level}");
+        }
+    }
+}
