@@ -2,15 +2,16 @@
 //! that a test fails.
 //!
 //! Each bug is a patch in `tests/mutations` that names the test written to expose it. The bug is
-//! *caught* if that test passes without the patch, and fails or hangs with it. A patch that does
-//! not apply or compile is an error. Patches are applied to a scratch copy of the sources, never to
-//! the checkout.
+//! *caught* if that test passes without the patch, and with it fails an assertion or, in the
+//! simulation, finds a violation. A patch that does not apply or compile is an error. Patches are
+//! applied to a scratch copy of the sources, never to the checkout.
 
 pub(crate) mod patch;
 mod report;
 mod runner;
 mod scratch;
 mod suite;
+mod verdict;
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -19,9 +20,10 @@ use anyhow::{Context, bail, ensure};
 use crate::tidy::Tree;
 use patch::Patch;
 use report::Report;
-use runner::{Check, Verdict};
+use runner::Check;
 use scratch::Scratch;
 use suite::Suite;
+use verdict::Verdict;
 
 /// The command-line options.
 #[derive(Default)]
@@ -68,6 +70,7 @@ impl Options {
         let mut checks = vec![Check::Test {
             package: &patch.package,
             name: &patch.test,
+            may_hang: patch.hangs,
         }];
         if self.run_all_suites {
             checks.extend(patch.suites.iter().copied().map(Check::Suite));

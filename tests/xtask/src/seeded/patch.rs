@@ -10,7 +10,8 @@
 //! Suites: store, disks, processes
 //! ```
 //!
-//! Other lines of the header are comments.
+//! A bug that makes its test hang also has a line `Hangs:`, which says where. Other lines of the
+//! header are comments.
 
 use std::path::Path;
 
@@ -32,6 +33,8 @@ pub(crate) struct Patch {
     pub(crate) package: String,
     /// The name of the test function that must catch the bug, without its module path.
     pub(crate) test: String,
+    /// Whether the bug is declared to make its test hang. Only then does a timeout catch it.
+    pub(super) hangs: bool,
     /// The suites that should also catch the bug, cheapest first.
     pub(super) suites: Vec<&'static Suite>,
     /// The path of the first file that the patch changes.
@@ -65,6 +68,7 @@ impl Patch {
             consequence: field("Consequence")?,
             package: field("Package")?,
             test: field("Test")?,
+            hangs: field("Hangs").is_ok(),
             suites: Suite::parse_list(&field("Suites")?)?,
             first_file: diff.split(' ').next().unwrap_or_default().to_owned(),
         })

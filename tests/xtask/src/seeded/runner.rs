@@ -1,4 +1,4 @@
-//! Builds and runs a test or a suite in the scratch copy, and extracts the failure from its output.
+//! Builds and runs a test or a suite in the scratch copy.
 
 use std::{
     fmt,
@@ -8,25 +8,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use super::{
     scratch::Scratch,
     suite::{Suite, Target},
+    verdict::{self, Failure, Verdict},
 };
 
 const CARGO_SCRIPT: &str = "tests/scripts/cargo.sh";
+const SIMULATION: &str = "trellis-sim";
 
 /// A single test that runs for this long is considered hung. The format is that of `timeout(1)`.
 const TEST_TIMEOUT: &str = "3m";
-/// Also for a test of the simulation, which takes minutes on a slow machine. A timeout there would
-/// count as a caught bug.
+/// Also for a test of the simulation, which takes minutes on a slow machine.
 const SUITE_TIMEOUT: &str = "15m";
-
-/// The exit code of nextest if a test has failed. Its other errors have different codes.
-const EXIT_TEST_FAILED: i32 = 100;
-/// The exit codes of `timeout(1)` if it had to send SIGTERM, or SIGKILL as well.
-const EXIT_TIMED_OUT: [i32; 2] = [124, 137];
 
 /// Something that may catch a bug.
 #[derive(Clone, Copy)]
@@ -35,6 +31,8 @@ pub(super) enum Check<'a> {
     Test {
         package: &'a str,
         name: &'a str,
+        /// Whether a timeout counts as a failure of the test.
+        may_hang: bool,
     },
     Suite(&'static Suite),
 }
@@ -45,23 +43,6 @@ pub(super) struct Outcome {
     pub(super) elapsed: Duration,
     /// The file with the run's output.
     pub(super) log: PathBuf,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Passed,
-    Failed(Failure),
-    /// A whole suite timed out, which can happen on a busy machine, or did too little work for the
-    /// checker.
-    Inconclusive,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Failure {
-    /// The name of the test or program that failed.
-    pub(super) test: String,
-    /// The start of the failure message.
-    pub(super) message: String,
 }
 
 impl Check<'_> {
@@ -102,13 +83,13 @@ impl Check<'_> {
         // Without `--foreground`, the command would not receive Ctrl-C.
         command.args(["--foreground", "--kill-after=30s"]);
         match *self {
-            Self::Test { package, name } => {
+            Self::Test { package, name, .. } => {
                 if package == "trellis-tests" {
                     build_program(scratch, "trellis")?;
                 }
                 let filter = format!("test(/(^|::){name}$/)");
                 let timeout = match package {
-                    "trellis-sim" => SUITE_TIMEOUT,
+                    SIMULATION => SUITE_TIMEOUT,
                     _ => TEST_TIMEOUT,
                 };
                 command
@@ -135,34 +116,36 @@ impl Check<'_> {
 
     /// Interprets a run's exit code, which is `None` after a signal, and its output.
     fn verdict(&self, code: Option<i32>, output: &str) -> anyhow::Result<Verdict> {
-        if code == Some(0) {
-            return Ok(Verdict::Passed);
-        }
-        let timed_out = code.is_some_and(|code| EXIT_TIMED_OUT.contains(&code));
-        let lines: Vec<&str> = output.lines().map(str::trim).collect();
-        let has_line = |prefix: &str| lines.iter().any(|line| line.starts_with(prefix));
-        // The checker found no violation, but rejected the run for doing too little work.
-        let is_rejected = has_line("INCONCLUSIVE: ") && !has_line("VIOLATION ");
-        Ok(match *self {
-            Self::Test { name, .. } if timed_out => Verdict::Failed(Failure {
+        match *self {
+            Self::Test {
+                name,
+                may_hang: true,
+                ..
+            } if verdict::timed_out(code) => Ok(Verdict::Failed(Failure {
                 test: name.to_owned(),
                 message: "still running at its time limit".to_owned(),
-            }),
-            Self::Suite(_) if timed_out || is_rejected => Verdict::Inconclusive,
+            })),
+            Self::Test {
+                package: SIMULATION,
+                ..
+            } => verdict::of_simulation_test(code, output),
+            Self::Test { .. }
+            | Self::Suite(Suite {
+                target: Target::Tests { .. },
+                ..
+            }) => verdict::of_tests(code, output),
             Self::Suite(Suite {
                 target: Target::Program { name, args },
                 ..
-            }) => Verdict::Failed(program_failure(name, args, &lines)),
-            _ if code == Some(EXIT_TEST_FAILED) => Verdict::Failed(test_failure(&lines)),
-            _ => bail!("nextest ended without a result: {}", last_line(&lines)),
-        })
+            }) => Ok(verdict::of_program(name, args, code, output)),
+        }
     }
 }
 
 impl fmt::Display for Check<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Test { package, name } => write!(f, "{package} {name}"),
+            Self::Test { package, name, .. } => write!(f, "{package} {name}"),
             Self::Suite(suite) => write!(f, "the suite {}", suite.name),
         }
     }
@@ -172,7 +155,7 @@ impl Outcome {
     pub(super) fn failure(&self) -> Option<&Failure> {
         match &self.verdict {
             Verdict::Failed(failure) => Some(failure),
-            Verdict::Passed | Verdict::Inconclusive => None,
+            Verdict::Passed | Verdict::Inconclusive(_) => None,
         }
     }
 }
@@ -185,7 +168,9 @@ impl fmt::Display for Outcome {
             Verdict::Failed(Failure { test, message }) => {
                 write!(f, "fails after {seconds:.1} s: {test}: {message}")
             }
-            Verdict::Inconclusive => write!(f, "is inconclusive after {seconds:.1} s"),
+            Verdict::Inconclusive(reason) => {
+                write!(f, "is inconclusive after {seconds:.1} s: {reason}")
+            }
         }
     }
 }
@@ -235,127 +220,28 @@ fn cargo(scratch: &Scratch, args: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Finds the first failed test and its panic message in the output of nextest.
-fn test_failure(lines: &[&str]) -> Failure {
-    // A status line looks like `FAIL [ 0.1s] (1/2) BINARY TEST`. After a crash, it starts with the
-    // signal's name.
-    let test = lines
-        .iter()
-        .filter(|line| {
-            line.split_once(" [").is_some_and(|(status, _)| {
-                matches!(status, "FAIL" | "TIMEOUT") || status.starts_with("SIG")
-            })
-        })
-        .find_map(|line| line.rsplit(' ').next())
-        .unwrap_or("an unknown test");
-    let thread = format!("thread '{test}'");
-    let panic = lines
-        .iter()
-        .rposition(|line| line.starts_with(&thread) && line.contains("panicked at"));
-    Failure {
-        test: test.to_owned(),
-        message: panic.map_or_else(
-            || "no panic message".to_owned(),
-            |index| message(&lines[index + 1..]),
-        ),
-    }
-}
-
-/// Finds the violation in the output of the simulation, the disk scenarios or the model checker.
-fn program_failure(name: &str, args: &[&str], lines: &[&str]) -> Failure {
-    // The simulation starts a violation with `VIOLATION` and later names the seed. The disk
-    // scenarios print `reason:`. The model checker prints its violation after the replay command.
-    let violation = lines
-        .iter()
-        .position(|line| line.starts_with("VIOLATION "))
-        .or_else(|| lines.iter().position(|line| line.starts_with("reason: ")))
-        .or_else(|| {
-            Some(
-                lines
-                    .iter()
-                    .rposition(|line| line.starts_with("replay: "))?
-                    + 1,
-            )
-        });
-    let seed = lines
-        .iter()
-        .find(|line| line.starts_with("seed ") && line.ends_with(": FAILED"))
-        .and_then(|line| line.split(' ').nth(1))
-        .map_or_else(String::new, |seed| format!(", seed {seed}"));
-    Failure {
-        test: format!("{name} {}{seed}", args.first().copied().unwrap_or_default()),
-        message: violation.map_or_else(
-            || last_line(lines).to_owned(),
-            |index| message(&lines[index..]),
-        ),
-    }
-}
-
-fn last_line<'a>(lines: &[&'a str]) -> &'a str {
-    lines
-        .iter()
-        .copied()
-        .rfind(|line| !line.is_empty())
-        .unwrap_or("no output")
-}
-
-/// Returns the message at the start of `lines`, shortened to four lines and 400 characters.
-fn message(lines: &[&str]) -> String {
-    const ENDS: [&str; 4] = [
-        "note: ",
-        "thread '",
-        "minimal failing input",
-        "error: test run failed",
-    ];
-    let lines: Vec<&str> = lines
-        .iter()
-        .copied()
-        .take_while(|line| !ENDS.iter().any(|end| line.starts_with(end)))
-        .filter(|line| !line.is_empty())
-        .take(4)
-        .collect();
-    lines.join("; ").chars().take(400).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TEST: Check<'static> = Check::Test {
-        package: "a",
-        name: "b",
-    };
-
     #[test]
-    fn a_failed_test_is_reported_with_its_panic_message() -> anyhow::Result<()> {
-        let output = "
-            PASS [   0.010s] (1/2) a a::c
-            FAIL [   0.012s] (2/2) a a::b
-            thread 'a::b' (17) panicked at crates/a/src/b.rs:1:2:
-            assertion failed: the job is gone
-            note: run with `RUST_BACKTRACE=1`";
-        let failure = Failure {
-            test: "a::b".to_owned(),
-            message: "assertion failed: the job is gone".to_owned(),
-        };
-        assert_eq!(
-            TEST.verdict(Some(EXIT_TEST_FAILED), output)?,
-            Verdict::Failed(failure)
-        );
+    fn a_timeout_catches_only_a_bug_that_is_declared_to_hang() -> anyhow::Result<()> {
+        for may_hang in [false, true] {
+            let test = Check::Test {
+                package: "a",
+                name: "b",
+                may_hang,
+            };
+            let is_caught = matches!(test.verdict(Some(124), "")?, Verdict::Failed(_));
+            assert_eq!(is_caught, may_hang);
+        }
+        for name in ["store", "simulation"] {
+            let suite = Check::Suite(Suite::parse_list(name)?[0]);
+            assert!(matches!(
+                suite.verdict(Some(124), "")?,
+                Verdict::Inconclusive(_)
+            ));
+        }
         Ok(())
-    }
-
-    #[test]
-    fn a_timeout_fails_a_test_but_leaves_a_suite_inconclusive() -> anyhow::Result<()> {
-        assert!(matches!(TEST.verdict(Some(124), "")?, Verdict::Failed(_)));
-        let suite = Check::Suite(Suite::parse_list("store")?[0]);
-        assert_eq!(suite.verdict(Some(124), "")?, Verdict::Inconclusive);
-        Ok(())
-    }
-
-    #[test]
-    fn a_failed_build_or_a_missing_test_catches_nothing() {
-        assert!(TEST.verdict(Some(101), "error: could not compile").is_err());
-        assert!(TEST.verdict(Some(4), "error: no tests to run").is_err());
     }
 }

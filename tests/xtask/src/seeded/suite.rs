@@ -32,6 +32,19 @@ const SUITES: &[Suite] = &[
         &["trellis-node", "trellis-cluster"],
         "kind(lib)",
     ),
+    // The client protocols, authorization, webhooks and the proxy, in one process.
+    Suite::tests(
+        "frontends",
+        &[
+            "trellis-beanstalk",
+            "trellis-http",
+            "trellis-proxy",
+            "trellis-push",
+            "trellis-service",
+            "trellis-sqs",
+        ],
+        "all()",
+    ),
     // Random walks of the model checker.
     Suite::program(
         "model",
@@ -48,7 +61,7 @@ const SUITES: &[Suite] = &[
     Suite::program(
         "simulation",
         "trellis-sim",
-        &["cluster", "--seeds", "1..12", "--jobs", "2"],
+        &["cluster", "--seeds", "1..12"],
     ),
     // Server processes on a file system that loses unsynced data. It requires root.
     Suite::program(
