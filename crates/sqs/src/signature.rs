@@ -242,3 +242,86 @@ fn url_parameter<'a>(request: &'a Parts, name: &str) -> Option<Cow<'a, str>> {
 fn mismatch(message: &str) -> Error {
     Kind::SignatureDoesNotMatch.error(message)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The signature of the default [`Signed`] request with the secret `secret`, computed without
+    /// the signing library.
+    const SIGNATURE: &str = "4adaaefcf6f5b56deee758edfc61ff086fc3df43de407098a7e90f85a8dfc043";
+    /// The Unix time of that request.
+    const SIGNED_AT: u64 = 1_896_091_200;
+
+    struct Signed {
+        action: &'static str,
+        body: &'static str,
+        signed_headers: &'static str,
+        secret: &'static str,
+        received_at: u64,
+    }
+
+    const VALID: Signed = Signed {
+        action: "ListQueues",
+        body: "{}",
+        signed_headers: "host;x-amz-date;x-amz-target",
+        secret: "secret",
+        received_at: SIGNED_AT,
+    };
+
+    /// Returns the code of the error, if there is one.
+    fn refusal(signed: &Signed) -> Option<&'static str> {
+        let authorization = format!(
+            "{ALGORITHM} Credential=KEY/20300131/us-east-1/sqs/aws4_request, SignedHeaders={}, Signature={SIGNATURE}",
+            signed.signed_headers
+        );
+        let request = http::Request::post("/")
+            .header(header::HOST, "localhost")
+            .header(DATE_HEADER, "20300131T120000Z")
+            .header(TARGET_HEADER, format!("AmazonSQS.{}", signed.action))
+            .header(header::AUTHORIZATION, authorization);
+        let (request, ()) = request.body(()).expect("a request").into_parts();
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(signed.received_at);
+        let verified = Authorization::parse(&request).and_then(|authorization| {
+            let date = authorization.check_head(&request, now)?;
+            authorization.verify(&request, signed.body.as_bytes(), signed.secret, date)
+        });
+        verified.err().map(|error| error.code())
+    }
+
+    #[test]
+    fn a_signature_is_valid_only_for_its_own_request_and_time() {
+        assert_eq!(refusal(&VALID), None);
+        let too_far = SKEW_MAX.as_secs() + 1;
+        let changed = [
+            Signed {
+                action: "PurgeQueue",
+                ..VALID
+            },
+            Signed {
+                body: "{ }",
+                ..VALID
+            },
+            Signed {
+                secret: "other",
+                ..VALID
+            },
+            Signed {
+                received_at: SIGNED_AT + too_far,
+                ..VALID
+            },
+            Signed {
+                received_at: SIGNED_AT - too_far,
+                ..VALID
+            },
+        ];
+        for (case, signed) in changed.iter().enumerate() {
+            assert_eq!(refusal(signed), Some("SignatureDoesNotMatch"), "{case}");
+        }
+        let unsigned_action = Signed {
+            signed_headers: "host;x-amz-date",
+            ..VALID
+        };
+        assert_eq!(refusal(&unsigned_action), Some("IncompleteSignature"));
+    }
+}

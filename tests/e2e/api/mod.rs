@@ -1,4 +1,4 @@
-//! Managed queues: the HTTP API, WebSocket workers, webhooks and Adf.
+//! Managed queues: the HTTP API, WebSocket workers, webhooks, SQS and Adf.
 
 mod access_control;
 mod adf;
@@ -8,5 +8,6 @@ mod managed;
 mod overload;
 mod routes;
 mod slow_streams;
+mod sqs;
 mod webhooks;
 mod websocket;
