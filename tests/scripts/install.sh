@@ -27,6 +27,13 @@
 # it makes no network request.
 set -eu
 
+system=$(uname -s)
+if [ "$system" != Linux ]; then
+    echo "Trellis builds only on Linux, and this is $system. To run it here, use Docker Compose: see docs/operations/compose.md." >&2
+    echo "To build or test it, use a Debian or Ubuntu container or virtual machine, such as WSL 2 on Windows." >&2
+    exit 1
+fi
+
 cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
 . tests/scripts/packages.sh
@@ -80,7 +87,8 @@ missing_packages() {
     case $1 in
         rust)
             rust_is_new_enough || missing_tools curl=curl
-            [ -e /etc/ssl/certs/ca-certificates.crt ] || echo ca-certificates
+            # Other distributions keep their certificates elsewhere.
+            [ -e /etc/ssl/certs/ca-certificates.crt ] || ! has apt-get || echo ca-certificates
             ;;
         build)
             missing_tools cc=gcc g++=g++ make=make git=git ar=binutils nc=netcat-openbsd
@@ -144,11 +152,13 @@ conda_install() {
         --override-channels --channel conda-forge "$2" >&2
 }
 
+# is_at_least WANTED FOUND compares two versions. An empty one is older than any other.
+is_at_least() { [ "$(printf '%s\n%s\n' "$1" "$2" | sort -V | head -n 1)" = "$1" ]; }
+
 # True if cargo is there and new enough.
 rust_is_new_enough() {
     has cargo && has rustc || return 1
-    found=$(rustc --version 2>/dev/null | sed 's/^rustc \([0-9]*\.[0-9]*\).*/\1/')
-    [ "$(printf '%s\n%s\n' "$rust_wanted" "$found" | sort -V | head -n 1)" = "$rust_wanted" ]
+    is_at_least "$rust_wanted" "$(rustc --version 2>/dev/null | sed 's/^rustc \([0-9]*\.[0-9]*\).*/\1/')"
 }
 
 # Runs rustup's installer with its directories in the build cache, so the user's toolchains, default and shell profile
@@ -183,13 +193,13 @@ install_rust() {
 install_nextest() {
     version=0.9.132
     place=$BUILD_CACHE/nextest
-    cargo-nextest --version 2>/dev/null | grep -qwF "cargo-nextest $version" && return 0
+    is_at_least $version "$(cargo-nextest --version 2>/dev/null | sed -n 's/^cargo-nextest \([0-9.]*\).*/\1/p')" && return 0
     rm -rf "$place"
     conda_install "$place" "cargo-nextest=$version" && return 0
     say "install: cargo install cargo-nextest $version"
-    # The runner mostly waits, and an unoptimized build compiles much faster.
-    env -u CARGO_TARGET_DIR cargo install --locked --debug --root "$place" "cargo-nextest@$version" >&2 ||
-        die "cannot install cargo-nextest $version"
+    # The runner mostly waits, and an unoptimized build compiles much faster. So does one that cannot update itself.
+    env -u CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=0 cargo install --locked --debug --no-default-features --features default-no-update \
+        --root "$place" "cargo-nextest@$version" >&2 || die "cannot install cargo-nextest $version"
 }
 
 install_dashboard() {
@@ -316,7 +326,7 @@ install_nats() {
 go_of_modules() {
     wanted=go1.26.0
     found=$(go env GOVERSION) || return 1
-    if [ "$(printf '%s\n' go1.21 "$found" | sort -V | head -n 1)" = go1.21 ]; then
+    if is_at_least go1.21 "$found"; then
         echo go
         return 0
     fi

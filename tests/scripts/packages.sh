@@ -22,7 +22,7 @@ apt_install() {
     elif has sudo && sudo -n true 2>/dev/null; then
         root=sudo
     else
-        die "missing packages; install them and try again: sudo apt-get install --no-install-recommends $*"
+        die "missing packages; install them and try again: sudo apt-get update && sudo apt-get install --no-install-recommends $*"
     fi
     say "install: apt-get install $*"
     # Maintainer scripts start and enable services through these commands. Even PHP's would enable a timer.

@@ -79,7 +79,8 @@ fn install_on_bare_system(user_id: u32, apt_get: &str) -> String {
     let home = temporary_dir().expect("a directory");
     let bin = home.path().join("bin");
     fs::create_dir(&bin).expect("a directory");
-    for tool in "awk dirname env grep ln mkdir mktemp rm sh sort tail tr".split(' ') {
+    for tool in "awk cat dirname env grep ln mkdir mktemp nproc rm sh sort tail tr uname".split(' ')
+    {
         symlink(Path::new("/usr/bin").join(tool), bin.join(tool)).expect("a link");
     }
     write_script(&bin.join("id"), &format!("echo {user_id}"));
@@ -100,6 +101,40 @@ fn a_non_root_user_gets_one_message_with_all_missing_packages() {
     }
     for server in ["beanstalkd", "haproxy", "nginx-light"] {
         assert!(!packages.contains(&server), "{server}: {errors}");
+    }
+}
+
+#[test]
+fn another_operating_system_is_told_at_once_what_to_do() {
+    let home = temporary_dir().expect("a directory");
+    write_script(&home.path().join("uname"), "echo Darwin");
+    for target in ["run", "test"] {
+        let output = shell(home.path(), "", &format!("PATH=~:$PATH make {target}"));
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success(), "{errors}");
+        assert!(errors.contains("docs/operations/compose.md"), "{errors}");
+    }
+    assert!(!home.path().join(".cache").exists());
+}
+
+#[test]
+fn the_number_of_compilers_fits_the_memory() {
+    let home = temporary_dir().expect("a directory");
+    write_script(&home.path().join("nproc"), "echo 16");
+    for (memory, jobs) in [
+        (r"MemAvailable: 3800000 kB\nmax", "3"),
+        (r"MemAvailable: 500000 kB", "1"),
+        (r"MemAvailable: 64000000 kB\n9223372036854771712", ""),
+        (r"MemAvailable: 64000000 kB\n2500000000", "2"),
+    ] {
+        let line =
+            format!("PATH=~:$PATH; . tests/scripts/cache.sh; printf '{memory}\\n' | jobs_that_fit");
+        let output = shell(home.path(), "", &line);
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).trim(),
+            jobs,
+            "{memory}"
+        );
     }
 }
 

@@ -1,4 +1,6 @@
-//! Faults that require root: network partitions, small disks and little memory.
+//! Faults that require root: network partitions, small disks, little memory, and the death of a
+//! parent that runs as another user.
 
+mod parent;
 mod partition;
 mod resource_limits;

@@ -3,7 +3,6 @@
 mod drain;
 mod exits;
 mod options;
-mod parent;
 mod process;
 mod shell;
 mod three_machines;

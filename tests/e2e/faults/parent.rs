@@ -9,9 +9,10 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use trellis_testkit::{poll_until, process::free_base_port};
-
-use crate::process::{TRELLIS, serve_command};
+use trellis_testkit::{
+    poll_until,
+    process::{free_base_port, trellis_binary},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -25,8 +26,13 @@ fn a_node_that_switched_user_stops_with_its_parent() {
     let (data_dir, port) = (dir.path().join("data"), free_base_port().expect("a port"));
     let mut parent = Command::new("sh")
         .args(["-c", r#""$@" -u nobody --die-with-parent $$ & read line"#])
-        .args(["sh", TRELLIS])
-        .args(serve_command(&data_dir, port).get_args())
+        .arg("sh")
+        .arg(trellis_binary().expect("the binary was built"))
+        .args(["serve", "--listen", &format!("127.0.0.1:{port}")])
+        .args(["--peer-listen", &format!("127.0.0.1:{}", port + 1)])
+        .args(["--admin-listen", &format!("127.0.0.1:{}", port + 2)])
+        .arg("--data-dir")
+        .arg(&data_dir)
         .stdin(Stdio::piped())
         .spawn()
         .expect("the shell runs");
