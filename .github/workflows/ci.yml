@@ -1,3 +1,4 @@
+# The same checks as .ci/run, in parallel.
 name: CI
 
 on:
@@ -11,20 +12,25 @@ permissions:
 
 jobs:
   test:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {name: check, cache: check, arguments: check}
+          - {name: main, cache: test, arguments: test}
+          - {name: long, cache: test, arguments: test-long}
+          - {name: compat, cache: compat, arguments: test-compat}
+          - {name: upgrade-faults, cache: upgrade, arguments: 'test TIERS="upgrade faults"'}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
           # The upgrade tests build the previous release from the history.
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/cache@v4
+      - uses: ./.github/actions/make
         with:
-          path: ~/.cache/trellis
-          key: ci-${{ hashFiles('Cargo.lock', 'tests/scripts/*.sh', 'crates/store/build/*.rs') }}
-          restore-keys: ci-
-      # Root is needed for the tests that inject network and disk faults.
-      - run: sudo env "PATH=$PATH" "BUILD_CACHE=$HOME/.cache/trellis" "CARGO_TARGET_DIR=$RUNNER_TEMP/target" CI=true .ci/run
-      - name: Make the cache readable
-        run: sudo chown -R "$(id -u)" ~/.cache/trellis
+          arguments: ${{ matrix.arguments }}
+          cache: ${{ matrix.cache }}

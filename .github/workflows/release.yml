@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: make test
+      - run: make test TIERS="main long"
 
   package:
     needs: version
