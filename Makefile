@@ -25,7 +25,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 # $(call driver,NAME) builds a program that runs a long suite. Building it together with the server would change the server's features.
 driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
 
-.PHONY: help run test test-compat test-upgrade test-faults nightly check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
+.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -38,11 +38,13 @@ Build and run
 
 Develop
   quick            Check formatting and conventions, and run the in-process tests of some crates (CRATES="$(CRATES)")
-  test             Run the tests that need no root, Git history or other languages (TIERS="main compat" runs several tiers)
+  test             Run the in-process tests, some simulation seeds, and a process test of each frontend and of failover
+                   (TIERS="main long" runs several tiers)
+  test-long        Run the other process tests and simulation seeds that need no root, Git history or other languages
   test-compat      Test with client libraries, SQS SDKs, a browser, nginx and the examples of the manual
   test-upgrade     Test beside the previous release, which it builds from the Git history
   test-faults      Run short network, disk and memory faults; needs root
-  check            Check formatting, conventions, clippy and doctests, and run the next four targets
+  check            Check formatting, conventions and clippy, and run the next four targets
   check-image      Compile the server from only the files that the Docker context admits, and check its SBOM
   check-deploy     Check the files in deploy/
   check-dashboard  Type-check and lint the dashboard
@@ -54,8 +56,11 @@ Develop
   screenshots      Regenerate docs/images (BASE_PORT=$(BASE_PORT))
 
 Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
-  nightly          Run the tests with older releases, applications and further simulation seeds, then model, sim, chaos, disks,
-                   soak, memory-check, api-check, sqs-check and seeded-bugs; about 3 hours, needs root
+  nightly          Run test-nightly, model, sim, chaos, disks, new-seeds, soak, memory-check, api-check, sqs-check and
+                   seeded-bugs; about 4 hours, needs root
+  test-nightly     Test with older releases and current frameworks, and test the benchmarks; needs root and micromamba
+  new-seeds        Run sim, model walks, disks and 10 minutes of chaos with seeds that depend on the commit and the date;
+                   needs root (FIRST_SEED=n repeats a run)
   k8s-check        Test the chart on Kubernetes under load and faults (IMAGE=registry/trellis:tag)
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   app-check        Run Laravel, Symfony and other workers behind HAProxy and the proxy, through restarts, crashes, a freeze,
@@ -65,7 +70,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
-  model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks)
+  model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks; MODEL=walk runs only those)
   sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
   chaos            Inject faults into real clusters; 40 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
@@ -108,13 +113,14 @@ build:
 
 install:
 	@d="$(DESTDIR)$(PREFIX)/bin"; until [ -e "$$d" ]; do d=$$(dirname "$$d"); done; [ -w "$$d" ] || \
-		{ echo "install: $$d is not writable; try PREFIX=\$$HOME/.local" >&2; exit 1; }
+		{ echo "install: $$d is not writable; try PREFIX=\$$HOME/.local, or run 'make build' and copy its binary with sudo" >&2; exit 1; }
 	@$(INSTALL) build
 	@$(call server,release) install -D -m 755 "$$server" "$(DESTDIR)$(PREFIX)/bin/trellis"
 	@echo "installed: $(DESTDIR)$(PREFIX)/bin/trellis" >&2
 
 # tests/tiers.toml assigns each test to a tier. These are the groups of install.sh that each tier needs.
 TOOLS_main = test
+TOOLS_long = test
 TOOLS_compat = clients
 TOOLS_upgrade = test
 TOOLS_faults = faults
@@ -124,13 +130,21 @@ test:
 	@$(INSTALL) nextest $(foreach tier,$(TIERS),$(TOOLS_$(tier)))
 	@$(CARGO) xtask test $(addprefix --tier=,$(TIERS))
 
-test-compat test-upgrade test-faults:
+test-long test-compat test-upgrade test-faults test-nightly:
 	@$(MAKE) --no-print-directory test TIERS=$(@:test-%=%)
 
 # Runs one suite at a time, because several measure rates. A failed suite does not stop the others.
+# .github/workflows/nightly.yml has a job for each.
 nightly:
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going TIERS=nightly \
-		test model sim chaos disks soak memory-check api-check sqs-check seeded-bugs
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going \
+		test-nightly model sim chaos disks new-seeds soak memory-check api-check sqs-check seeded-bugs
+
+# The other suites always use the same seeds, so that they can be repeated. These search further.
+new-seeds:
+	@seed=$(or $(FIRST_SEED),$$({ git rev-parse HEAD 2>/dev/null; date -u +%F; } | cksum | cut -d ' ' -f 1)); status=0; \
+		echo "New seeds from $$seed; repeat: make new-seeds FIRST_SEED=$$seed"; \
+		for suite in "sim SEEDS=$$seed..$$((seed + 49))" "model MODEL=walk SEED=$$seed" "disks SEED=$$seed" "chaos MINUTES=10 SEED=$$seed"; do \
+			echo "make $$suite"; $(MAKE) --no-print-directory $$suite || status=1; done; exit $$status
 
 quick:
 	@$(INSTALL) nextest
@@ -143,9 +157,8 @@ check:
 	@$(MAKE) --no-print-directory check-deploy check-dashboard check-scripts
 	@$(CARGO) fmt --all --check
 	@$(CARGO) xtask tidy
-	@$(CARGO) clippy --workspace --all-targets -- --deny warnings
+	@sh tests/scripts/clippy.sh
 	@$(MAKE) --no-print-directory check-image
-	@$(CARGO) test --quiet --workspace --doc
 
 check-image:
 	@$(INSTALL) build python
@@ -168,7 +181,8 @@ check-scripts:
 	@$(INSTALL) scripts python
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
-		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/folders/level-*.sh tests/logs/record.sh
+		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
+		tests/folders/level-*.sh tests/logs/record.sh
 	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
@@ -290,8 +304,8 @@ fault-report:
 model:
 	@$(INSTALL) build
 	@$(call driver,trellis-sim)
-	@. tests/scripts/target.sh; sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; "$$sim" model exhaustive && \
-		"$$sim" model walk --seed $(SEED) --seconds $(SECONDS) && "$$sim" model mutations --seed $(SEED)
+	@. tests/scripts/target.sh; sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; $(if $(filter walk,$(MODEL)),,"$$sim" model exhaustive &&) \
+		"$$sim" model walk --seed $(SEED) --seconds $(SECONDS) $(if $(filter walk,$(MODEL)),,&& "$$sim" model mutations --seed $(SEED))
 
 # With SEED=n, the run's history is kept.
 sim:

@@ -48,17 +48,18 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
 
     let text = std::fs::read_to_string(root.join(TIERS_FILE)).context(TIERS_FILE)?;
     let tiers = Tiers::parse(&text).context(TIERS_FILE)?;
-    let tests = list(root)?;
-    let groups = tiers.assign(&tests).context(TIERS_FILE)?;
-    let sizes = TIERS.map(|tier| {
+    let is_selected = |tier: &str| selected.is_empty() || selected.contains(&tier);
+    let unused = tiers.unused_packages(is_selected);
+    let tests = list(root, &unused)?;
+    let groups = tiers.assign(&tests, &unused).context(TIERS_FILE)?;
+    for tier in TIERS.into_iter().filter(|tier| is_selected(tier)) {
         let members = groups.iter().filter(|group| tiers.tier_of(**group) == tier);
-        format!("{tier} {}", members.count())
-    });
-    println!("{} tests: {}", tests.len(), sizes.join(", "));
+        println!("The tier {tier} has {} tests.", members.count());
+    }
 
     let mut wanted: BTreeMap<Option<usize>, usize> = BTreeMap::new();
     for (test, group) in tests.iter().zip(groups) {
-        if (selected.is_empty() || selected.contains(&tiers.tier_of(group)))
+        if is_selected(tiers.tier_of(group))
             && (names.is_empty() || names.iter().any(|name| test.name.contains(*name)))
         {
             *wanted.entry(group).or_default() += 1;
@@ -70,12 +71,11 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     let mut succeeded = true;
     if !wanted.is_empty() {
         let filter = tiers.filter(|group| wanted.contains_key(&group));
-        let mut nextest = nextest(root, "run");
+        let mut nextest = nextest(root, "run", &unused);
         nextest.args(["--color", "never", "--filterset", &filter]);
         if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
-            // Some tests require most of the slots of two cores, so assume at least two.
-            let cores = std::thread::available_parallelism()?.get().max(2);
-            nextest.env("NEXTEST_TEST_THREADS", (cores * SLOTS_PER_CORE).to_string());
+            let slots = usable_cores()? * SLOTS_PER_CORE;
+            nextest.env("NEXTEST_TEST_THREADS", slots.to_string());
         }
         nextest.args(args);
         succeeded = run_and_collect(nextest, &mut report).context("cargo nextest run")?;
@@ -83,9 +83,18 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     Ok(summarize(&mut report, &skipped) && succeeded)
 }
 
-/// Builds the test binaries and lists their tests.
-fn list(root: &Path) -> Result<Vec<Test>> {
-    let output = nextest(root, "list")
+/// Returns the number of cores for which there is also enough memory, as `tests/scripts/cache.sh`
+/// has estimated it. Some tests require most of the slots of two cores, so it is at least two.
+fn usable_cores() -> Result<usize> {
+    let cores = std::thread::available_parallelism()?.get();
+    let jobs = std::env::var("CARGO_BUILD_JOBS").ok();
+    let jobs = jobs.and_then(|jobs| jobs.parse().ok()).unwrap_or(cores);
+    Ok(cores.min(jobs).max(2))
+}
+
+/// Builds the test binaries of all packages that are not `excluded`, and lists their tests.
+fn list(root: &Path, excluded: &[&str]) -> Result<Vec<Test>> {
+    let output = nextest(root, "list", excluded)
         .args(["--message-format", "oneline", "--color", "never"])
         .stderr(Stdio::inherit())
         .output()
@@ -166,9 +175,14 @@ fn summarize(report: &mut Report, skipped: &BTreeMap<&str, usize>) -> bool {
     report.failed == 0 && !skips_fail && !is_empty
 }
 
-fn nextest(root: &Path, subcommand: &str) -> Command {
+fn nextest(root: &Path, subcommand: &str, excluded: &[&str]) -> Command {
     let mut cargo = crate::cargo(root);
     cargo.args(["nextest", subcommand, "--workspace"]);
+    cargo.args(
+        excluded
+            .iter()
+            .map(|package| format!("--exclude={package}")),
+    );
     cargo
 }
 
@@ -201,8 +215,8 @@ mod tests {
             requirements.met = { reason = "need nothing", probe = "true" }
             requirements.unmet = { reason = "need root", probe = "false", setup = "false" }
             groups = [
-                { tier = "faults", requires = ["met"], tests = [] },
-                { tier = "faults", requires = ["met", "unmet"], tests = [] },
+                { tier = "faults", requires = ["met"] },
+                { tier = "faults", requires = ["met", "unmet"] },
             ]"#,
         )
         .expect("a valid file");

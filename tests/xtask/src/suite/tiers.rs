@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail, ensure};
 use serde::Deserialize;
 
-/// The names of all tiers. A test that no group names is in the first.
-pub(super) const TIERS: [&str; 5] = ["main", "compat", "upgrade", "faults", "nightly"];
+/// The names of all tiers. A test that is in no group is in the first.
+pub(super) const TIERS: [&str; 6] = ["main", "long", "compat", "upgrade", "faults", "nightly"];
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,7 +34,11 @@ pub(super) struct Group {
     pub(super) tier: String,
     #[serde(default)]
     pub(super) requires: Vec<String>,
+    #[serde(default)]
     tests: Vec<String>,
+    /// The group also has the tests of these packages that no pattern matches.
+    #[serde(default)]
+    packages: Vec<String>,
 }
 
 /// A test as nextest names it.
@@ -59,14 +63,30 @@ impl Tiers {
         Ok(tiers)
     }
 
-    /// Returns the index of each test's group, if it has one. Fails if a pattern is stale or
-    /// overlaps another.
-    pub(super) fn assign(&self, tests: &[Test]) -> Result<Vec<Option<usize>>> {
+    /// Returns the packages that need not be built, because no tier that `is_selected` accepts has
+    /// a test in them.
+    pub(super) fn unused_packages(&self, is_selected: impl Fn(&str) -> bool) -> Vec<&str> {
+        let (selected, others): (Vec<_>, Vec<_>) = self
+            .groups
+            .iter()
+            .partition(|group| is_selected(&group.tier));
+        let patterns = selected.iter().flat_map(|group| &group.tests);
+        let used: Vec<_> = patterns.map(|it| package_of(split_pattern(it).0)).collect();
+        let candidates = others.iter().flat_map(|group| &group.packages);
+        candidates
+            .map(String::as_str)
+            .filter(|package| !used.contains(package))
+            .collect()
+    }
+
+    /// Returns the index of each test's group, if it has one. `tests` lacks those of the packages
+    /// in `unlisted`. Fails if a pattern is stale or overlaps another.
+    pub(super) fn assign(&self, tests: &[Test], unlisted: &[&str]) -> Result<Vec<Option<usize>>> {
         let mut assigned = vec![None; tests.len()];
         for (index, group) in self.groups.iter().enumerate() {
             for pattern in &group.tests {
                 let (binary, prefix) = split_pattern(pattern);
-                let mut is_used = false;
+                let mut is_used = unlisted.contains(&package_of(binary));
                 for (test, slot) in tests.iter().zip(&mut assigned) {
                     if test.binary == binary && test.name.starts_with(prefix) {
                         is_used = true;
@@ -77,6 +97,11 @@ impl Tiers {
                 }
                 ensure!(is_used, "'{pattern}' matches no test");
             }
+        }
+        for (test, slot) in tests.iter().zip(&mut assigned) {
+            let package = package_of(&test.binary);
+            let has_package = |group: &Group| group.packages.iter().any(|it| it == package);
+            *slot = slot.or_else(|| self.groups.iter().position(has_package));
         }
         Ok(assigned)
     }
@@ -89,18 +114,30 @@ impl Tiers {
     /// Builds the nextest filterset for the groups that `runs` accepts. `None` stands for the tests
     /// that are in no group.
     pub(super) fn filter(&self, runs: impl Fn(Option<usize>) -> bool) -> String {
-        let includes_rest = runs(None);
-        let exceptions: String = (0..self.groups.len())
-            .filter(|index| runs(Some(*index)) != includes_rest)
-            .flat_map(|index| &self.groups[index].tests)
-            .map(|pattern| {
+        let (mut named, mut other_named) = (String::new(), String::new());
+        let mut exceptional_packages = String::new();
+        for (index, group) in self.groups.iter().enumerate() {
+            let is_run = runs(Some(index));
+            for pattern in &group.tests {
                 let (binary, prefix) = split_pattern(pattern);
-                format!(" | (binary_id(={binary}) & test(#{prefix}*))")
-            })
-            .collect();
-        let negation = if includes_rest { "not " } else { "" };
-        format!("{negation}(none(){exceptions})")
+                let union = if is_run { &mut named } else { &mut other_named };
+                *union += &format!(" | (binary_id(={binary}) & test(#{prefix}*))");
+            }
+            for package in group.packages.iter().filter(|_| is_run != runs(None)) {
+                exceptional_packages += &format!(" | package(={package})");
+            }
+        }
+        let negation = if runs(None) { "not " } else { "" };
+        let unnamed = format!("{negation}(none(){exceptional_packages})");
+        format!("(none(){named}) | ({unnamed} & not (none(){other_named}))")
     }
+}
+
+/// Returns the package of a test binary, whose ID is `PACKAGE` or `PACKAGE::NAME`.
+fn package_of(binary: &str) -> &str {
+    binary
+        .split_once("::")
+        .map_or(binary, |(package, _)| package)
 }
 
 pub(super) fn check_tier(name: &str) -> Result<()> {
@@ -132,7 +169,7 @@ mod tests {
             binary: binary.to_owned(),
             name: name.to_owned(),
         });
-        tiers(patterns).assign(&tests)
+        tiers(patterns).assign(&tests, &[])
     }
 
     #[test]
@@ -148,15 +185,52 @@ mod tests {
         assert_eq!(error("'a', 'a put'"), "two patterns match a put");
     }
 
+    /// Package `a` is in the tier `long`, except for one test. So is all of `b`.
+    fn tiers_by_package() -> Tiers {
+        let text = "requirements = {}\ngroups = [
+            { tier = 'long', packages = ['a', 'b'] },
+            { tier = 'main', tests = ['a::e2e put'] },
+            { tier = 'faults', tests = ['b disk::'] },
+        ]";
+        Tiers::parse(text).expect("a valid file")
+    }
+
     #[test]
-    fn the_filter_lists_what_differs_from_the_unnamed_tests() {
-        let tiers = tiers("'a disk::'");
-        let group = "(none() | (binary_id(=a) & test(#disk::*)))";
-        assert_eq!(tiers.filter(|group| group.is_some()), group);
+    fn a_pattern_takes_precedence_over_a_package() {
+        let tests = [("a::e2e", "put"), ("a::e2e", "kick"), ("c", "put")];
+        let tests = tests.map(|(binary, name)| Test {
+            binary: binary.to_owned(),
+            name: name.to_owned(),
+        });
+        let tiers = tiers_by_package();
         assert_eq!(
-            tiers.filter(|group| group.is_none()),
-            format!("not {group}")
+            tiers.assign(&tests, &["b"]).unwrap(),
+            [Some(1), Some(0), None]
         );
-        assert_eq!(tiers.filter(|_| true), "not (none())");
+        assert!(tiers.assign(&tests, &[]).is_err());
+    }
+
+    #[test]
+    fn a_package_is_built_only_if_a_selected_tier_has_tests_in_it() {
+        let tiers = tiers_by_package();
+        assert_eq!(tiers.unused_packages(|tier| tier == "main"), ["b"]);
+        assert_eq!(tiers.unused_packages(|tier| tier == "faults"), ["a"]);
+        assert!(tiers.unused_packages(|tier| tier == "long").is_empty());
+    }
+
+    #[test]
+    fn the_filter_selects_named_tests_and_then_whole_packages() {
+        let tiers = tiers_by_package();
+        let put = " | (binary_id(=a::e2e) & test(#put*))";
+        let disk = " | (binary_id(=b) & test(#disk::*))";
+        let packages = "(none() | package(=a) | package(=b))";
+        assert_eq!(
+            tiers.filter(|group| tiers.tier_of(group) == "main"),
+            format!("(none(){put}) | (not {packages} & not (none(){disk}))")
+        );
+        assert_eq!(
+            tiers.filter(|group| tiers.tier_of(group) == "long"),
+            format!("(none()) | ({packages} & not (none(){put}{disk}))")
+        );
     }
 }

@@ -5,6 +5,7 @@
 
 mod citations;
 mod cycles;
+mod doctests;
 mod documents;
 mod features;
 mod finding;
@@ -26,13 +27,14 @@ pub(crate) use tree::{SourceFile, Tree};
 /// Checks all rules and prints the findings. Returns true if there are no errors.
 pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     let tree = Tree::read(root)?;
-    let rules: [fn(&Tree) -> Vec<Finding>; 9] = [
+    let rules: [fn(&Tree) -> Vec<Finding>; 10] = [
         layers::check,
         cycles::check,
         frontends::check,
         names::check,
         words::check,
         sizes::check,
+        doctests::check,
         documents::check,
         citations::check,
         proto::check,
