@@ -21,4 +21,5 @@ pub mod queues;
 mod sqs_attributes;
 pub mod tokens;
 pub mod units;
+pub mod utc;
 pub mod worker;

@@ -1,7 +1,6 @@
 //! The command line, defined with clap. The doc comments of the clap types are the help text and
 //! the published reference.
 
-mod backup;
 mod cluster;
 mod config;
 pub(crate) mod help;
@@ -11,7 +10,6 @@ mod no_effect;
 mod proxy;
 mod serve;
 mod token;
-mod transfer;
 mod tubes;
 
 use std::path::PathBuf;
@@ -26,15 +24,14 @@ use trellis_cli::{
     units::seconds_within,
     worker::WorkerArgs,
 };
+use trellis_transfer::{ExportArgs, ImportArgs, backup::BackupCommand};
 
-pub(crate) use backup::{BackupCommand, SaveArgs};
 pub(crate) use cluster::{MemberCommand, UpgradeCommand};
 pub(crate) use config::ConfigCommand;
 pub(crate) use local::LocalArgs;
 pub(crate) use proxy::ProxyArgs;
 pub(crate) use serve::ServeArgs;
 pub(crate) use token::TokenCommand;
-pub(crate) use transfer::{ExportArgs, ImportArgs};
 pub(crate) use tubes::TubesCommand;
 
 /// A replicated, highly available beanstalkd with managed queues.

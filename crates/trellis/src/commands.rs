@@ -1,7 +1,6 @@
 //! Dispatches the command line. Most commands that need only a client are implemented in
-//! `trellis_cli`.
+//! `trellis_cli`, and those for imports and backup files in `trellis_transfer`.
 
-mod backup;
 mod config;
 mod drain;
 mod health;
@@ -23,11 +22,12 @@ use trellis_cli::{
     admin::{self, groups, scale, top},
     outgoing, project, queues, worker,
 };
+use trellis_transfer::backup;
 
 use crate::{
     args::{Command, UpgradeCommand},
     exit::Failure,
-    serve, transfer,
+    serve,
 };
 
 /// Runs a command to completion.
@@ -53,8 +53,8 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
         Command::Upgrade {
             what: UpgradeCommand::Check(args),
         } => admin::upgrade::check(&args),
-        Command::Import(args) => transfer::import(&args),
-        Command::Export(args) => transfer::export(&args),
+        Command::Import(args) => trellis_transfer::import(&args),
+        Command::Export(args) => trellis_transfer::export(&args),
         Command::Snapshot { admin } => snapshot::run(&admin),
         Command::Backup { what } => backup::run(what),
         Command::Restore {

@@ -7,18 +7,14 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod args;
-mod backup;
 mod commands;
 mod config;
 mod memory;
 mod peers;
-mod progress;
 #[cfg(test)]
 mod reference;
 mod serve;
 mod telemetry;
-mod transfer;
-mod utc;
 
 use std::process::ExitCode;
 

@@ -9,7 +9,10 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use trellis_cli::output::{job_count, print};
+use trellis_cli::{
+    output::{job_count, print},
+    utc,
+};
 use trellis_consensus::{Member, Position};
 use trellis_node::cluster::SurveyResponse;
 use trellis_store::{OfflineReplica, OpenError, StoreOptions};
@@ -21,7 +24,6 @@ use crate::{
     exit::{Exit, Failure},
     peers::{self, PeerResponses},
     serve::{process::restrict_umask, storage},
-    utc,
 };
 
 /// Runs `trellis recover`.

@@ -7,22 +7,22 @@ use std::{
 };
 
 use serde_json::json;
-use trellis_cli::output::{job_count, print, print_stderr};
+use trellis_cli::{
+    output::{job_count, print, print_stderr},
+    utc,
+};
 use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
+use trellis_transfer::{
+    Progress,
+    backup::{self, backup_failure, open, summary},
+};
 
 use crate::{
     args::ServeArgs,
-    backup::{
-        self,
-        reader::{backup_failure, open},
-        summary,
-    },
     config::settings::{Settings, load_settings},
     exit::{Exit, Failure},
     peers,
-    progress::Progress,
     serve::{process::restrict_umask, storage},
-    utc,
 };
 
 /// How long `--if-empty` waits for the other configured nodes to respond. It then fails with

@@ -18,6 +18,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("node", 5),
     ("push", 6),
     ("service", 7),
+    ("transfer", 7),
     ("beanstalk", 8),
     ("sqs", 8),
     ("http", 9),

@@ -1,0 +1,15 @@
+//! Backup files, for the commands that write, read and list them.
+
+mod args;
+mod commands;
+mod directory;
+mod files;
+mod reader;
+mod selection;
+pub mod summary;
+
+pub use args::{BackupCommand, SaveArgs};
+pub use commands::run;
+pub use directory::with_latest;
+pub(crate) use files::BackupTarget;
+pub use reader::{backup_failure, open};

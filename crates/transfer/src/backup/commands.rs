@@ -1,0 +1,292 @@
+//! `trellis backup …`: saves, lists, copies, describes and verifies backups.
+
+use std::{
+    fs,
+    io::{ErrorKind, Read},
+    path::Path,
+    time::Instant,
+};
+
+use serde_json::{Value, json};
+use trellis_cli::{
+    client::Client,
+    exit::{Exit, Failure},
+    output::{job_count, notice, print, print_stderr},
+};
+use trellis_store::{BackupError, BackupReader};
+use trellis_types::GroupId;
+
+use super::{
+    args::{BackupCommand, SaveArgs},
+    directory::{self, with_latest},
+    files::{self, BackupTarget},
+    reader::{backup_failure, open, read_trailer, verify_file},
+    summary,
+};
+use crate::progress::Progress;
+
+/// Runs the subcommands of `trellis backup`.
+pub fn run(command: BackupCommand) -> Result<(), Failure> {
+    match command {
+        BackupCommand::Save(args) if args.all_groups => save_all_groups(&args),
+        BackupCommand::Save(args) => save(&args),
+        BackupCommand::List {
+            directory,
+            verify,
+            json,
+        } => directory::list(&directory, verify, json),
+        BackupCommand::Copy {
+            source,
+            destination,
+            group,
+            force,
+        } => copy(&directory::resolve(&source, group)?, &destination, force),
+        BackupCommand::Info { file, group, json } => info(&directory::resolve(&file, group)?, json),
+        BackupCommand::Verify { file, group, json } => verify(&file, group, json),
+    }
+}
+
+/// Runs `trellis backup save`, which downloads a backup from a node's admin port.
+fn save(args: &SaveArgs) -> Result<(), Failure> {
+    let target = BackupTarget::create(&args.file, args.force, args.keep)?;
+    let is_stdout = matches!(target, BackupTarget::Stdout);
+    let report = download(args, &args.admin.connect()?, None, target)?;
+    if is_stdout {
+        // Standard output carries the backup, so the report goes to standard error.
+        print_stderr(&summary::format_saved(&report));
+    } else if args.json {
+        print(&format!("{report:#}\n"));
+    } else {
+        print(&summary::format_saved(&report));
+    }
+    Ok(())
+}
+
+/// Runs `trellis backup save --all-groups`. A shard that is down must not stop the backups of the
+/// others.
+fn save_all_groups(args: &SaveArgs) -> Result<(), Failure> {
+    // The directory is not created, because that could hide a volume that is not mounted.
+    if !args.file.is_dir() {
+        let name = args.file.display();
+        let reason = format!("--all-groups requires an existing directory, but {name} is not one");
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    let admin = args.admin.connect()?;
+    let overview = admin.get("/v1/groups")?.into_result()?;
+    let groups = overview["groups"].as_array().into_iter().flatten();
+    let groups = groups.filter_map(|group| u16::try_from(group["group"].as_u64()?).ok());
+    let (mut reports, mut failures) = (Vec::new(), Vec::new());
+    for group in groups.map(GroupId) {
+        match save_group(args, &admin, group) {
+            Ok(report) if args.json => reports.push(report),
+            Ok(report) => {
+                print(&format!(
+                    "shard {group}: {}",
+                    summary::format_saved(&report)
+                ));
+                reports.push(report);
+            }
+            Err(failure) => failures.push((group, failure)),
+        }
+    }
+    if args.json {
+        let failed = failures.iter();
+        let failed =
+            failed.map(|(group, failure)| json!({ "group": group.0, "error": failure.message }));
+        let failed: Vec<Value> = failed.collect();
+        print(&format!(
+            "{:#}\n",
+            json!({ "backups": reports, "failed": failed })
+        ));
+    }
+    let messages = (failures.iter())
+        .map(|(group, failure)| format!("shard {group} was not saved: {}", failure.message));
+    match failures.first() {
+        Some((_, first)) => Err(Failure::new(
+            first.exit,
+            messages.collect::<Vec<_>>().join("; "),
+        )),
+        None if reports.is_empty() => Err(Failure::new(
+            Exit::Temporary,
+            "the node does not belong to a cluster yet",
+        )),
+        None => Ok(()),
+    }
+}
+
+fn save_group(args: &SaveArgs, admin: &Client, group: GroupId) -> Result<Value, Failure> {
+    let directory = directory::of_group(&args.file, group);
+    let created = match fs::create_dir(&directory) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
+        result => result.and_then(|()| fs::File::open(&args.file)?.sync_all()),
+    };
+    created.map_err(|error| {
+        let reason = format!("cannot create {}: {error}", directory.display());
+        Failure::new(Exit::Disk, reason)
+    })?;
+    let target = BackupTarget::create(&directory, args.force, args.keep)?;
+    download(args, admin, Some(group), target)
+}
+
+/// Stores a backup of `group`, or else of the node's own shard, deletes old ones, and returns the
+/// report.
+fn download(
+    args: &SaveArgs,
+    admin: &Client,
+    group: Option<GroupId>,
+    mut target: BackupTarget,
+) -> Result<Value, Failure> {
+    let started_at = Instant::now();
+    let group_parameter = group.map(|group| format!("&group={group}"));
+    let query = format!(
+        "stale={}{}",
+        args.stale,
+        group_parameter.unwrap_or_default()
+    );
+    let name = target.name();
+    let to_failure = |error| match error {
+        // The download was interrupted, so a retry may succeed.
+        BackupError::Truncated { .. } | BackupError::Aborted(_) | BackupError::Read(_) => {
+            let reason = format!("the backup is incomplete and was discarded: {error}; try again");
+            Failure::new(Exit::Temporary, reason)
+        }
+        error => backup_failure(&name, &error),
+    };
+    let stream = admin.stream(&format!("/v1/backup?{query}"))?;
+    let mut reader = BackupReader::open(stream).map_err(to_failure)?;
+    copy_blocks(&mut reader, &mut target, args.json, to_failure)?;
+    // An older release ignores the parameter, and sends its own shard.
+    if group.is_some() && group != reader.lineage().map(|lineage| lineage.group) {
+        let reason =
+            "the node sent another shard's backup; upgrade it, or back up each shard separately";
+        return Err(Failure::new(Exit::Failed, reason));
+    }
+    let file = target.finish()?;
+    // This only updates a metric. The backup is already stored, so an error is ignored.
+    let _ = admin.post(&format!("/v1/backup/kept?{query}"), &json!({}));
+    let header = reader.header();
+    let removed = match (args.keep, &file) {
+        (Some(keep), Some(file)) => files::remove_oldest(file, &header.cluster, keep as usize)?,
+        _ => Vec::new(),
+    };
+    // Otherwise the operator would learn this only when the backups are needed.
+    if let Some(parent) = file
+        .as_deref()
+        .and_then(std::path::Path::parent)
+        .filter(|_| args.keep.is_some())
+        && let Err(refusal) = directory::with_latest(parent, None, |_| Ok(()))
+    {
+        notice(&format!(
+            "warning: a restore from this directory would be refused: {}",
+            refusal.message
+        ));
+    }
+
+    let mut report = summary::to_json(
+        &name,
+        header,
+        reader.lineage(),
+        reader.trailer(),
+        reader.bytes_read(),
+    );
+    report["seconds"] = json!((started_at.elapsed().as_secs_f64() * 10.0).round() / 10.0);
+    report["removed"] = json!(removed);
+    Ok(report)
+}
+
+/// Runs `trellis backup copy`.
+fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
+    let (name, mut reader) = open(source)?;
+    // Retention goes by file name, so an old backup must not be named as a new one.
+    let mut target = if destination != Path::new("-") && destination.is_dir() {
+        BackupTarget::create(
+            &destination.join(files::file_name_at(reader.header().written_at_ms)),
+            force,
+            None,
+        )
+    } else {
+        BackupTarget::create(destination, force, None)
+    }?;
+    copy_blocks(&mut reader, &mut target, false, |error| {
+        backup_failure(&name, &error)
+    })?;
+    let summary = format!(
+        "copied {} from {name} to {}\n",
+        job_count(reader.jobs()),
+        target.name()
+    );
+    match target.finish()? {
+        Some(_) => print(&summary),
+        // Standard output carries the backup, so the summary goes to standard error.
+        None => print_stderr(&summary),
+    }
+    Ok(())
+}
+
+/// Writes a whole backup to `target`, and verifies the checksum of each block.
+fn copy_blocks(
+    reader: &mut BackupReader<impl Read>,
+    target: &mut BackupTarget,
+    is_quiet: bool,
+    to_failure: impl Fn(BackupError) -> Failure,
+) -> Result<(), Failure> {
+    let mut progress = Progress::new(is_quiet);
+    loop {
+        target.write(reader.raw())?;
+        if reader.trailer().is_some() {
+            return Ok(());
+        }
+        reader.next_block().map_err(&to_failure)?;
+        progress.update_backup("saving", reader);
+    }
+}
+
+/// Runs `trellis backup info`. It reads only the start and the trailer of a file, but all of
+/// standard input, which cannot seek.
+fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
+    let (name, mut reader) = open(file)?;
+    let (trailer, bytes) = if file.to_str() == Some("-") {
+        while reader
+            .next_block()
+            .map_err(|error| backup_failure(&name, &error))?
+        {}
+        (reader.trailer().cloned(), reader.bytes_read())
+    } else {
+        // The first block names the shard. If it is damaged, the summary is still useful.
+        let _ = reader.next_block();
+        read_trailer(file).map_err(|error| backup_failure(&name, &BackupError::Read(error)))?
+    };
+    let is_complete = trailer.is_some();
+    let report = summary::to_json(
+        &name,
+        reader.header(),
+        reader.lineage(),
+        trailer.as_ref(),
+        bytes,
+    );
+    if as_json {
+        print(&format!("{report:#}\n"))
+    } else {
+        print(&summary::format_info(&report))
+    }
+    if is_complete {
+        return Ok(());
+    }
+    let reason = format!("{name} is incomplete: its trailer is missing");
+    Err(Failure::new(Exit::Damaged, reason))
+}
+
+/// Runs `trellis backup verify`.
+fn verify(path: &Path, group: Option<u16>, as_json: bool) -> Result<(), Failure> {
+    let report = with_latest(path, group, |file| verify_file(file, as_json))?;
+    let name = report["file"].as_str().unwrap_or_default();
+    if as_json {
+        print(&format!("{report:#}\n"))
+    } else {
+        print(&format!(
+            "{name} is valid\n{}",
+            summary::format_info(&report)
+        ))
+    }
+    Ok(())
+}

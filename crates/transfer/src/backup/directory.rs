@@ -1,0 +1,294 @@
+//! The backups in a directory: listing them, and finding the latest valid one.
+
+use std::{
+    cmp::Reverse,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use serde_json::{Value, json};
+use trellis_cli::{
+    exit::{Exit, Failure},
+    output::{align_columns, notice, print},
+};
+use trellis_rpc::{ClusterId, pb::BackupHeader};
+use trellis_store::{BackupError, BackupLineage, BackupReader};
+use trellis_types::GroupId;
+
+use super::{
+    files,
+    reader::{read_trailer, verify_file},
+    selection::{Owner, choose_lineage},
+    summary,
+};
+
+/// A backup file and its header.
+struct BackupEntry {
+    path: PathBuf,
+    header: Result<BackupHeader, BackupError>,
+    /// `None` if the first block is unreadable.
+    lineage: Option<BackupLineage>,
+}
+
+impl BackupEntry {
+    fn read(path: PathBuf) -> Self {
+        let file = File::open(&path).map_err(BackupError::Read);
+        let (header, lineage) = match file.and_then(BackupReader::open) {
+            Ok(mut reader) => {
+                // Whoever uses the backup reads this block again, and reports the error.
+                let _ = reader.next_block();
+                (Ok(reader.header().clone()), reader.lineage().cloned())
+            }
+            Err(error) => (Err(error), None),
+        };
+        Self {
+            path,
+            header,
+            lineage,
+        }
+    }
+
+    fn owner(&self) -> Option<Owner> {
+        let (header, lineage) = (self.header.as_ref().ok()?, self.lineage.as_ref()?);
+        let cluster = summary::cluster_id(header).unwrap_or(ClusterId::NONE);
+        Some(Owner {
+            group: lineage.group,
+            cluster,
+            lineage: lineage.ancestors.first().copied().unwrap_or(cluster),
+        })
+    }
+}
+
+/// The subdirectory in which `backup save --all-groups` stores the backups of `group`.
+pub(crate) fn of_group(directory: &Path, group: GroupId) -> PathBuf {
+    directory.join(format!("{SUBDIRECTORY_PREFIX}{group}"))
+}
+
+const SUBDIRECTORY_PREFIX: &str = "group-";
+
+fn is_of_group(path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let number = name.and_then(|name| name.strip_prefix(SUBDIRECTORY_PREFIX));
+    number.is_some_and(|number| number.parse::<u16>().is_ok()) && path.is_dir()
+}
+
+fn paths_in(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let items = fs::read_dir(directory);
+    let paths = items.and_then(|items| items.map(|item| Ok(item?.path())).collect());
+    paths.map_err(|error: io::Error| {
+        let message = format!("cannot read directory {}: {error}", directory.display());
+        Failure::new(Exit::Disk, message)
+    })
+}
+
+/// The backups in `directory` and in its subdirectories for shards, newest first. They are ordered
+/// by the time in their headers, because copying a file can change its name and modification time.
+/// Backups with an unreadable header come first, since they may be the newest. Partial and
+/// unrelated files are omitted.
+fn entries(directory: &Path) -> Result<Vec<BackupEntry>, Failure> {
+    let mut paths = Vec::new();
+    for path in paths_in(directory)? {
+        if is_of_group(&path) {
+            paths.extend(paths_in(&path)?)
+        } else {
+            paths.push(path)
+        }
+    }
+    let mut entries = Vec::new();
+    for path in paths {
+        let has_suffix = |suffix: &str| path.to_string_lossy().ends_with(suffix);
+        if !path.is_file() || has_suffix(files::PARTIAL_SUFFIX) {
+            continue;
+        }
+        let is_named_as_backup = has_suffix(files::NAME_AFFIXES.1);
+        let entry = BackupEntry::read(path);
+        let is_unrelated = matches!(
+            entry.header,
+            Err(BackupError::NotABackup
+                | BackupError::Read(_)
+                | BackupError::Truncated { length: 0, .. })
+        );
+        if !is_unrelated || is_named_as_backup {
+            entries.push(entry);
+        }
+    }
+    entries.sort_by_cached_key(|entry| {
+        let written = entry
+            .header
+            .as_ref()
+            .map_or(u64::MAX, |header| header.written_at_ms);
+        Reverse((written, entry.path.clone()))
+    });
+    Ok(entries)
+}
+
+/// Calls `attempt` with `path`. If that is a directory, tries its backups from newest to oldest
+/// until one is not damaged. Any other error ends the search, because falling back to an older
+/// backup would lose jobs needlessly.
+///
+/// It refuses a directory with the backups of several shards or unrelated clusters, unless `group`
+/// leaves only one. With `group`, it also refuses a file of another shard.
+pub fn with_latest<T>(
+    path: &Path,
+    group: Option<u16>,
+    mut attempt: impl FnMut(&Path) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let group = group.map(GroupId);
+    if !is_directory(path) {
+        group.map_or(Ok(()), |group| check_group(path, group))?;
+        return attempt(path);
+    }
+    let mut entries = entries(path)?;
+    let owners: Vec<Owner> = entries.iter().filter_map(BackupEntry::owner).collect();
+    if !owners.is_empty() {
+        let lineage = choose_lineage(&owners, group).map_err(|contents| {
+            Failure::new(
+                Exit::Failed,
+                format!("{} contains {contents}", path.display()),
+            )
+        })?;
+        let chosen = owners.iter().find(|owner| owner.lineage == lineage);
+        let chosen = chosen.map(|owner| (owner.lineage, owner.group));
+        // If the damaged backups are another shard's only ones, the valid ones must not be taken
+        // for them.
+        let has_other_group = |entry: &BackupEntry| {
+            let subdirectory = entry.path.parent().filter(|parent| *parent != path);
+            subdirectory
+                .zip(chosen)
+                .is_some_and(|(parent, (_, group))| parent != of_group(path, group))
+        };
+        if group.is_none() && entries.iter().any(has_other_group) {
+            let message = format!(
+                "{} contains the backups of several shards: select one with --group",
+                path.display()
+            );
+            return Err(Failure::new(Exit::Failed, message));
+        }
+        // A backup without an owner cannot be restored. It stays, so that its error is reported.
+        entries.retain(|entry| match entry.owner() {
+            Some(owner) => Some((owner.lineage, owner.group)) == chosen,
+            None => !has_other_group(entry),
+        });
+    }
+    for entry in entries {
+        match attempt(&entry.path) {
+            Err(failure) if failure.exit == Exit::Damaged => {
+                notice(&format!("skipping a backup: {}", failure.message));
+            }
+            result => return result,
+        }
+    }
+    let message = format!("{} contains no valid backup", path.display());
+    Err(Failure::new(Exit::Damaged, message))
+}
+
+fn check_group(file: &Path, group: GroupId) -> Result<(), Failure> {
+    if file == Path::new("-") || file.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        let message = "--group requires a directory or a regular file";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    match BackupEntry::read(file.to_owned()).owner() {
+        Some(owner) if owner.group != group => {
+            let (name, found) = (file.display(), owner.group);
+            let message = format!("{name} is a backup of shard {found}, not of shard {group}");
+            Err(Failure::new(Exit::Failed, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The file that `path` names: itself, or the latest valid backup if it is a directory.
+pub(crate) fn resolve(path: &Path, group: Option<u16>) -> Result<PathBuf, Failure> {
+    with_latest(path, group, |file| {
+        if is_directory(path) {
+            verify_file(file, true)?;
+        }
+        Ok(file.to_owned())
+    })
+}
+
+fn is_directory(path: &Path) -> bool {
+    path != Path::new("-") && path.is_dir()
+}
+
+/// Runs `trellis backup list`.
+pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), Failure> {
+    let backups: Vec<Value> = entries(directory)?
+        .into_iter()
+        .map(|entry| describe(entry, verify, as_json))
+        .collect();
+    if as_json {
+        print(&format!("{:#}\n", json!({ "backups": backups })));
+    } else if backups.is_empty() {
+        print(&format!("no backups in {}\n", directory.display()));
+    } else {
+        let heading = [
+            "name", "written", "jobs", "bytes", "cluster", "shard", "state",
+        ]
+        .map(str::to_owned);
+        let rows = backups.iter().map(|backup| row(backup, directory, verify));
+        print(&align_columns(&[vec![heading], rows.collect()].concat()));
+    }
+    Ok(())
+}
+
+/// Returns the JSON fields of `backup info`, plus an `error` that is set if the file is unusable.
+fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> Value {
+    let name = entry.path.display().to_string();
+    let report = entry.header.and_then(|header| {
+        let (trailer, bytes) = read_trailer(&entry.path).map_err(BackupError::Read)?;
+        Ok(summary::to_json(
+            &name,
+            &header,
+            entry.lineage.as_ref(),
+            trailer.as_ref(),
+            bytes,
+        ))
+    });
+    let (mut report, error) = match report {
+        Err(error) => (
+            json!({ "file": name, "whole": false }),
+            Some(error.to_string()),
+        ),
+        Ok(report) if report["whole"] == false => (report, Some("is truncated".to_owned())),
+        Ok(report) if verify => {
+            let failure = verify_file(&entry.path, is_quiet).err();
+            let prefix = format!("{name} ");
+            (
+                report,
+                failure.map(|cause| cause.message.replacen(&prefix, "", 1)),
+            )
+        }
+        Ok(report) => (report, None),
+    };
+    report["error"] = json!(error);
+    report
+}
+
+fn row(backup: &Value, directory: &Path, verify: bool) -> [String; 7] {
+    let cell = |key: &str| match &backup[key] {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let file = PathBuf::from(cell("file"));
+    let name = file
+        .strip_prefix(directory)
+        .unwrap_or(&file)
+        .to_string_lossy();
+    let state = match backup["error"].as_str() {
+        Some(error) => error.strip_prefix("is ").unwrap_or(error),
+        None if verify => "verified",
+        None => "complete",
+    };
+    [
+        name.escape_debug().to_string(),
+        cell("written"),
+        cell("jobs"),
+        cell("bytes"),
+        cell("cluster"),
+        cell("group"),
+        state.to_owned(),
+    ]
+}

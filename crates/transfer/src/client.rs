@@ -1,0 +1,270 @@
+//! A blocking beanstalkd client with pipelining, for imports.
+
+use std::{
+    fmt,
+    io::{self, Read as _, Write as _},
+    net::TcpStream,
+    str::FromStr,
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use trellis_types::{JobId, Priority, Seconds, TubeName};
+use trellis_wire::beanstalk::{
+    Reply, Request,
+    client::{ReplyDecoder, encode_request, parse_stats},
+};
+
+use crate::endpoint::{Connection, Endpoint, Stream};
+
+/// How long to wait for a reply. This is well above the 5 s after which, by default, a node without
+/// a majority reports an error.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long to wait for the server to close the connection after `quit`.
+const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to a beanstalkd server or a Trellis node.
+pub(crate) struct BeanstalkClient {
+    pub(crate) address: String,
+    stream: Box<dyn Stream>,
+    socket: TcpStream,
+    decoder: ReplyDecoder,
+    /// The error of the latest send. It is reported only if replies are missing.
+    send_error: Option<io::Error>,
+}
+
+/// A connection failed, or the server sent an unexpected reply. Requests without a reply may have
+/// been executed.
+#[derive(Debug)]
+pub(crate) struct ServerError(pub String);
+
+impl fmt::Display for ServerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The fields of `stats-job` that an import needs.
+#[derive(Clone, Debug)]
+pub(crate) struct JobStats {
+    pub tube: TubeName,
+    pub state: State,
+    pub priority: Priority,
+    /// The delay given in the latest `put` or `release`.
+    pub delay: Seconds,
+    /// The seconds until a delayed job becomes ready, rounded down.
+    pub time_left: u32,
+    pub ttr: Seconds,
+}
+
+/// The state of a job, as reported by `stats-job`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Ready,
+    Delayed,
+    Reserved,
+    Buried,
+}
+
+impl FromStr for State {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        Ok(match text {
+            "ready" => Self::Ready,
+            "delayed" => Self::Delayed,
+            "reserved" => Self::Reserved,
+            "buried" => Self::Buried,
+            _ => return Err(()),
+        })
+    }
+}
+
+impl BeanstalkClient {
+    pub(crate) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
+        let Connection {
+            address,
+            stream,
+            socket,
+        } = endpoint.connect(REPLY_TIMEOUT).map_err(ServerError)?;
+        Ok(Self {
+            address,
+            stream,
+            socket,
+            decoder: ReplyDecoder::new(),
+            send_error: None,
+        })
+    }
+
+    /// Sends `quit` and waits for the connection to close. A managed queue would count a plain
+    /// disconnect as a failure of each reserved message.
+    pub(crate) fn quit(&mut self) {
+        self.send(&[Request::Quit]);
+        // Errors and timeouts do not matter here, because the connection is no longer needed.
+        let _ = self.socket.set_read_timeout(Some(QUIT_TIMEOUT));
+        let _ = io::copy(&mut self.stream, &mut io::sink());
+    }
+
+    /// Sends all requests, then appends their replies to `replies`. After an error, `replies` has
+    /// those that arrived before it.
+    ///
+    /// Nothing is read while sending, so either the requests or the replies must be small.
+    pub(crate) fn pipeline_into(
+        &mut self,
+        requests: &[Request],
+        replies: &mut Vec<Reply>,
+    ) -> Result<(), ServerError> {
+        self.send(requests);
+        self.receive(requests.len(), replies)
+    }
+
+    /// Sends requests without reading. An error is deferred to [`Self::receive`], because the
+    /// server may have answered some requests before it closed the connection.
+    pub(crate) fn send(&mut self, requests: &[Request]) {
+        let mut bytes = BytesMut::new();
+        for request in requests {
+            encode_request(request, &mut bytes);
+        }
+        self.send_error = self
+            .stream
+            .write_all(&bytes)
+            .and_then(|()| self.stream.flush())
+            .err();
+    }
+
+    /// Reads `count` replies and appends them to `replies`.
+    pub(crate) fn receive(
+        &mut self,
+        count: usize,
+        replies: &mut Vec<Reply>,
+    ) -> Result<(), ServerError> {
+        let mut buffer = vec![0; 64 * 1024];
+        for _ in 0..count {
+            let reply = loop {
+                match self.decoder.step() {
+                    Some(Ok(reply)) => break reply,
+                    Some(Err(decode_error)) => return Err(self.error(&decode_error)),
+                    None => {}
+                }
+                match self.stream.read(&mut buffer) {
+                    Ok(0) => {
+                        let closed = io::Error::other("the connection was closed");
+                        let reason = self.send_error.take().unwrap_or(closed);
+                        return Err(self.error(&reason));
+                    }
+                    Ok(count) => self.decoder.feed(&buffer[..count]),
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                        let seconds = REPLY_TIMEOUT.as_secs();
+                        return Err(self.error(&format!("no response within {seconds} s")));
+                    }
+                    Err(error) => return Err(self.error(&error)),
+                }
+            };
+            replies.push(reply);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::pipeline_into`], but returns all replies or none.
+    pub(crate) fn pipeline(&mut self, requests: &[Request]) -> Result<Vec<Reply>, ServerError> {
+        let mut replies = Vec::with_capacity(requests.len());
+        self.pipeline_into(requests, &mut replies)?;
+        Ok(replies)
+    }
+
+    /// Sends one request and returns its reply.
+    pub(crate) fn call(&mut self, request: Request) -> Result<Reply, ServerError> {
+        let mut replies = self.pipeline(&[request])?;
+        Ok(replies.pop().unwrap_or(Reply::InternalError))
+    }
+
+    /// Returns the numeric value of `key` in the server's `stats`.
+    pub(crate) fn stat(&mut self, key: &str) -> Result<u64, ServerError> {
+        let reply = self.call(Request::Stats)?;
+        let Reply::Ok(yaml) = &reply else {
+            return Err(self.unexpected("stats", &reply));
+        };
+        let value = parse_stats(yaml).find(|(name, _)| *name == key);
+        let number = value.and_then(|(_, value)| value.parse().ok());
+        number.ok_or_else(|| self.error(&format!("its stats lack {key}")))
+    }
+
+    /// Runs `stats-job` for each ID. The result is `None` for a job that does not exist.
+    pub(crate) fn job_stats(
+        &mut self,
+        ids: impl Iterator<Item = JobId>,
+    ) -> Result<Vec<Option<JobStats>>, ServerError> {
+        let requests: Vec<_> = ids.map(Request::StatsJob).collect();
+        let replies = self.pipeline(&requests)?;
+        self.parse_job_replies(&replies)
+    }
+
+    /// Parses replies to `stats-job`.
+    pub(crate) fn parse_job_replies(
+        &self,
+        replies: &[Reply],
+    ) -> Result<Vec<Option<JobStats>>, ServerError> {
+        let stats = replies.iter().map(|reply| match reply {
+            Reply::NotFound => Ok(None),
+            Reply::Ok(yaml) => match parse_job_stats(yaml) {
+                Some(stats) => Ok(Some(stats)),
+                None => Err(self.unexpected("stats-job", reply)),
+            },
+            other => Err(self.unexpected("stats-job", other)),
+        });
+        stats.collect()
+    }
+
+    /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches
+    /// its original.
+    pub(crate) fn tube_and_body(
+        &mut self,
+        job: JobId,
+    ) -> Result<Option<(TubeName, Bytes)>, ServerError> {
+        let stats = self.job_stats([job].into_iter())?.pop().flatten();
+        match (stats, self.call(Request::Peek(job))?) {
+            (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
+            (_, Reply::Found { .. } | Reply::NotFound) => Ok(None),
+            (_, other) => Err(self.unexpected("peek", &other)),
+        }
+    }
+
+    /// Deletes a job. Returns false if it does not exist or another client has reserved it.
+    pub(crate) fn delete(&mut self, job: JobId) -> Result<bool, ServerError> {
+        match self.call(Request::Delete(job))? {
+            Reply::Deleted => Ok(true),
+            Reply::NotFound => Ok(false),
+            other => Err(self.unexpected("delete", &other)),
+        }
+    }
+
+    /// Builds the error for a reply that the import cannot handle, such as `INTERNAL_ERROR`.
+    pub(crate) fn unexpected(&self, command: &str, reply: &Reply) -> ServerError {
+        let mut line = BytesMut::new();
+        reply.encode_line(&mut line);
+        let line = String::from_utf8_lossy(&line);
+        self.error(&format!(
+            "unexpected reply {} to {command}",
+            line.trim_end()
+        ))
+    }
+
+    fn error(&self, reason: &dyn fmt::Display) -> ServerError {
+        ServerError(format!("{}: {reason}", self.address))
+    }
+}
+
+fn parse_job_stats(yaml: &[u8]) -> Option<JobStats> {
+    let value_of = |key: &str| Some(parse_stats(yaml).find(|(name, _)| *name == key)?.1);
+    let number = |key: &str| value_of(key)?.parse::<u32>().ok();
+    Some(JobStats {
+        tube: TubeName::parse(value_of("tube")?.as_bytes()).ok()?,
+        state: value_of("state")?.parse().ok()?,
+        priority: Priority(number("pri")?),
+        delay: Seconds(number("delay")?),
+        time_left: number("time-left")?,
+        ttr: Seconds(number("ttr")?),
+    })
+}

@@ -1,0 +1,426 @@
+//! Imports the jobs of a backup or a binlog directory into a running server or a new backup.
+//!
+//! Messages of managed queues go through the HTTP import route where possible, which preserves
+//! their keys and attributes. All other jobs are put through the beanstalkd protocol. The source is
+//! not modified, so only a progress file keeps a second run from importing the same jobs again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use trellis_api::{attributes::SqsMetadata, import::IMPORTED_BYTES_MAX};
+use trellis_cli::{
+    confirm::accept_loss,
+    exit::{Exit, Failure},
+    output::notice,
+    utc,
+};
+use trellis_types::{
+    Seconds, TubeName,
+    limits::{IMPORT_BYTES_IN_FLIGHT_MAX, IMPORT_JOBS_IN_FLIGHT_MAX},
+};
+use trellis_wire::binlog::{LoggedJob, State};
+
+use crate::{
+    args::ImportArgs,
+    copier::{Copier, CopyError},
+    delays::Delays,
+    endpoint::Endpoint,
+    job::Job,
+    progress_file::ProgressFile,
+    report::job_count_text,
+    sink::{api, queues::RestorePlan, server::Target, to_backup},
+    source::{
+        bodies::{BodyPosition, BodyReader},
+        file::{FileSource, count_by_state},
+        managed::ManagedMetadata,
+        server::JobCounts,
+    },
+};
+
+/// Checks the import against the target, asks the user to accept any losses, and then runs it. A
+/// dry run only prints a summary.
+pub(crate) fn import(
+    args: &ImportArgs,
+    path: &Path,
+    mut source: FileSource,
+) -> Result<(), Failure> {
+    for damage in &source.damages {
+        notice(damage);
+    }
+    let damaged = source.damages.join("; ");
+    let damage_result = || match damaged.as_str() {
+        "" => Ok(()),
+        _ => Err(Failure::new(
+            Exit::Damaged,
+            format!("some jobs may be missing: {damaged}"),
+        )),
+    };
+    let dry_run = args.confirm.dry_run;
+    let has_queues = !args.jobs_only && source.managed.selected(&args.tubes).next().is_some();
+    if args.out.is_some() || (dry_run && !has_queues) {
+        let lost = source.losses_as_plain_jobs(&args.tubes);
+        accept_loss(&lost, &args.confirm)?;
+        match &args.out {
+            Some(out) if !dry_run => to_backup::write(&mut source, out, &lost, args.json)?,
+            _ => print_dry_run_summary(&source, &lost, args.json),
+        }
+        return damage_result();
+    }
+    let to = Endpoint::new(&args.to, args);
+    let mut target = match Target::connect(to) {
+        Ok(target) => target,
+        Err(lost) if dry_run => {
+            notice(&format!("the target was not checked: {lost}"));
+            print_dry_run_summary(&source, &[], args.json);
+            return damage_result();
+        }
+        Err(lost) => return Err(Failure::new(Exit::Unreachable, lost.to_string())),
+    };
+    let description = format!("import from {} to {}", path.display(), args.to);
+    let earlier_runs = ProgressFile::peek(args.progress.as_deref(), &description)?;
+    source
+        .jobs
+        .retain(|job| !earlier_runs.is_copied(job.header.job));
+    let (restore, lost) = if has_queues {
+        match plan_restore(args, &source, &mut target, &earlier_runs) {
+            // A dry run lists the backup even if the target would reject it. Scripts rely on that.
+            Err(failure) if dry_run => (
+                None,
+                vec![format!("the import would be refused: {}", failure.message)],
+            ),
+            planned => planned.map_err(|failure| failure.context("nothing was imported"))?,
+        }
+    } else {
+        (None, source.losses_as_plain_jobs(&args.tubes))
+    };
+    drop(earlier_runs);
+    let is_plain = |job: &&LoggedJob<BodyPosition>| {
+        !restore
+            .as_ref()
+            .is_some_and(|restore_plan| restore_plan.uses_api(job))
+    };
+    check_plain_jobs(
+        &source.jobs.iter().filter(is_plain).collect::<Vec<_>>(),
+        &target,
+        &args.to,
+    )?;
+    accept_loss(&lost, &args.confirm)?;
+    if dry_run {
+        print_dry_run_summary(&source, &lost, args.json);
+        return damage_result();
+    }
+
+    let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
+    let FileSource {
+        jobs: mut all_jobs,
+        damages,
+        bodies,
+        managed,
+    } = source;
+    // Another run may have copied more jobs before the progress file was locked.
+    all_jobs.retain(|job| !progress_file.is_copied(job.header.job));
+    // The target orders jobs by their new IDs, so messages must be imported in arrival order. The
+    // sort is stable, so plain tubes keep their order.
+    all_jobs.sort_by_key(|job| {
+        let id = job.header.job;
+        managed.queue(&job.tube).map(|queue| {
+            // Buried messages keep their order of burial, unless the queue has ordered keys.
+            let by_burial = job.header.state == State::Buried && !queue.policy.per_key.ordered;
+            (
+                job.tube.clone(),
+                by_burial,
+                (!by_burial).then(|| (managed.position(id), id)),
+            )
+        })
+    });
+    let mut copier = Copier::new(progress_file)?;
+    copier.report.remaining = Some(count_by_state(all_jobs.iter()));
+    copier.report.is_copy = true;
+    copier.report.damages = damages;
+    copier.report.losses = lost;
+    let mut result = FileImport {
+        to,
+        copier: &mut copier,
+        target,
+        bodies,
+        managed,
+        restore: restore.as_ref(),
+        delays: Delays::default(),
+    }
+    .run(&all_jobs);
+    if let Err(failure) = &mut result
+        && args.progress.is_none()
+        && copier.report.moved > 0
+    {
+        failure.message += &format!(
+            "; this run had no --progress file, so another run imports the first {} again",
+            job_count_text(copier.report.moved)
+        );
+    }
+    copier.print_report(result.and_then(|()| damage_result()), args.json)
+}
+
+/// Plans the restore of the managed queues, and lists what will be lost. If the target has no
+/// usable HTTP API, there is no plan; that is an error with `--api`, or if an earlier run has
+/// partly restored a queue.
+fn plan_restore(
+    args: &ImportArgs,
+    source: &FileSource,
+    target: &mut Target,
+    earlier_runs: &ProgressFile,
+) -> Result<(Option<RestorePlan>, Vec<String>), Failure> {
+    // Falling back to plain jobs would lose the keys of a queue that an earlier run has partly
+    // restored.
+    let must_restore = source
+        .managed
+        .selected(&args.tubes)
+        .any(|name| earlier_runs.is_unfinished(name));
+    let api = match api::find(args, target) {
+        Ok(api) => api,
+        Err(reason) if args.api.is_some() || must_restore => {
+            return Err(Failure::new(Exit::Failed, reason));
+        }
+        Err(reason) => {
+            return Ok((
+                None,
+                [vec![reason], source.losses_as_plain_jobs(&args.tubes)].concat(),
+            ));
+        }
+    };
+    let restore = RestorePlan::new(api, source, &args.tubes, earlier_runs)?;
+    let plain = source
+        .managed
+        .selected(&args.tubes)
+        .filter(|name| !restore.queues.contains(*name));
+    let mut losses = restore.warnings.clone();
+    losses.extend(
+        source
+            .managed
+            .losses(plain, &source.jobs, |job| restore.uses_api(job)),
+    );
+    Ok((Some(restore), losses))
+}
+
+/// Checks, before the first put, that the target accepts the size of every job and can bury those
+/// that need it.
+fn check_plain_jobs(
+    plain_jobs: &[&LoggedJob<BodyPosition>],
+    target: &Target,
+    to: &str,
+) -> Result<(), Failure> {
+    let longest = plain_jobs
+        .iter()
+        .map(|job| u64::from(job.header.body_bytes))
+        .max();
+    let too_long =
+        |job: &&LoggedJob<BodyPosition>| u64::from(job.header.body_bytes) > target.body_bytes_max;
+    let count_too_long = plain_jobs.iter().copied().filter(too_long).count() as u64;
+    if count_too_long > 0 {
+        let reason = format!(
+            "{} larger than the {} bytes that {to} accepts; the largest has {}: raise body_bytes_max on all target \
+             nodes (beanstalkd: -z). Nothing was imported",
+            if count_too_long == 1 {
+                "1 job is".to_owned()
+            } else {
+                format!("{} are", job_count_text(count_too_long))
+            },
+            target.body_bytes_max,
+            longest.unwrap_or(0)
+        );
+        return Err(Failure::new(Exit::Failed, reason));
+    }
+    let buried = count_by_state(plain_jobs.iter().copied()).buried;
+    if buried > 0 && !target.supports_bury {
+        let reason = format!(
+            "{to} does not support reserve-job, which is required to bury {}. Nothing was imported",
+            job_count_text(buried)
+        );
+        return Err(Failure::new(Exit::Failed, reason));
+    }
+    Ok(())
+}
+
+struct FileImport<'a> {
+    to: Endpoint<'a>,
+    copier: &'a mut Copier,
+    target: Target,
+    bodies: BodyReader,
+    managed: ManagedMetadata,
+    restore: Option<&'a RestorePlan>,
+    delays: Delays,
+}
+
+impl FileImport<'_> {
+    fn run(&mut self, all_jobs: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
+        // Jobs that an earlier run sent without getting a reply are put again, so they may be
+        // duplicated.
+        for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
+            self.copier
+                .progress_file
+                .record_duplicate(source_id, &tube, None)?;
+        }
+        self.copier.progress_file.clear_unconfirmed();
+        self.put_all(Vec::new())?;
+        if let Some(restore) = self.restore {
+            restore.create_queues(self.copier)?;
+        }
+        let mut rest = all_jobs;
+        while !rest.is_empty() {
+            let (batch, remainder) = rest.split_at(self.batch_length(rest));
+            rest = remainder;
+            let result = self.copy(batch);
+            // Part of a batch may have been copied before an error.
+            let copied = count_by_state(
+                batch
+                    .iter()
+                    .filter(|job| self.copier.progress_file.is_copied(job.header.job)),
+            );
+            if let Some(remaining) = &mut self.copier.report.remaining {
+                *remaining -= copied;
+                let remaining = remaining.total();
+                self.copier.record_moved(copied.total(), remaining);
+            }
+            result?;
+        }
+        self.restore.map_or(Ok(()), |restore| {
+            restore.apply_limits(&mut self.copier.progress_file)
+        })
+    }
+
+    /// Returns the length of the next batch, which has either plain jobs or the messages of one
+    /// queue.
+    fn batch_length(&self, jobs: &[LoggedJob<BodyPosition>]) -> usize {
+        let queue_of = |job: &LoggedJob<BodyPosition>| {
+            self.restore
+                .filter(|plan| plan.uses_api(job))
+                .map(|_| job.tube.clone())
+        };
+        let queue = jobs.first().and_then(queue_of);
+        let bytes_max = match queue {
+            Some(_) => IMPORTED_BYTES_MAX,
+            None => IMPORT_BYTES_IN_FLIGHT_MAX,
+        };
+        let mut bytes = 0;
+        let batch = jobs
+            .iter()
+            .take(IMPORT_JOBS_IN_FLIGHT_MAX)
+            .take_while(|job| {
+                bytes += self.managed.stored_bytes(job);
+                bytes <= bytes_max && queue_of(job) == queue
+            });
+        batch.count().max(1)
+    }
+
+    fn copy(&mut self, logged: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
+        let batch = logged
+            .iter()
+            .map(|job| self.load_job(job))
+            .collect::<Result<Vec<_>, _>>()?;
+        let Some(restore) = self
+            .restore
+            .filter(|candidate| logged.iter().all(|job| candidate.uses_api(job)))
+        else {
+            return self.put_all(batch);
+        };
+        let mut messages = Vec::with_capacity(batch.len());
+        for (logged, job) in logged.iter().zip(&batch) {
+            let mut message = self.managed.to_imported_message(logged, job);
+            if self.managed.stored_bytes(logged) > job.body.len() {
+                message.sqs = Some(SqsMetadata::from_trailer(&self.bodies.trailer(logged)?));
+            }
+            messages.push(message);
+        }
+        let (sent_ms, mut keys) = (utc::now_ms(), BTreeSet::new());
+        for (logged, message) in logged.iter().zip(&mut messages) {
+            if logged.header.state == State::Delayed {
+                let queue = self.managed.queue(&logged.tube);
+                let is_ordered = queue.is_some_and(|candidate| candidate.policy.per_key.ordered);
+                let key = message.key.clone().filter(|_| is_ordered);
+                let key = key.map(|key| (logged.tube.clone(), key));
+                let due_ms = logged.header.deadline_ns / 1_000_000;
+                message.delay_ms = Some(self.delays.delay_ms(key.as_ref(), due_ms, sent_ms));
+                keys.extend(key);
+            }
+        }
+        self.copier
+            .import_messages(&restore.api, &batch, messages)?;
+        self.delays
+            .record(keys, utc::now_ms().saturating_sub(sent_ms));
+        Ok(())
+    }
+
+    fn put_all(&mut self, mut batch: Vec<Job>) -> Result<(), Failure> {
+        batch.sort_by(|left, right| left.tube.cmp(&right.tube));
+        while let Err(stop) = self.put(&mut batch) {
+            let error = match stop {
+                CopyError::Fatal(failure) => return Err(failure),
+                CopyError::Transient(error) => error,
+            };
+            let connect = || Target::connect(self.to);
+            self.target = self.copier.reconnect(error, connect)?;
+        }
+        Ok(())
+    }
+
+    /// Puts the jobs of `batch` that are not copied yet. The caller retries after a transient
+    /// error.
+    fn put(&mut self, batch: &mut Vec<Job>) -> Result<(), CopyError> {
+        // An earlier attempt or run may have put jobs without burying them.
+        for pending_move in self.copier.progress_file.pending_moves().to_vec() {
+            if let Some(priority) = self.target.pending_bury_priority(pending_move.target_id)? {
+                self.target
+                    .bury([(pending_move.target_id, priority)].into_iter())?;
+            }
+            self.copier
+                .progress_file
+                .complete_move(pending_move.source_id);
+        }
+        batch.retain(|job| !self.copier.progress_file.is_copied(job.id));
+        if !batch.is_empty()
+            && let Some(error) = self.copier.copy(&mut self.target, batch)?
+        {
+            return Err(error.into());
+        }
+        self.copier.progress_file.end_batch()?;
+        Ok(())
+    }
+
+    fn load_job(&mut self, logged: &LoggedJob<BodyPosition>) -> Result<Job, Failure> {
+        let header = &logged.header;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let remaining_ns = match header.state {
+            State::Delayed => {
+                u128::from(header.deadline_ns).saturating_sub(now.unwrap_or_default().as_nanos())
+            }
+            _ => 0,
+        };
+        let seconds =
+            |ns: u128| Seconds(u32::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(u32::MAX));
+        Ok(Job {
+            id: header.job,
+            tube: logged.tube.clone(),
+            priority: header.priority,
+            delay: seconds(remaining_ns),
+            ttr: seconds(header.ttr_ns.into()),
+            buried: header.state == State::Buried,
+            body: self.bodies.read(logged)?,
+        })
+    }
+}
+
+/// Prints the jobs that the import would copy, by tube.
+fn print_dry_run_summary(source: &FileSource, losses: &[String], as_json: bool) {
+    let mut tubes = BTreeMap::<TubeName, JobCounts>::new();
+    for job in &source.jobs {
+        *tubes.entry(job.tube.clone()).or_default() += count_by_state([job].into_iter());
+    }
+    crate::report::print_dry_run(
+        tubes.into_iter().collect(),
+        &source.damages,
+        losses,
+        as_json,
+    );
+}

@@ -1,0 +1,353 @@
+//! Moves jobs from a running server to another, while its workers may still be active.
+//!
+//! Each job is copied to the target, and deleted from the source once the copy is acknowledged.
+//! Ready jobs are reserved first, to keep workers away. Delayed and buried jobs, and those of
+//! paused tubes, are only peeked, because a reserved job would become ready if this process died.
+//! If the delete finds that someone else has taken the original, the copy is deleted instead. If
+//! that fails too, the job is reported as a possible duplicate.
+
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+use trellis_cli::{
+    exit::{Exit, Failure},
+    output::notice,
+};
+use trellis_types::{Seconds, TubeName};
+use trellis_wire::beanstalk::{Reply, Request};
+
+use crate::{
+    args::ImportArgs,
+    client::{ServerError, State},
+    copier::{Copier, CopyError},
+    endpoint::Endpoint,
+    job::{Job, PendingMove},
+    progress_file::ProgressFile,
+    report::{job_count_text, print_dry_run},
+    sink::server::Target,
+    source::server::{JobCounts, Source, SourceTube},
+};
+
+/// The interval at which the import checks whether workers have finished their reserved jobs.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs `trellis import --from`.
+pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
+    let unreachable = |error: ServerError| Failure::new(Exit::Unreachable, error.to_string());
+    let from = Endpoint::new(from, args);
+    let mut source = Source::connect(from).map_err(unreachable)?;
+    let mut target = Target::connect(Endpoint::new(&args.to, args)).map_err(unreachable)?;
+    if is_same_server(&mut source, &mut target).map_err(unreachable)? {
+        let reason = format!("{from} and {} are the same server or cluster", args.to);
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    let tubes = source.tubes(&args.tubes).map_err(unreachable)?;
+    for name in &args.tubes {
+        if !tubes.iter().any(|tube| tube.name == *name) {
+            notice(&format!("{from} has no tube {name}"));
+        }
+    }
+    let warnings = find_risks(&mut source, &target, &args.to).map_err(unreachable)?;
+    for warning in &warnings {
+        notice(warning);
+    }
+    if args.confirm.dry_run {
+        let counts = tubes.into_iter().map(|tube| (tube.name, tube.counts));
+        print_dry_run(counts.collect(), &[], &warnings, args.json);
+        return Ok(());
+    }
+    let description = format!("import from {from} to {}", args.to);
+    let progress_file = ProgressFile::open(args.progress.as_deref(), &description, false)?;
+    let mut import = LiveImport {
+        args,
+        from,
+        copier: Copier::new(progress_file)?,
+        paused: BTreeSet::new(),
+    };
+    let result = import.run(source, target);
+    let remaining = Source::connect(from).and_then(|mut connection| connection.tubes(&args.tubes));
+    import.copier.report.remaining = remaining.ok().map(|tubes| total_counts(&tubes));
+    import.copier.print_report(result, args.json)
+}
+
+/// Describes what the import may lose or stop at. The jobs themselves cannot be checked, because
+/// the protocol shows only the first of each tube without reserving them.
+fn find_risks(source: &mut Source, target: &Target, to: &str) -> Result<Vec<String>, ServerError> {
+    let mut risks = Vec::new();
+    let (source_max, target_max) = (source.client.stat("max-job-size")?, target.body_bytes_max);
+    if source_max > target_max {
+        risks.push(format!(
+            "the source accepts jobs of {source_max} bytes, but {to} only of {target_max}. The import stops at the \
+             first larger job, unless you raise body_bytes_max on all target nodes (beanstalkd: -z)"
+        ));
+    }
+    if source.client.stat("trellis-members").is_ok() {
+        let loss = "the settings of queues, and the keys, labels and errors of their messages are lost, \
+                    because the beanstalkd protocol cannot carry them. An import from a backup keeps them";
+        risks.push(loss.to_owned());
+    }
+    Ok(risks)
+}
+
+/// Returns whether both connections lead to the same server or cluster. It creates a tube with a
+/// random name on the target, and looks for that tube on the source.
+fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
+    let name = target.use_marker_tube()?;
+    Ok(!source.tubes(&[name])?.is_empty())
+}
+
+struct LiveImport<'a> {
+    args: &'a ImportArgs,
+    from: Endpoint<'a>,
+    copier: Copier,
+    /// The tubes whose pause was copied to the target. This is done once per tube, so that an
+    /// operator can resume it there.
+    paused: BTreeSet<TubeName>,
+}
+
+impl LiveImport<'_> {
+    fn run(&mut self, mut source: Source, mut target: Target) -> Result<(), Failure> {
+        loop {
+            let error = match self.move_all(&mut source, &mut target) {
+                Ok(()) => return Ok(()),
+                Err(CopyError::Fatal(failure)) => return Err(failure),
+                Err(CopyError::Transient(error)) => error,
+            };
+            // Closing the connections releases the jobs that the import has reserved.
+            drop((source, target));
+            let (from, to) = (self.from, Endpoint::new(&self.args.to, self.args));
+            let connect = || Ok((Source::connect(from)?, Target::connect(to)?));
+            (source, target) = self.copier.reconnect(error, connect)?;
+        }
+    }
+
+    /// Makes passes over the tubes until all are empty, or until no job could be moved for `--wait`
+    /// seconds.
+    fn move_all(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
+        self.recover(source, target)?;
+        let mut waiting_since = None;
+        loop {
+            let tubes = source.tubes(&self.args.tubes)?;
+            let mut counts = total_counts(&tubes);
+            if !target.supports_bury {
+                let buried = std::mem::take(&mut counts.buried);
+                if counts.total() == 0 && buried > 0 {
+                    let reason = format!(
+                        "cannot move {}: {} does not support reserve-job. Kick or delete them",
+                        job_count_text(buried),
+                        self.args.to
+                    );
+                    return Err(Failure::new(Exit::Failed, reason).into());
+                }
+            }
+            if counts.total() == 0 {
+                return Ok(());
+            }
+            let before = self.copier.report.moved;
+            let expected_total = before + counts.total();
+            for tube in &tubes {
+                self.move_tube(tube, source, target, expected_total)?;
+            }
+            if self.copier.report.moved > before {
+                waiting_since = None;
+                continue;
+            }
+            self.copier.check_interrupted()?;
+            let since = *waiting_since.get_or_insert_with(Instant::now);
+            if since.elapsed().as_secs() >= self.args.wait {
+                if counts.reserved < counts.total() {
+                    let reason = format!(
+                        "{} could not be moved within {} s ({}): a queue's rate, concurrency or per-key limit may be blocking them. Remove the limit, or increase --wait",
+                        job_count_text(counts.total()),
+                        self.args.wait,
+                        counts.text()
+                    );
+                    return Err(Failure::new(Exit::Temporary, reason).into());
+                }
+                let reason = format!(
+                    "{} reserved by workers for {} s: run the import again later, or increase --wait",
+                    if counts.total() == 1 {
+                        "1 job was".to_owned()
+                    } else {
+                        format!("{} were", job_count_text(counts.total()))
+                    },
+                    self.args.wait
+                );
+                return Err(Failure::new(Exit::Temporary, reason).into());
+            }
+            self.copier
+                .progress
+                .update(|_| format!("waiting for the remaining jobs: {}", counts.text()));
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Moves about as many jobs as the tube had when it was counted, so that a busy tube does not
+    /// starve the others.
+    fn move_tube(
+        &mut self,
+        tube: &SourceTube,
+        source: &mut Source,
+        target: &mut Target,
+        expected_total: u64,
+    ) -> Result<(), CopyError> {
+        let JobCounts {
+            ready,
+            delayed,
+            buried,
+            ..
+        } = tube.counts;
+        let is_paused = tube.pause_remaining > Seconds(0);
+        if is_paused && tube.counts.total() > 0 && self.paused.insert(tube.name.clone()) {
+            target.pause(&tube.name, tube.pause_remaining)?;
+        }
+        let buried = if target.supports_bury { buried } else { 0 };
+        for (count, state) in [
+            (ready, State::Ready),
+            (delayed, State::Delayed),
+            (buried, State::Buried),
+        ] {
+            let mut remaining = count;
+            while remaining > 0 {
+                let found = if state == State::Ready && !is_paused {
+                    source.reserve_ready(&tube.name)?
+                } else {
+                    source.peek_jobs(&tube.name, state)?
+                };
+                if found.is_empty() {
+                    break;
+                }
+                remaining = remaining.saturating_sub(found.len() as u64);
+                self.move_batch(&found, source, target, expected_total)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies jobs to the target, then deletes the originals.
+    fn move_batch(
+        &mut self,
+        batch: &[Job],
+        source: &mut Source,
+        target: &mut Target,
+        expected_total: u64,
+    ) -> Result<(), CopyError> {
+        let copy_error = self.copier.copy(target, batch)?;
+        let pending_moves = self.copier.progress_file.pending_moves().to_vec();
+        let deletes: Vec<_> = pending_moves
+            .iter()
+            .map(|pending_move| Request::Delete(pending_move.source_id))
+            .collect();
+        let mut replies = Vec::with_capacity(deletes.len());
+        let delete_error = source.client.pipeline_into(&deletes, &mut replies).err();
+        for (pending_move, reply) in pending_moves.iter().zip(&replies) {
+            match reply {
+                Reply::Deleted => {
+                    self.copier
+                        .progress_file
+                        .complete_move(pending_move.source_id);
+                    let remaining = expected_total.saturating_sub(self.copier.report.moved + 1);
+                    self.copier.record_moved(1, remaining);
+                }
+                Reply::NotFound => self.delete_copy(pending_move, target)?,
+                other => return Err(source.client.unexpected("delete", other).into()),
+            }
+        }
+        if let Some(delete_error) = delete_error.or(copy_error) {
+            return Err(delete_error.into());
+        }
+        self.copier.progress_file.end_batch()?;
+        Ok(())
+    }
+
+    /// Deletes the copy of a job whose original was reserved or deleted by someone else. If that
+    /// fails, the job is recorded as a possible duplicate.
+    fn delete_copy(
+        &mut self,
+        pending_move: &PendingMove,
+        target: &mut Target,
+    ) -> Result<(), CopyError> {
+        let progress_file = &mut self.copier.progress_file;
+        if target.client.delete(pending_move.target_id)? {
+            progress_file.record_copy_deleted(pending_move.source_id)?;
+        } else {
+            progress_file.record_duplicate(
+                pending_move.source_id,
+                &pending_move.tube,
+                Some(pending_move.target_id),
+            )?;
+            progress_file.complete_move(pending_move.source_id);
+        }
+        Ok(())
+    }
+
+    /// Resolves the batch that a lost connection or an earlier run left unfinished.
+    fn recover(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
+        for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {
+            self.copier
+                .progress_file
+                .record_duplicate(source_id, &tube, None)?;
+        }
+        for pending_move in self.copier.progress_file.pending_moves().to_vec() {
+            self.recover_move(&pending_move, source, target)?;
+            self.copier
+                .progress_file
+                .complete_move(pending_move.source_id);
+        }
+        self.copier.progress_file.end_batch()?;
+        Ok(())
+    }
+
+    /// Completes or reverts one interrupted move.
+    ///
+    /// A server that has lost its data reuses job IDs, so the original is deleted only if its tube
+    /// and body match those of the copy.
+    fn recover_move(
+        &mut self,
+        pending_move: &PendingMove,
+        source: &mut Source,
+        target: &mut Target,
+    ) -> Result<(), CopyError> {
+        let original = source.client.tube_and_body(pending_move.source_id)?;
+        if let Some(priority) = target.pending_bury_priority(pending_move.target_id)? {
+            if original.is_some() {
+                target.client.delete(pending_move.target_id)?;
+                self.copier
+                    .progress_file
+                    .record_copy_deleted(pending_move.source_id)?;
+                return Ok(());
+            }
+            target.bury([(pending_move.target_id, priority)].into_iter())?;
+        }
+        let copy = target.client.tube_and_body(pending_move.target_id)?;
+        if original.is_some() && original == copy {
+            if source.client.delete(pending_move.source_id)? {
+                self.copier.record_moved(1, 0);
+                return Ok(());
+            }
+            return self.delete_copy(pending_move, target);
+        }
+        if original.is_none() {
+            self.copier.record_moved(1, 0);
+        }
+        // One of the two jobs is gone or differs, so it is unknown whether the job is processed
+        // only once.
+        self.copier.progress_file.record_duplicate(
+            pending_move.source_id,
+            &pending_move.tube,
+            Some(pending_move.target_id),
+        )?;
+        Ok(())
+    }
+}
+
+fn total_counts(tubes: &[SourceTube]) -> JobCounts {
+    let mut total = JobCounts::default();
+    for tube in tubes {
+        total += tube.counts;
+    }
+    total
+}

@@ -1,0 +1,179 @@
+//! Puts jobs into the target server through the beanstalkd protocol.
+
+use trellis_types::{JobId, Priority, Seconds, TubeName};
+use trellis_wire::beanstalk::{Reply, Request};
+
+use crate::{
+    client::{BeanstalkClient, ServerError, State},
+    endpoint::Endpoint,
+    job::Job,
+};
+
+/// A job that is to be buried is first put with this delay of 136 years, so that no worker gets it
+/// in between.
+const BURY_DELAY: Seconds = Seconds(u32::MAX);
+
+/// The server into which an import puts jobs.
+pub(crate) struct Target {
+    pub(crate) client: BeanstalkClient,
+    used: Option<TubeName>,
+    /// The server's size limit for a job's body.
+    pub(crate) body_bytes_max: u64,
+    /// Whether the server has `reserve-job`, which is needed to bury a job without making it ready
+    /// first.
+    pub(crate) supports_bury: bool,
+}
+
+/// The result of one put.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PutOutcome {
+    /// The job was created with this ID.
+    Inserted(JobId),
+    /// The job is not in the target, because it was rejected or not sent.
+    NotInserted,
+    /// There was no reply, or one such as `INTERNAL_ERROR` that leaves the outcome open.
+    Unknown,
+}
+
+impl Target {
+    pub(crate) fn connect(endpoint: Endpoint<'_>) -> Result<Self, ServerError> {
+        let mut client = BeanstalkClient::connect(endpoint)?;
+        let body_bytes_max = client.stat("max-job-size")?;
+        let supports_bury = matches!(
+            client.call(Request::ReserveJob(JobId(0)))?,
+            Reply::NotFound | Reply::Reserved { .. }
+        );
+        Ok(Self {
+            client,
+            used: None,
+            body_bytes_max,
+            supports_bury,
+        })
+    }
+
+    /// Puts jobs in order. Returns one outcome per job, and an error unless all were inserted.
+    pub(crate) fn put(&mut self, jobs: &[Job]) -> (Vec<PutOutcome>, Option<ServerError>) {
+        let mut outcomes = Vec::with_capacity(jobs.len());
+        let mut error = None;
+        for group in jobs.chunk_by(|job, next| job.tube == next.tube) {
+            error = self.put_in_one_tube(group, &mut outcomes).err();
+            if error.is_some() {
+                break;
+            }
+        }
+        outcomes.resize(jobs.len(), PutOutcome::NotInserted);
+        (outcomes, error)
+    }
+
+    fn put_in_one_tube(
+        &mut self,
+        jobs: &[Job],
+        outcomes: &mut Vec<PutOutcome>,
+    ) -> Result<(), ServerError> {
+        if let Some(first) = jobs.first() {
+            self.use_tube(&first.tube)?;
+        }
+        let put = |job: &Job| Request::Put {
+            priority: job.priority,
+            delay: if job.buried { BURY_DELAY } else { job.delay },
+            ttr: job.ttr,
+            body: job.body.clone(),
+        };
+        let puts: Vec<_> = jobs.iter().map(put).collect();
+        let mut replies = Vec::with_capacity(jobs.len());
+        let mut error = self.client.pipeline_into(&puts, &mut replies).err();
+        let mut to_delete = Vec::new();
+        for index in 0..jobs.len() {
+            let outcome = match replies.get(index) {
+                Some(Reply::Inserted(target_id)) => PutOutcome::Inserted(*target_id),
+                // beanstalkd buried the job for lack of memory. It is deleted below and counts as
+                // rejected.
+                Some(Reply::InsertedBuried(target_id)) => {
+                    to_delete.push(*target_id);
+                    PutOutcome::NotInserted
+                }
+                Some(Reply::OutOfMemory | Reply::Draining | Reply::JobTooBig) => {
+                    PutOutcome::NotInserted
+                }
+                Some(_) | None => PutOutcome::Unknown,
+            };
+            if let (None, Some(reply)) = (&error, replies.get(index))
+                && !matches!(outcome, PutOutcome::Inserted(_))
+            {
+                error = Some(self.client.unexpected("put", reply));
+            }
+            outcomes.push(outcome);
+        }
+        for target_id in to_delete {
+            self.client.delete(target_id)?;
+        }
+        error.map_or(Ok(()), Err)
+    }
+
+    /// Buries jobs that were put with [`BURY_DELAY`]. A job is reserved in between, and would
+    /// become ready if the connection were lost then. Each `reserve-job` is pipelined with its
+    /// `bury` to keep that time short.
+    pub(crate) fn bury(
+        &mut self,
+        jobs: impl Iterator<Item = (JobId, Priority)>,
+    ) -> Result<(), ServerError> {
+        let reserve_and_bury =
+            |(job, priority)| [Request::ReserveJob(job), Request::Bury { job, priority }];
+        let requests: Vec<_> = jobs.flat_map(reserve_and_bury).collect();
+        for reply in self.client.pipeline(&requests)? {
+            if !matches!(reply, Reply::Reserved { .. } | Reply::Buried) {
+                return Err(self.client.unexpected("reserve-job and bury", &reply));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the job's priority if it was put with [`BURY_DELAY`] and is not buried yet.
+    pub(crate) fn pending_bury_priority(
+        &mut self,
+        target_id: JobId,
+    ) -> Result<Option<Priority>, ServerError> {
+        let stats = self
+            .client
+            .job_stats([target_id].into_iter())?
+            .pop()
+            .flatten();
+        let pending = stats.filter(|job| job.state == State::Delayed && job.delay == BURY_DELAY);
+        Ok(pending.map(|job| job.priority))
+    }
+
+    /// Pauses a tube for the rest of its pause on the source.
+    pub(crate) fn pause(&mut self, tube: &TubeName, remaining: Seconds) -> Result<(), ServerError> {
+        self.use_tube(tube)?;
+        let pause = Request::PauseTube {
+            tube: tube.clone(),
+            delay: remaining,
+        };
+        match self.client.call(pause)? {
+            Reply::Paused => Ok(()),
+            other => Err(self.client.unexpected("pause-tube", &other)),
+        }
+    }
+
+    /// Switches to a tube with a random name, by which another connection can recognize this
+    /// server.
+    pub(crate) fn use_marker_tube(&mut self) -> Result<TubeName, ServerError> {
+        let name = format!("trellis-import-{:016x}", rand::random::<u64>());
+        let name =
+            TubeName::parse(name.as_bytes()).map_err(|error| ServerError(error.to_string()))?;
+        self.use_tube(&name)?;
+        Ok(name)
+    }
+
+    /// Switches to `tube` and waits for the reply. If `use` failed, pipelined puts would go to the
+    /// previous tube.
+    pub(crate) fn use_tube(&mut self, tube: &TubeName) -> Result<(), ServerError> {
+        if self.used.as_ref() != Some(tube) {
+            match self.client.call(Request::Use(tube.clone()))? {
+                Reply::Using(_) => self.used = Some(tube.clone()),
+                other => return Err(self.client.unexpected("use", &other)),
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,138 @@
+//! Reads the jobs of a backup file for an import or export.
+
+use std::{collections::BTreeMap, fs::File, io::BufReader, path::Path};
+
+use trellis_cli::exit::Failure;
+use trellis_queue::{JobState, Row};
+use trellis_rpc::codec::decode_row;
+use trellis_store::{BackupError, BackupReader};
+use trellis_types::{Timestamp, TubeName};
+use trellis_wire::binlog::{LoggedJob, State};
+
+use super::{
+    bodies::{BackupBodies, BodyPosition, BodyReader},
+    file::{FileSource, check_tubes},
+    managed::ManagedMetadata,
+};
+use crate::{
+    backup::backup_failure,
+    rows::{ClockPair, to_binlog_header},
+};
+
+/// Reads and verifies a whole backup, without keeping the bodies in memory. Damage is an error
+/// unless `salvage` is set, in which case damaged blocks are skipped and reported.
+pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<FileSource, Failure> {
+    let name = path.display().to_string();
+    let to_failure = |error: BackupError| backup_failure(&name, &error);
+    let file = File::open(path).map_err(|error| to_failure(BackupError::Read(error)))?;
+    let mut reader = BackupReader::open(BufReader::new(file)).map_err(to_failure)?;
+    let clock = ClockPair {
+        cluster: Timestamp(reader.header().cluster_time_ms),
+        wall: reader.header().written_at_ms,
+    };
+    let (mut managed, mut block_offsets) = (ManagedMetadata::new(clock), BTreeMap::new());
+    let (mut jobs, mut damages) = (Vec::new(), Vec::new());
+    let mut previous_was_intact = true;
+    for file_or_block in 1.. {
+        let offset = reader.bytes_read();
+        let result = match reader.next_block() {
+            Ok(false) => break,
+            Ok(true) => reader.records(),
+            Err(error) => Err(error),
+        };
+        let records = match result {
+            Ok(records) => records,
+            Err(
+                error @ (BackupError::Damaged { .. }
+                | BackupError::Truncated { .. }
+                | BackupError::Aborted(_)),
+            ) if salvage => {
+                damages.push(format!("{name} {error}"));
+                // The block after a damaged one may be intact. After two damaged blocks in a row,
+                // or a truncation, the next block cannot be located.
+                if !previous_was_intact || !matches!(error, BackupError::Damaged { .. }) {
+                    break;
+                }
+                previous_was_intact = false;
+                let next_offset = reader.bytes_read();
+                reader
+                    .seek_to_block(file_or_block + 1, next_offset)
+                    .map_err(to_failure)?;
+                continue;
+            }
+            Err(error) => return Err(to_failure(error)),
+        };
+        previous_was_intact = true;
+        block_offsets.insert(file_or_block, offset);
+        for (offset, record) in (0..).zip(&records) {
+            let damaged = |detail: String| {
+                let location = format!("block {file_or_block}");
+                to_failure(BackupError::Damaged { location, detail })
+            };
+            let row = decode_row(&record.row).map_err(|error| damaged(error.to_string()))?;
+            let Row::Job(job) = row else {
+                managed.add_row(row);
+                continue;
+            };
+            let crc = crc32c::crc32c(&record.body);
+            if crc != job.body_crc || record.body.len() != job.body_bytes as usize {
+                return Err(damaged(format!(
+                    "the body of job {} does not match its checksum or length",
+                    job.id
+                )));
+            }
+            let Some(tube) = managed.tube_name(job.tube).cloned() else {
+                let reason = format!(
+                    "{name}: job {} belongs to a tube whose name is missing",
+                    job.id
+                );
+                damages.push(reason);
+                continue;
+            };
+            if tubes.is_empty() || tubes.contains(&tube) {
+                managed.add_job(&job);
+                let order = match job.state {
+                    JobState::Buried { sequence } => sequence,
+                    _ => 0,
+                };
+                let header = to_binlog_header(&job, clock);
+                // `import --out` writes plain jobs, which have no trailer, so it needs the checksum
+                // of the body alone.
+                let crc = match job.trailer_bytes {
+                    0 => crc,
+                    _ => crc32c::crc32c(&record.body[..header.body_bytes as usize]),
+                };
+                jobs.push(LoggedJob {
+                    header,
+                    tube,
+                    body: BodyPosition {
+                        file_or_block,
+                        offset,
+                        crc,
+                    },
+                    order,
+                });
+            }
+        }
+    }
+    // If the backup is damaged, a missing tube may be in a lost block. The damage is reported
+    // instead.
+    if damages.is_empty() {
+        check_tubes(path, tubes, |name| managed.has_tube(name))?;
+    }
+    jobs.iter_mut().for_each(|job| managed.fill_in_ttr(job));
+    // Buried jobs go last, in order of burial. The sort is stable, so the others keep their order
+    // in the file.
+    jobs.sort_by_key(|job| (job.header.state == State::Buried, job.order));
+    Ok(FileSource {
+        jobs,
+        damages,
+        managed,
+        bodies: BodyReader::Backup(Box::new(BackupBodies {
+            name,
+            reader,
+            block_offsets,
+            cached_block: (0, Vec::new()),
+        })),
+    })
+}

@@ -1,0 +1,129 @@
+//! Reads the bodies of the jobs in a backup or a binlog directory on demand.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufReader},
+    os::unix::fs::FileExt as _,
+    path::PathBuf,
+};
+
+use bytes::Bytes;
+use trellis_cli::exit::{Exit, Failure};
+use trellis_rpc::pb;
+use trellis_store::{BackupError, BackupReader};
+use trellis_wire::binlog::LoggedJob;
+
+use crate::backup::backup_failure;
+
+/// Where a job's body is stored, and its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BodyPosition {
+    /// The number of the binlog file or backup block.
+    pub(crate) file_or_block: u64,
+    /// The byte offset in that file, or the record index in that block.
+    pub(crate) offset: u64,
+    pub(crate) crc: u32,
+}
+
+pub(crate) enum BodyReader {
+    Binlog(BinlogBodies),
+    Backup(Box<BackupBodies>),
+}
+
+impl BodyReader {
+    /// Reads a job's body, without its trailer.
+    pub(crate) fn read(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
+        match self {
+            Self::Binlog(bodies) => bodies.read(job),
+            Self::Backup(bodies) => Ok(bodies.read(job)?.0),
+        }
+    }
+
+    /// Reads the metadata that is stored after a message's body. It is empty for a binlog.
+    pub(crate) fn trailer(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
+        match self {
+            Self::Binlog(_) => Ok(Bytes::new()),
+            Self::Backup(bodies) => Ok(bodies.read(job)?.1),
+        }
+    }
+}
+
+/// Reads job bodies from a backup, one block at a time.
+pub(crate) struct BackupBodies {
+    pub(crate) name: String,
+    pub(crate) reader: BackupReader<BufReader<File>>,
+    /// The byte offset of each block, by block number.
+    pub(crate) block_offsets: BTreeMap<u64, u64>,
+    pub(crate) cached_block: (u64, Vec<pb::BackupRecord>),
+}
+
+impl BackupBodies {
+    /// Returns a job's body and its trailer.
+    pub(crate) fn read(
+        &mut self,
+        job: &LoggedJob<BodyPosition>,
+    ) -> Result<(Bytes, Bytes), Failure> {
+        let BodyPosition {
+            file_or_block,
+            offset: index,
+            ..
+        } = job.body;
+        if self.cached_block.0 != file_or_block {
+            let records = self
+                .read_block(file_or_block)
+                .map_err(|error| backup_failure(&self.name, &error))?;
+            self.cached_block = (file_or_block, records);
+        }
+        let record = usize::try_from(index)
+            .ok()
+            .and_then(|index| self.cached_block.1.get(index));
+        let changed =
+            || BackupError::Read(io::Error::other("the file changed while it was being read"));
+        let record = record.ok_or_else(|| backup_failure(&self.name, &changed()))?;
+        let mut body = record.body.clone();
+        let trailer = body.split_off(body.len().min(job.header.body_bytes as usize));
+        Ok((body, trailer))
+    }
+
+    fn read_block(&mut self, number: u64) -> Result<Vec<pb::BackupRecord>, BackupError> {
+        let offset = self.block_offsets.get(&number).copied().unwrap_or_default();
+        self.reader.seek_to_block(number, offset)?;
+        self.reader.next_block()?;
+        self.reader.records()
+    }
+}
+
+/// Reads job bodies from a binlog directory.
+pub(crate) struct BinlogBodies {
+    pub(crate) path: PathBuf,
+    pub(crate) open_file: Option<(u64, File)>,
+    /// Prevents beanstalkd from starting in the directory during the import.
+    pub(crate) _lock: Option<File>,
+}
+
+impl BinlogBodies {
+    pub(crate) fn read(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
+        let BodyPosition {
+            file_or_block: file,
+            offset,
+            ..
+        } = job.body;
+        let path = self.path.join(format!("binlog.{file}"));
+        let to_failure = |error: io::Error| {
+            let reason = format!("{}, job {}: {error}", path.display(), job.header.job);
+            Failure::new(Exit::Disk, reason)
+        };
+        let handle = match self.open_file.take() {
+            Some((number, handle)) if number == file => handle,
+            _ => File::open(&path).map_err(to_failure)?,
+        };
+        // The replay has already read this many bytes here, so the length is not corrupt.
+        let mut body = vec![0; job.header.body_bytes as usize];
+        handle
+            .read_exact_at(&mut body, offset)
+            .map_err(to_failure)?;
+        self.open_file = Some((file, handle));
+        Ok(body.into())
+    }
+}
