@@ -1,7 +1,7 @@
 //! The state of the cluster.
 
 use serde::{Deserialize, Serialize};
-use trellis_types::GroupId;
+use trellis_types::{DiskSpace, GroupId};
 use utoipa::ToSchema;
 
 /// The cluster as one node sees it.
@@ -96,6 +96,12 @@ pub struct Disk {
     pub free: u64,
     /// Capacity.
     pub total: u64,
+}
+
+impl From<DiskSpace> for Disk {
+    fn from(DiskSpace { free, total }: DiskSpace) -> Self {
+        Self { free, total }
+    }
 }
 
 /// The state of webhooks and schedules.

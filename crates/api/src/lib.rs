@@ -4,6 +4,7 @@
 //! This crate does no I/O. Its encodings are also the protocol between groups, which may run
 //! different releases: requests omit absent fields, and responses tolerate unknown ones.
 
+pub mod admin;
 pub mod attributes;
 pub mod bulk;
 pub mod causes;

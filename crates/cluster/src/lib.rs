@@ -89,7 +89,7 @@ pub use error::{AdminError, BootError, FatalError};
 pub use handle::ClusterHandle;
 pub use health::{
     checks::{CHECKS, Check, Health},
-    status::{Digest, MemberStatus, Status},
+    status::{Digest, Status},
 };
 pub use maintenance::disk::{DiskSpace, DiskThreshold};
 pub use membership::admin::{change_reply, no_leader_reply, propose};
@@ -102,4 +102,4 @@ pub use startup::{
     survey::{SurveyResponse, survey},
 };
 pub use storage::{Disk, Identity, IdentityChange, IdentityRecord};
-pub use upgrade::progress::UpgradeStatus;
+pub use trellis_api::admin::{MemberStatus, UpgradeStatus};

@@ -57,8 +57,7 @@ pub use data_plane::{
 };
 pub use environment::{Environment, WallClock};
 pub use groups::{
-    BackupChunks, Backups, ForwardError, ForwardedResponse, Groups, GroupsOverview, ListedGroup,
-    ListedRule, PeerApi, RemoteWorker, UnreachableGroup,
+    BackupChunks, Backups, ForwardError, ForwardedResponse, Groups, PeerApi, RemoteWorker,
 };
 pub use history::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, PutJob, load_body};

@@ -2,9 +2,10 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use trellis_api::admin::{GroupsOverview, UnreachableGroup};
 
-use super::status::print_result;
-use crate::{args::AdminArgs, exit::Failure, output::print};
+use super::status::{StatusSummary, print_result};
+use crate::{args::AdminArgs, client::Client, exit::Failure, output::print};
 
 /// Subcommands of `trellis group`.
 #[derive(Debug, Subcommand)]
@@ -59,27 +60,7 @@ pub enum GroupCommand {
 /// Runs a subcommand of `trellis group`.
 pub fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
-        GroupCommand::List { admin, json } => {
-            let client = admin.connect()?;
-            let mut groups = client.get("/v1/groups")?.into_result()?;
-            let status = client.get("/v1/status")?.body;
-            let unreachable = status["unreachable_groups"]
-                .as_array()
-                .into_iter()
-                .flatten();
-            for lost in unreachable {
-                let all = groups["groups"].as_array_mut().into_iter().flatten();
-                for group in all.filter(|group| group["group"] == lost["group"]) {
-                    group["unreachable"] = lost["reason"].clone();
-                }
-            }
-            print(&if json {
-                format!("{groups:#}\n")
-            } else {
-                format_groups(&groups)
-            });
-            Ok(())
-        }
+        GroupCommand::List { admin, json } => list(&admin, json),
         GroupCommand::Add { address, admin } => {
             let body = json!({ "address": address });
             print_result(admin.connect()?.post("/v1/groups", &body)?)
@@ -114,57 +95,94 @@ pub fn place(pattern: &str, groups: &[u16], wait_s: u32, admin: &AdminArgs) -> R
     print_result(admin.connect()?.post("/v1/routing", &body)?)
 }
 
-fn format_groups(groups: &Value) -> String {
-    let list = |value: &Value| -> Vec<String> {
-        let items = value.as_array().into_iter().flatten();
-        let text = |item: &Value| {
-            item.as_str()
-                .map_or_else(|| item.to_string(), str::to_owned)
-        };
-        items.map(text).collect()
-    };
-    let mut text = String::new();
-    let all = groups["groups"].as_array();
-    for group in all.into_iter().flatten() {
-        let marker = if group["group"] == groups["group"] {
-            "  (this node's group)".to_owned()
-        } else {
-            let reason = group["unreachable"].as_str();
-            reason.map_or_else(String::new, |reason| format!("  (unreachable: {reason})"))
-        };
-        let addresses = list(&group["addresses"]).join(", ");
-        text += &format!("group {}  {addresses}{marker}\n", group["group"]);
+/// Runs `trellis group list`.
+fn list(admin: &AdminArgs, as_json: bool) -> Result<(), Failure> {
+    let client = admin.connect()?;
+    let response = client.get("/v1/groups")?;
+    if as_json {
+        let mut overview = response.into_result()?;
+        mark_unreachable(&mut overview, &unreachable_groups(&client)?);
+        print(&format!("{overview:#}\n"));
+    } else {
+        let overview = response.parse()?;
+        print(&format_groups(&overview, &unreachable_groups(&client)?));
     }
-    let rules = groups["rules"].as_array();
-    for rule in rules.into_iter().flatten() {
-        let pattern = rule["pattern"].as_str().unwrap_or_default();
-        let state = if rule["placing"] == true {
-            "  (being placed)"
+    Ok(())
+}
+
+/// Returns the groups that the node cannot reach, or none if it refuses to give its status.
+fn unreachable_groups(client: &Client) -> Result<Vec<UnreachableGroup>, Failure> {
+    let status: StatusSummary = client.get("/v1/status")?.parse().unwrap_or_default();
+    Ok(status.unreachable_groups)
+}
+
+/// Adds the field `unreachable` to those groups. The overview is untyped, so that it keeps the
+/// fields of newer releases.
+fn mark_unreachable(overview: &mut Value, unreachable: &[UnreachableGroup]) {
+    for UnreachableGroup { group, reason } in unreachable {
+        let all = overview["groups"].as_array_mut().into_iter().flatten();
+        for listed in all.filter(|listed| listed["group"] == group.0) {
+            listed["unreachable"] = json!(reason);
+        }
+    }
+}
+
+fn format_groups(overview: &GroupsOverview, unreachable: &[UnreachableGroup]) -> String {
+    let mut text = String::new();
+    for listed in &overview.groups {
+        let marker = if listed.group == overview.group {
+            "  (this node's group)".to_owned()
+        } else if let Some(lost) = unreachable.iter().find(|lost| lost.group == listed.group) {
+            format!("  (unreachable: {})", lost.reason)
         } else {
-            ""
+            String::new()
         };
-        text += &format!(
-            "{pattern}  →  {}{state}\n",
-            list(&rule["groups"]).join(", ")
-        );
+        let addresses = listed.addresses.join(", ");
+        text += &format!("group {}  {addresses}{marker}\n", listed.group);
+    }
+    for rule in &overview.rules {
+        let owners: Vec<String> = rule.groups.iter().map(ToString::to_string).collect();
+        let state = if rule.placing { "  (being placed)" } else { "" };
+        text += &format!("{}  →  {}{state}\n", rule.pattern, owners.join(", "));
     }
     text + "all other tubes  →  0\n"
 }
 
 #[cfg(test)]
 mod tests {
+    use trellis_types::GroupId;
+
     use super::*;
+
+    fn lost_group_0() -> [UnreachableGroup; 1] {
+        [UnreachableGroup {
+            group: GroupId(0),
+            reason: "no node responds".to_owned(),
+        }]
+    }
+
+    #[test]
+    fn the_json_list_keeps_unknown_fields() {
+        let mut overview = json!({ "groups": [{ "group": 0, "zone": "a" }, { "group": 1 }] });
+        mark_unreachable(&mut overview, &lost_group_0());
+        assert_eq!(
+            overview.to_string(),
+            r#"{"groups":[{"group":0,"unreachable":"no node responds","zone":"a"},{"group":1}]}"#
+        );
+    }
 
     #[test]
     fn a_list_names_groups_and_their_tubes() {
-        let text = format_groups(&json!({
+        let overview = json!({
             "group": 1,
             "groups": [
-                { "group": 0, "addresses": ["a:1", "b:1"], "unreachable": "no node responds" },
+                { "group": 0, "addresses": ["a:1", "b:1"], "zone": "a" },
                 { "group": 1, "addresses": ["c:1"] },
             ],
             "rules": [{ "pattern": "mail*", "groups": [1], "placing": true }],
-        }));
+        });
+        let overview = serde_json::from_value(overview).expect("an overview");
+        let text = format_groups(&overview, &lost_group_0());
         let expected = "group 0  a:1, b:1  (unreachable: no node responds)\n\
                         group 1  c:1  (this node's group)\n\
                         mail*  →  1  (being placed)\n\

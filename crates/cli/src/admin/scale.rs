@@ -9,7 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::{Value, json};
+use serde_json::json;
+use trellis_api::admin::{MemberStatus, Members};
 
 use crate::{
     args::AdminArgs,
@@ -107,11 +108,11 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
 
 /// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is
 /// reachable.
-fn members_with_quorum(cluster: &Client) -> Result<Value, Failure> {
+fn members_with_quorum(cluster: &Client) -> Result<Vec<MemberStatus>, Failure> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     let mut is_announced = false;
     loop {
-        let members = cluster.get("/v1/members")?.into_result()?;
+        let Members { members } = cluster.get("/v1/members")?.parse()?;
         let Some(absent) = missing_for_quorum(&members) else {
             return Ok(members);
         };
@@ -132,15 +133,10 @@ fn members_with_quorum(cluster: &Client) -> Result<Value, Failure> {
 }
 
 /// The names of the unreachable voters, if the others are not a majority.
-fn missing_for_quorum(members: &Value) -> Option<String> {
-    let members = members["members"].as_array()?.iter();
-    let (present, absent): (Vec<_>, Vec<_>) = members
-        .filter(|member| member["voter"] == true)
-        .partition(|member| member["present"] == true);
-    let mut names: Vec<&str> = absent
-        .iter()
-        .filter_map(|voter| voter["name"].as_str())
-        .collect();
+fn missing_for_quorum(members: &[MemberStatus]) -> Option<String> {
+    let voters = members.iter().filter(|member| member.voter);
+    let (present, absent): (Vec<_>, Vec<_>) = voters.partition(|voter| voter.present);
+    let mut names: Vec<&str> = absent.iter().map(|voter| voter.name.as_str()).collect();
     names.sort_unstable();
     (!absent.is_empty() && present.len() <= absent.len()).then(|| names.join(", "))
 }
@@ -231,17 +227,15 @@ pub(super) fn ordinal(name: &str) -> Result<u64, Failure> {
 }
 
 /// Indexes the members by the numeric suffix of their names.
-fn members_by_ordinal(members: &Value) -> Result<BTreeMap<u64, NumberedNode>, Failure> {
+fn members_by_ordinal(members: &[MemberStatus]) -> Result<BTreeMap<u64, NumberedNode>, Failure> {
     let mut nodes = BTreeMap::new();
-    for member in members["members"].as_array().into_iter().flatten() {
-        let text = |key: &str| member[key].as_str().unwrap_or_default().to_owned();
-        let name = text("name");
-        let number = ordinal(&name)?;
+    for member in members {
+        let number = ordinal(&member.name)?;
         let node = NumberedNode {
-            name,
-            address: text("address"),
-            voter: member["voter"] == true,
-            present: member["present"] == true,
+            name: member.name.clone(),
+            address: member.address.clone(),
+            voter: member.voter,
+            present: member.present,
         };
         // Two members with one number mean that a member is being replaced. It counts as
         // unreachable until that is finished.
@@ -324,9 +318,14 @@ mod tests {
     #[test]
     fn a_quorum_is_more_than_half_of_the_voters() {
         let missing = |present: &[bool]| {
-            let member = |(number, present): (usize, &bool)| json!({ "name": format!("q-{number}"), "voter": number < 4, "present": present });
-            let members: Vec<Value> = present.iter().enumerate().map(member).collect();
-            missing_for_quorum(&json!({ "members": members }))
+            let member = |(number, present): (usize, &bool)| MemberStatus {
+                name: format!("q-{number}"),
+                voter: number < 4,
+                present: *present,
+                ..MemberStatus::default()
+            };
+            let members: Vec<_> = present.iter().enumerate().map(member).collect();
+            missing_for_quorum(&members)
         };
         assert_eq!(missing(&[]), None);
         assert_eq!(missing(&[true, true, false]), None);
@@ -346,7 +345,10 @@ mod tests {
 
     #[test]
     fn names_without_a_number_are_refused() {
-        let members = json!({ "members": [{ "name": "berlin" }] });
+        let members = [MemberStatus {
+            name: "berlin".to_owned(),
+            ..MemberStatus::default()
+        }];
         let reason = members_by_ordinal(&members)
             .expect_err("an unnumbered name")
             .message;

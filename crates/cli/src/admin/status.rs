@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 
+use serde::Deserialize;
 use serde_json::{Map, Value};
+use trellis_api::admin::{MemberStatus, UnreachableGroup, UpgradeStatus};
 
 use crate::{
     client::AdminResponse,
     exit::Failure,
     output::{
-        json::{format_nested, format_scalar, write_field},
+        json::{format_nested, write_field},
         print,
-        table::align_columns,
+        table::{align_columns, optional_cell},
     },
 };
 
@@ -73,14 +75,52 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
     ],
 ];
 
-/// Formats a node's status: readiness, fields, then members.
+/// The fields of `/v1/status` that commands interpret. Older releases, and a node that was
+/// quarantined at startup, omit some of them.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct StatusSummary {
+    /// The current step of a graceful drain.
+    pub drain: Option<String>,
+    pub(super) leader: Option<String>,
+    pub(super) members: Vec<MemberStatus>,
+    pub(super) unreachable_groups: Vec<UnreachableGroup>,
+    /// `None` if the node's release does not report it.
+    ready: Option<bool>,
+    not_ready: Vec<String>,
+    forked: Option<String>,
+    commit_wait_ms: u64,
+    upgrade: Option<UpgradeStatus>,
+}
+
+/// The response to `GET /readyz`, from a node or a proxy.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Readiness {
+    ok: bool,
+    checks: Vec<Check>,
+    /// Set while the node has not started.
+    stage: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Check {
+    name: String,
+    ok: bool,
+    found: String,
+}
+
+/// Formats a node's status: readiness, fields, then members. The status is untyped, so that the
+/// fields of newer releases are shown too.
 pub fn format_status(status: &Value) -> String {
-    let Some(fields) = status.as_object() else {
+    let (Some(fields), Ok(summary)) = (status.as_object(), StatusSummary::deserialize(status))
+    else {
         return format_nested(status);
     };
-    let mut text = format_readiness(status, "not_ready");
-    text.push_str(&format_cluster_warnings(status));
-    text.push_str(&format_member_problems(status));
+    let mut text = format_readiness(&summary);
+    text.push_str(&format_cluster_warnings(&summary));
+    text.push_str(&format_member_problems(&summary.members));
     // The first lines and the member table show these fields.
     let mut printed = vec![
         "ready",
@@ -100,9 +140,10 @@ pub fn format_status(status: &Value) -> String {
         }
         for key in STATUS_SECTIONS.iter().copied().flatten() {
             if *key == "upgrade"
-                && let Some(value) = section.get(*key)
+                && section.contains_key(*key)
+                && let Some(upgrade) = &summary.upgrade
             {
-                let sentence = Value::String(format_upgrade(value));
+                let sentence = Value::String(format_upgrade(upgrade));
                 write_field(&mut text, key, &sentence, 0);
             } else if let Some(value) = section.get(*key) {
                 write_field(&mut text, key, value, 0);
@@ -118,22 +159,20 @@ pub fn format_status(status: &Value) -> String {
     }
     if fields.contains_key("members") {
         text.push('\n');
-        text.push_str(&member_table(status));
+        text.push_str(&member_table(&summary.members));
     }
     text
 }
 
 /// Describes what an upgrade is waiting for: outdated members, or the end of the period in which a
 /// rollback is possible.
-fn format_upgrade(status: &Value) -> String {
-    let level = format_scalar(&status["level"]);
-    let outdated = status["behind"].as_array().into_iter().flatten();
-    let outdated: Vec<String> = outdated.map(format_scalar).collect();
-    if !outdated.is_empty() {
-        let outdated = outdated.join(", ");
+fn format_upgrade(upgrade: &UpgradeStatus) -> String {
+    let level = upgrade.level;
+    if !upgrade.behind.is_empty() {
+        let outdated = upgrade.behind.join(", ");
         return format!("to level {level} after the upgrade of {outdated}");
     }
-    let when = match status["rises_in_s"].as_u64() {
+    let when = match upgrade.rises_in_s {
         Some(seconds) => format!(" in {} h {} min", seconds / 3_600, seconds / 60 % 60),
         None => " after one day".to_owned(),
     };
@@ -143,28 +182,21 @@ fn format_upgrade(status: &Value) -> String {
 }
 
 /// Formats a `/readyz` response: readiness, then each check.
-pub fn format_health(report: &Value) -> String {
-    let checks = report.get("checks").and_then(Value::as_array);
-    let checks: Vec<&Value> = checks.into_iter().flatten().collect();
-    let passed = |check: &Value| check.get("ok") == Some(&Value::Bool(true));
-    let mut text = match report.get("ok") {
-        Some(Value::Bool(true)) => "ready\n".to_owned(),
-        _ => {
-            let found = checks.iter().filter(|check| !passed(check));
-            let mut found: Vec<String> =
-                found.map(|check| format_scalar(&check["found"])).collect();
-            if found.is_empty() {
-                found.extend(report.get("stage").map(format_scalar));
-            }
-            format!("not ready: {}\n", found.join("; "))
+pub fn format_health(body: &Value) -> String {
+    // Any other body, such as the error page of a load balancer, means that the node is not ready.
+    let Readiness { ok, checks, stage } = Readiness::deserialize(body).unwrap_or_default();
+    let mut text = if ok {
+        "ready\n".to_owned()
+    } else {
+        let failed = checks.iter().filter(|check| !check.ok);
+        let mut reasons: Vec<&str> = failed.map(|check| check.found.as_str()).collect();
+        if reasons.is_empty() {
+            reasons.extend(stage.as_deref());
         }
+        format!("not ready: {}\n", reasons.join("; "))
     };
-    for check in checks {
-        let label = if passed(check) { "ok" } else { "NO" };
-        let (name, found) = (
-            format_scalar(&check["name"]),
-            format_scalar(&check["found"]),
-        );
+    for Check { name, ok, found } in checks {
+        let label = if ok { "ok" } else { "NO" };
         // Writing to a string cannot fail.
         let _ = writeln!(text, "  {label}  {name:<10}  {found}");
     }
@@ -173,68 +205,49 @@ pub fn format_health(report: &Value) -> String {
 
 /// Formats the line that says whether the node is ready, or why not. It is empty if the node's
 /// release does not report this.
-pub(super) fn format_readiness(report: &Value, reasons: &str) -> String {
-    match report.get("ready") {
-        Some(Value::Bool(true)) => {
-            let members = report.get("members").and_then(Value::as_array);
-            let voters: Vec<&Value> = members
-                .into_iter()
-                .flatten()
-                .filter(|member| member["voter"] == true)
-                .collect();
-            let present = voters.iter().filter(|voter| voter["present"] == true);
+pub(super) fn format_readiness(status: &StatusSummary) -> String {
+    match status.ready {
+        Some(true) => {
+            let voters = || status.members.iter().filter(|member| member.voter);
+            let reachable = voters().filter(|voter| voter.present).count();
             format!(
-                "ready; {} of {} voters reachable\n",
-                present.count(),
-                voters.len()
+                "ready; {reachable} of {} voters reachable\n",
+                voters().count()
             )
         }
-        Some(_) => {
-            let reasons = report.get(reasons).and_then(Value::as_array);
-            let reasons: Vec<String> = reasons.into_iter().flatten().map(format_scalar).collect();
-            format!("NOT READY: {}\n", reasons.join("; "))
-        }
+        Some(false) => format!("NOT READY: {}\n", status.not_ready.join("; ")),
         None => String::new(),
     }
 }
 
 /// One line for a split brain, for stalled commits and for each unreachable shard. A node is ready
 /// despite these.
-fn format_cluster_warnings(status: &Value) -> String {
-    let fork = status["forked"].as_str();
-    let fork = fork.map(|_| {
-        format!(
-            "SPLIT BRAIN (forked): {}\n",
-            format_scalar(&status["forked"])
-        )
-    });
-    let groups = status["unreachable_groups"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    let groups = groups.map(|group| {
-        let (number, reason) = (&group["group"], format_scalar(&group["reason"]));
-        format!("shard {number} is unreachable: {reason} (see `trellis group list`)\n")
-    });
-    let wait = status["commit_wait_ms"].as_u64().map(|ms| ms / 1_000);
-    let stall = wait.filter(|seconds| *seconds >= 2).map(|seconds| {
-        format!(
-            "commits have stalled: entries have waited {seconds} s for a majority to sync them\n"
-        )
-    });
-    fork.into_iter().chain(stall).chain(groups).collect()
+fn format_cluster_warnings(status: &StatusSummary) -> String {
+    let mut text = String::new();
+    if let Some(warning) = &status.forked {
+        text += &format!("SPLIT BRAIN (forked): {warning}\n");
+    }
+    let waited_s = status.commit_wait_ms / 1_000;
+    if waited_s >= 2 {
+        text += &format!(
+            "commits have stalled: entries have waited {waited_s} s for a majority to sync them\n"
+        );
+    }
+    for UnreachableGroup { group, reason } in &status.unreachable_groups {
+        text += &format!("shard {group} is unreachable: {reason} (see `trellis group list`)\n");
+    }
+    text
 }
 
 /// One line per unreachable or slow member, with the reason.
-fn format_member_problems(report: &Value) -> String {
-    let members = report.get("members").and_then(Value::as_array);
-    let lines = members.into_iter().flatten().filter_map(|member| {
-        let problem = |field, state| Some((state, member.get(field)?.as_str()?));
-        let (state, reason) = problem("slow", "slow").or(problem("why_absent", "unreachable"))?;
-        let (name, address) = (
-            format_scalar(&member["name"]),
-            format_scalar(&member["address"]),
-        );
+fn format_member_problems(members: &[MemberStatus]) -> String {
+    let lines = members.iter().filter_map(|member| {
+        let (state, reason) = match (&member.slow, &member.why_absent) {
+            (Some(evidence), _) => ("slow", evidence),
+            (None, Some(reason)) => ("unreachable", reason),
+            (None, None) => return None,
+        };
+        let MemberStatus { name, address, .. } = member;
         Some(format!("{name} at {address} is {state}: {reason}\n"))
     });
     lines.collect()
@@ -249,7 +262,7 @@ fn has_value(value: &Value) -> bool {
 }
 
 /// Formats the members; `-` marks values that the node does not know.
-pub fn member_table(members: &Value) -> String {
+pub fn member_table(members: &[MemberStatus]) -> String {
     const COLUMNS: [&str; 9] = [
         "name",
         "node",
@@ -262,13 +275,18 @@ pub fn member_table(members: &Value) -> String {
         "lag",
     ];
     let mut rows = vec![COLUMNS.map(str::to_owned)];
-    let members = members.get("members").and_then(Value::as_array);
-    rows.extend(members.into_iter().flatten().map(|member| {
-        COLUMNS.map(|column| {
-            member
-                .get(column)
-                .map_or_else(|| "-".to_owned(), format_scalar)
-        })
+    rows.extend(members.iter().map(|member| {
+        [
+            member.name.clone(),
+            member.node.clone(),
+            member.address.clone(),
+            optional_cell(member.version.as_ref()),
+            member.voter.to_string(),
+            member.leader.to_string(),
+            member.present.to_string(),
+            optional_cell(member.quarantined),
+            optional_cell(member.lag),
+        ]
     }));
     rows[1..].sort();
     align_columns(&rows)
@@ -296,8 +314,8 @@ mod tests {
             "ready": true, "not_ready": [], "name": "a", "waits_for": null, "in_doubt": null,
             "changes": [], "disk": { "free": 1, "total": 2 }, "term": 3, "shoe_size": 44,
             "members": [
-                { "name": "a", "voter": true, "present": true, "version": "1", "lag": 0 },
-                { "name": "b", "address": "b:1", "voter": true, "present": false, "why_absent": "no route" },
+                { "name": "a", "node": "0a", "address": "a:1", "voter": true, "leader": true, "present": true, "version": "1", "lag": 0, "hat_size": 7 },
+                { "name": "b", "node": "0b", "address": "b:1", "voter": true, "leader": false, "present": false, "why_absent": "no route" },
             ],
         });
         assert_eq!(
@@ -307,8 +325,8 @@ mod tests {
              \nname: a\nterm: 3\n\
              \ndisk: free: 1, total: 2\nshoe_size: 44\n\
              \nname  node  address  version  voter  leader  present  quarantined  lag\n\
-             a     -     -        1        true   -       true     -            0\n\
-             b     -     b:1      -        true   -       false    -            -\n"
+             a     0a    a:1      1        true   true    true     -            0\n\
+             b     0b    b:1      -        true   false   false    -            -\n"
         );
         let members = [json!({ "name": "c", "address": "c:1", "slow": "it is late" })];
         let stalled = json!({ "ready": true, "commit_wait_ms": 8_899, "members": members });
@@ -324,6 +342,12 @@ mod tests {
             format_status(&not_ready),
             "NOT READY: no leader; closed\n\nstage: running\n"
         );
+    }
+
+    #[test]
+    fn a_status_that_cannot_be_parsed_is_still_shown() {
+        let status = json!({ "name": "a", "ready": "soon" });
+        assert_eq!(format_status(&status), "name: a\nready: soon\n");
     }
 
     #[test]

@@ -7,11 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde::Deserialize as _;
-use serde_json::Value;
-use trellis_api::queues::QueueSummary;
+use trellis_api::queues::Queues;
 
-use super::status::{format_readiness, member_table};
+use super::status::{StatusSummary, format_readiness, member_table};
 use crate::{
     args::AdminArgs,
     client::Client,
@@ -47,11 +45,9 @@ pub fn top(admin: &AdminArgs, interval_s: u64) -> Result<(), Failure> {
     let mut previous: Option<(Instant, u64)> = None;
     loop {
         let path = format!("/v1/queues?sort=backlog&limit={TUBES_SHOWN}");
-        let (status, page) = (
-            node.get("/v1/status")?.into_result()?,
-            node.get(&path)?.into_result()?,
-        );
-        let sent = page["totals"]["sent"].as_u64().unwrap_or_default();
+        let status: StatusSummary = node.get("/v1/status")?.parse()?;
+        let page: Queues = node.get(&path)?.parse()?;
+        let sent = page.totals.sent;
         let now = Instant::now();
         let rate = previous.map(|(at, count)| {
             sent.saturating_sub(count) as f64 / now.duration_since(at).as_secs_f64()
@@ -91,51 +87,59 @@ pub fn tubes(
         Some(_) => client.get_from_api(&path),
         None => client.get(&path),
     };
-    let page = response?.into_result()?;
     if as_json {
-        print(&format!("{page:#}\n"));
+        print(&format!("{:#}\n", response?.into_result()?));
     } else {
-        print(&tube_table(&page));
+        print(&tube_table(&response?.parse()?));
     }
     Ok(())
 }
 
-fn format_screen(status: &Value, page: &Value, rate: Option<f64>) -> String {
-    let count = |key: &str| page["totals"][key].as_u64().unwrap_or_default();
-    let mut text = format_readiness(status, "not_ready");
+fn format_screen(status: &StatusSummary, page: &Queues, rate: Option<f64>) -> String {
+    let totals = &page.totals;
+    let mut text = format_readiness(status);
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
         "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers or webhook senders waiting; {} puts/s\n",
-        status["leader"].as_str().unwrap_or("none"),
-        count("ready").saturating_sub(count("ready_dead_letters")),
-        count("in_flight"),
-        count("delayed"),
-        count("buried"),
-        count("waiting"),
+        status.leader.as_deref().unwrap_or("none"),
+        totals.ready.saturating_sub(totals.ready_dead_letters),
+        totals.in_flight,
+        totals.delayed,
+        totals.buried,
+        totals.waiting,
         rate.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}")),
     );
-    text.push_str(&member_table(status));
+    text.push_str(&member_table(&status.members));
     text.push('\n');
     text.push_str(&tube_table(page));
     text
 }
 
-fn tube_table(page: &Value) -> String {
-    let rows = Vec::<QueueSummary>::deserialize(&page["queues"]).unwrap_or_default();
-    let mut text = queue_table("tube", &rows);
-    let total = page["totals"]["queues"].as_u64().unwrap_or_default();
-    if total > rows.len() as u64 {
-        let _ = writeln!(text, "{} of {total} tubes", rows.len());
+fn tube_table(page: &Queues) -> String {
+    let mut text = queue_table("tube", &page.queues);
+    let (shown, total) = (page.queues.len() as u64, page.totals.queues);
+    if total > shown {
+        let _ = writeln!(text, "{shown} of {total} tubes");
     }
-    text + &unreachable_groups_warning(page).unwrap_or_default()
+    text + &unreachable_groups_warning(&page.silent_groups).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use trellis_api::queues::{QueueSummary, QueueTotals};
 
     use super::*;
+
+    fn empty_page() -> Queues {
+        Queues {
+            totals: QueueTotals::default(),
+            series: None,
+            queues: Vec::new(),
+            next: None,
+            silent_groups: Vec::new(),
+        }
+    }
 
     #[test]
     fn a_truncated_table_shows_the_total() {
@@ -146,7 +150,9 @@ mod tests {
             pause_left_s: 5,
             ..QueueSummary::default()
         };
-        let page = json!({"totals": {"queues": 7}, "queues": [queue]});
+        let mut page = empty_page();
+        page.totals.queues = 7;
+        page.queues.push(queue);
         let text = tube_table(&page);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].starts_with("mail"), "{text}");
@@ -156,7 +162,9 @@ mod tests {
 
     #[test]
     fn the_waiting_count_is_not_attributed_to_workers_alone() {
-        let text = format_screen(&json!({}), &json!({"totals": {"waiting": 22}}), None);
+        let mut page = empty_page();
+        page.totals.waiting = 22;
+        let text = format_screen(&StatusSummary::default(), &page, None);
         assert!(text.contains("22 workers or webhook senders"), "{text}");
     }
 }

@@ -1,12 +1,16 @@
-//! Requests to the admin port, which has untyped JSON and its own error format.
+//! Requests to the admin port, which has its own error format and no route table.
 
 use std::io::Read;
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trellis_api::RawRequest;
 use ureq::http::Method;
 
-use super::transport::{Client, NoResponse, Port, Reply};
+use super::{
+    api::invalid_response,
+    transport::{Client, NoResponse, Port, Reply},
+};
 use crate::exit::{Exit, Failure};
 
 /// A response of the admin port.
@@ -114,6 +118,12 @@ impl AdminResponse {
             200..300 => Ok(self.body),
             _ => Err(self.failure()),
         }
+    }
+
+    /// Like [`Self::into_result`], but parses the body. `--json` must print the unparsed body
+    /// instead, which includes the fields of newer releases.
+    pub fn parse<T: DeserializeOwned>(self) -> Result<T, Failure> {
+        serde_json::from_value(self.into_result()?).map_err(invalid_response)
     }
 
     fn failure(&self) -> Failure {

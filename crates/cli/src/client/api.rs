@@ -14,7 +14,7 @@ use trellis_api::{
     routes::{PatchQueue, PutQueue, ShowQueue},
     settings::{ChangedSettings, Settings},
 };
-use trellis_types::TubeName;
+use trellis_types::{GroupId, TubeName};
 use ureq::http::HeaderValue;
 
 use super::{
@@ -154,9 +154,13 @@ impl Client {
     }
 
     fn warn_if_partial(&self, text: &str) {
+        #[derive(serde::Deserialize)]
+        struct Partial {
+            silent_groups: Vec<GroupId>,
+        }
         if text.contains("\"silent_groups\"")
-            && let Ok(response) = serde_json::from_str(text)
-            && let Some(warning) = unreachable_groups_warning(&response)
+            && let Ok(Partial { silent_groups }) = serde_json::from_str(text)
+            && let Some(warning) = unreachable_groups_warning(&silent_groups)
         {
             self.partial_warning.call_once(|| print_stderr(&warning));
         }

@@ -10,7 +10,7 @@ pub use streams::{
     check_printed, check_secret_printed, finish_printing, notice, print, print_stderr, print_with,
     write_stdout,
 };
-pub use table::align_columns;
+pub use table::{align_columns, optional_cell};
 pub(crate) use text::{
     format_duration, format_milliseconds, one_line, setting_change, unreachable_groups_warning,
 };

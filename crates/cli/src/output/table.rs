@@ -82,3 +82,8 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
     }
     text
 }
+
+/// Formats a value for a table, or `-` if it is unknown.
+pub fn optional_cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

@@ -1,6 +1,7 @@
 //! Formatting of single values.
 
 use serde_json::Value;
+use trellis_types::GroupId;
 
 /// Formats a count as `1 message` or `3 messages`.
 pub fn message_count(messages: u64) -> String {
@@ -70,10 +71,9 @@ pub(crate) fn format_milliseconds(ms: u64) -> String {
     }
 }
 
-/// A warning if a response of either port lacks the data of some groups.
-pub(crate) fn unreachable_groups_warning(response: &Value) -> Option<String> {
-    let groups = response["silent_groups"].as_array()?;
-    let groups: Vec<String> = groups.iter().map(Value::to_string).collect();
+/// A warning that a response lacks the data of `groups`, if there are any.
+pub(crate) fn unreachable_groups_warning(groups: &[GroupId]) -> Option<String> {
+    let groups: Vec<String> = groups.iter().map(ToString::to_string).collect();
     let suffix = "the results are incomplete";
     match &*groups {
         [] => None,
@@ -87,21 +87,13 @@ pub(crate) fn unreachable_groups_warning(response: &Value) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn the_warning_names_unreachable_groups() {
-        assert_eq!(unreachable_groups_warning(&json!({"queues": []})), None);
-        assert_eq!(
-            unreachable_groups_warning(&json!({"silent_groups": []})),
-            None
-        );
-        let warning = |groups| {
-            unreachable_groups_warning(&json!({ "silent_groups": groups })).expect("a sentence")
-        };
-        assert!(warning(json!([1])).starts_with("shard 1 did not respond"));
-        assert!(warning(json!([1, 2])).starts_with("shards 1, 2 did not respond"));
+        assert_eq!(unreachable_groups_warning(&[]), None);
+        let warning = |groups| unreachable_groups_warning(groups).expect("a sentence");
+        assert!(warning(&[GroupId(1)]).starts_with("shard 1 did not respond"));
+        assert!(warning(&[GroupId(1), GroupId(2)]).starts_with("shards 1, 2 did not respond"));
     }
 }

@@ -3,6 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use serde::Serialize;
+use trellis_api::{
+    admin::{MemberStatus, UpgradeStatus},
+    cluster::Disk,
+};
 use trellis_consensus::{Role, time};
 use trellis_queue::FEATURE_LEVEL;
 
@@ -11,7 +15,7 @@ use super::{
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace, UpgradeStatus, bootstrap::replacement, lifecycle::Stage,
+    ClusterContext, DiskSpace, bootstrap::replacement, lifecycle::Stage,
     maintenance::capacity::CapacityLimits, membership::probe::is_live,
     timeouts::STATUS_REPORT_AGE_MAX, upgrade::progress::upgrade_status,
 };
@@ -132,46 +136,6 @@ pub struct Digest {
     pub value: String,
 }
 
-/// This node's view of one member. The leader observes members directly, and other nodes rely on
-/// the member table.
-#[derive(Clone, Debug, Serialize)]
-pub struct MemberStatus {
-    /// The member's ID.
-    pub node: String,
-    pub name: String,
-    /// The member's peer address.
-    pub address: String,
-    /// Whether the member is a voter rather than a learner.
-    pub voter: bool,
-    /// Whether the member is the leader.
-    pub leader: bool,
-    /// Whether the member is live: it answers the leader's pings or, as seen from another node, has
-    /// a recent report.
-    pub present: bool,
-    /// Why the member is not live, according to this node's probe. `None` if it is live or has not
-    /// been probed yet.
-    pub why_absent: Option<String>,
-    /// The evidence that the member is slower than its peers, or `None` if it is not.
-    pub slow: Option<String>,
-    /// The age of the member's latest report in milliseconds, or `None` if there is none.
-    pub report_age_ms: Option<u64>,
-    /// The number of entries by which the member trails the leader's log. Only the leader fills
-    /// this in.
-    pub lag: Option<u64>,
-    /// Whether the member is quarantined. An outdated report that says it is not gives `None`,
-    /// because a node with corrupt files stops reporting.
-    pub quarantined: Option<bool>,
-    /// The last applied index that the member reported.
-    pub applied: Option<u64>,
-    /// The version of the member's binary.
-    pub version: Option<String>,
-    /// The space on the member's volume, if it has reported that.
-    pub disk: Option<DiskSpace>,
-    /// The member's TLS mode for peer connections (`off`, `both` or `required`), if it has reported
-    /// one.
-    pub peer_tls: Option<String>,
-}
-
 pub(crate) fn status(context: &ClusterContext) -> Status {
     let (stage, waits_for) = match &*context.stage.borrow() {
         Stage::Bootstrapping(reason) => ("forming", Some(reason.clone())),
@@ -261,7 +225,10 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
                 }
                 None => None,
             },
-            disk: row.as_ref().and_then(|(report, _)| report.disk.if_known()),
+            disk: row
+                .as_ref()
+                .and_then(|(report, _)| report.disk.if_known())
+                .map(Disk::from),
             peer_tls: row
                 .map(|(report, _)| report.peer_tls)
                 .filter(|mode| !mode.is_empty()),

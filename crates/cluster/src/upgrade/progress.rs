@@ -1,21 +1,10 @@
 //! Derives the progress of an upgrade from the members' reports.
 
-use serde::Serialize;
+use trellis_api::admin::UpgradeStatus;
 use trellis_queue::FEATURE_LEVEL;
 
 use super::tracker::AUTO_FINISH_DELAY;
 use crate::ClusterContext;
-
-/// The progress of an upgrade, as this node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct UpgradeStatus {
-    /// The highest feature level that any member supports.
-    pub level: u32,
-    /// The members that do not support that level, or have not reported.
-    pub behind: Vec<String>,
-    /// The seconds until the level rises automatically, or `None` while a member is behind.
-    pub rises_in_s: Option<u64>,
-}
 
 /// Returns `None` if no member supports a higher level than the cluster's, or the cluster has no
 /// level yet.

@@ -11,6 +11,7 @@ use axum::{
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use tokio::task::JoinError;
+use trellis_api::admin::Members;
 use trellis_node::cluster::AdminError;
 use trellis_node::{ClusterHandle, Node};
 
@@ -87,7 +88,11 @@ pub(crate) async fn status(State(state): State<AdminState>) -> Response {
 
 pub(crate) async fn list_members(State(state): State<AdminState>) -> Response {
     match state.cluster() {
-        Some(cluster) => Json(json!({ "members": cluster.status().members })).into_response(),
+        Some(cluster) => {
+            let members = cluster.status().members;
+            // `json!` sorts the keys, as in the members of the status.
+            Json(json!(Members { members })).into_response()
+        }
         None => not_started_response(&state),
     }
 }

@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use trellis_api::admin::{GroupsOverview, UnreachableGroup};
 use trellis_cluster::{AdminError, ClusterContext};
 use trellis_queue::RoutingTable;
 use trellis_rpc::pb::{self, group_change_request::GroupChange};
 use trellis_types::GroupId;
 
-use super::{
-    GroupsOverview, UnreachableGroup, admin::submit_change, link::peer_api::Forwarding,
-    overview::overview,
-};
+use super::{admin::submit_change, link::peer_api::Forwarding, overview::overview};
 use crate::DataPlane;
 
 /// A node's interface to the other groups of a sharded cluster. Clones are cheap and share their

@@ -51,4 +51,3 @@ pub use link::{
     forward::{ForwardError, ForwardedResponse, RemoteWorker},
     peer_api::{BackupChunks, Backups, PeerApi},
 };
-pub use overview::{GroupsOverview, ListedGroup, ListedRule, UnreachableGroup};

@@ -5,13 +5,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{sleep_until, timeout};
 use tonic::Code;
+use trellis_api::admin::UnreachableGroup;
 use trellis_consensus::time;
 use trellis_queue::{GroupEntry, RoutingTable};
 use trellis_rpc::pb;
 use trellis_types::GroupId;
 
 use super::{
-    Groups, UnreachableGroup,
+    Groups,
     link::forward::{forwarding_client, rotated_addresses},
 };
 

@@ -2,7 +2,7 @@
 
 use trellis_api::{
     Problem, Request,
-    cluster::{Cluster, Disk, Group, Member, Memory},
+    cluster::{Cluster, Group, Member, Memory},
     routes,
 };
 use trellis_queue::{RoutingRule, RoutingTable};
@@ -30,10 +30,7 @@ pub(crate) async fn show(
         slow: member.slow,
         version: member.version,
         lag: member.lag,
-        disk: member.disk.map(|disk| Disk {
-            free: disk.free,
-            total: disk.total,
-        }),
+        disk: member.disk,
     });
     let members: Vec<_> = members.collect();
     let mut groups: Vec<_> = cx

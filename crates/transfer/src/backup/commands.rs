@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use trellis_api::admin::GroupsOverview;
 use trellis_cli::{
     client::Client,
     exit::{Exit, Failure},
@@ -72,11 +73,9 @@ fn save_all_groups(args: &SaveArgs) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, reason));
     }
     let admin = args.admin.connect()?;
-    let overview = admin.get("/v1/groups")?.into_result()?;
-    let groups = overview["groups"].as_array().into_iter().flatten();
-    let groups = groups.filter_map(|group| u16::try_from(group["group"].as_u64()?).ok());
+    let overview: GroupsOverview = admin.get("/v1/groups")?.parse()?;
     let (mut reports, mut failures) = (Vec::new(), Vec::new());
-    for group in groups.map(GroupId) {
+    for group in overview.groups.iter().map(|listed| listed.group) {
         match save_group(args, &admin, group) {
             Ok(report) if args.json => reports.push(report),
             Ok(report) => {

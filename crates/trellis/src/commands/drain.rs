@@ -5,8 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::{Value, json};
-use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
+use serde_json::json;
+use trellis_cli::{
+    admin::status::{StatusSummary, print_result},
+    args::NodeArgs,
+    output::print,
+};
 use trellis_node::cluster::DRAINED;
 
 use crate::exit::{Exit, Failure};
@@ -35,11 +39,10 @@ pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failu
             ));
         }
         thread::sleep(POLL_INTERVAL);
-        let status = node.get("/v1/status")?.into_result()?;
-        let step = status.get("drain").and_then(Value::as_str);
-        if let Some(step) = step.filter(|step| *step != last_step) {
+        let status: StatusSummary = node.get("/v1/status")?.parse()?;
+        if let Some(step) = status.drain.filter(|step| *step != last_step) {
             print(&format!("{step}\n"));
-            last_step = step.to_owned();
+            last_step = step;
         }
     }
     Ok(())

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde_json::json;
+use trellis_api::admin::Members;
 use trellis_cli::{
     admin::status::{member_table, print_result},
     output::print,
@@ -19,10 +20,11 @@ use crate::{
 pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
     match command {
         MemberCommand::List { admin, json } => {
-            let members = admin.connect()?.get("/v1/members")?.into_result()?;
+            let response = admin.connect()?.get("/v1/members")?;
             if json {
-                print(&format!("{members:#}\n"));
+                print(&format!("{:#}\n", response.into_result()?));
             } else {
+                let Members { members } = response.parse()?;
                 print(&member_table(&members));
             }
             Ok(())

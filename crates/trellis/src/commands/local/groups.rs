@@ -1,6 +1,7 @@
 //! Connects the Raft groups of `trellis local --groups` into one sharded cluster.
 
 use serde_json::json;
+use trellis_api::admin::GroupsOverview;
 use trellis_cli::client::{Client, Credentials};
 
 use super::ports::Ports;
@@ -20,12 +21,9 @@ pub(super) fn connect(groups: &[Ports]) -> Result<(), String> {
         &Credentials::default(),
     )
     .map_err(result)?;
-    let listed = admin
-        .get("/v1/groups")
-        .and_then(|result| result.into_result());
-    let listed = listed.map_err(result)?;
-    let listed = listed["groups"].as_array().map_or(0, Vec::len);
-    for other in others.iter().skip(listed.saturating_sub(1)) {
+    let response = admin.get("/v1/groups").map_err(result)?;
+    let listed: GroupsOverview = response.parse().map_err(result)?;
+    for other in others.iter().skip(listed.groups.len().saturating_sub(1)) {
         let address = json!({ "address": format!("127.0.0.1:{}", other.peers) });
         let added = admin.post("/v1/groups", &address);
         added

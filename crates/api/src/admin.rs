@@ -1,0 +1,121 @@
+//! The members and groups that the admin port reports.
+//!
+//! The CLI reads them from older and newer releases, so an absent field has its default and an
+//! unknown one is ignored. They are not part of the OpenAPI document.
+
+use serde::{Deserialize, Serialize};
+use trellis_types::GroupId;
+
+use crate::cluster::Disk;
+
+/// The response to `GET /v1/members`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Members {
+    /// All members of the node's group. Empty while the node is bootstrapping.
+    pub members: Vec<MemberStatus>,
+}
+
+/// A node's view of one member. The leader observes members directly, and other nodes rely on the
+/// member table.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    /// The member's ID.
+    pub node: String,
+    /// The member's stable name.
+    pub name: String,
+    /// The member's peer address.
+    pub address: String,
+    /// Whether the member is a voter rather than a learner.
+    pub voter: bool,
+    /// Whether the member is the leader.
+    pub leader: bool,
+    /// Whether the member is live: it answers the leader's pings or, as seen from another node, has
+    /// a recent report.
+    pub present: bool,
+    /// Why the member is not live, according to the node's probe. `None` if it is live or has not
+    /// been probed yet.
+    pub why_absent: Option<String>,
+    /// The evidence that the member is slower than its peers, or `None` if it is not.
+    pub slow: Option<String>,
+    /// The age of the member's latest report in milliseconds, or `None` if there is none.
+    pub report_age_ms: Option<u64>,
+    /// The number of entries by which the member trails the leader's log. Only the leader fills
+    /// this in.
+    pub lag: Option<u64>,
+    /// Whether the member is quarantined. An outdated report that says it is not gives `None`,
+    /// because a node with corrupt files stops reporting.
+    pub quarantined: Option<bool>,
+    /// The last applied index that the member reported.
+    pub applied: Option<u64>,
+    /// The version of the member's binary.
+    pub version: Option<String>,
+    /// The space on the member's volume, if it has reported that.
+    pub disk: Option<Disk>,
+    /// The member's TLS mode for peer connections (`off`, `both` or `required`), if it has reported
+    /// one.
+    pub peer_tls: Option<String>,
+}
+
+/// The progress of an upgrade, as a node sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UpgradeStatus {
+    /// The highest feature level that any member supports.
+    pub level: u32,
+    /// The members that do not support that level, or have not reported.
+    pub behind: Vec<String>,
+    /// The seconds until the level rises automatically, or `None` while a member is behind.
+    pub rises_in_s: Option<u64>,
+}
+
+/// The response to `GET /v1/groups`: the groups and the tubes that they own.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupsOverview {
+    /// The group of the responding node.
+    pub group: GroupId,
+    /// The version of the routing table. It increases with every change, and is 0 until the first
+    /// one.
+    pub version: u64,
+    /// All groups.
+    pub groups: Vec<ListedGroup>,
+    /// The placement rules. The longest matching pattern wins, and group 0 owns all other tubes.
+    pub rules: Vec<ListedRule>,
+}
+
+/// A group in a [`GroupsOverview`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedGroup {
+    /// The group number.
+    pub group: GroupId,
+    /// The group's cluster ID.
+    pub cluster: String,
+    /// The peer addresses of its nodes.
+    pub addresses: Vec<String>,
+}
+
+/// A placement rule in a [`GroupsOverview`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ListedRule {
+    /// A tube name, or a prefix followed by `*`.
+    pub pattern: String,
+    /// The owning groups. If there are several, the name of a tube determines its owner.
+    pub groups: Vec<GroupId>,
+    /// The rule is not in effect yet. The groups that have received it accept no new jobs for these
+    /// tubes.
+    pub placing: bool,
+}
+
+/// Another group that a node cannot use.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UnreachableGroup {
+    /// The group number.
+    pub group: GroupId,
+    /// What the node has observed, for an operator.
+    pub reason: String,
+}
