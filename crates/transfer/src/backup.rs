@@ -6,10 +6,11 @@ mod directory;
 mod files;
 mod reader;
 mod selection;
-pub mod summary;
+mod summary;
 
 pub use args::{BackupCommand, SaveArgs};
 pub use commands::run;
 pub use directory::with_latest;
 pub(crate) use files::BackupTarget;
 pub use reader::{backup_failure, open};
+pub use summary::BackupSummary;

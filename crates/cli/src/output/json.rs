@@ -2,7 +2,14 @@
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// Formats a report for `--json`. The keys are sorted, so the output does not depend on the order
+/// of a struct's fields.
+pub fn sorted_json(report: &impl Serialize) -> String {
+    format!("{:#}\n", json!(report))
+}
 
 /// Formats JSON as one `key: value` line per field, with nested values indented.
 pub(crate) fn format_nested(value: &Value) -> String {

@@ -6,6 +6,7 @@ mod streams;
 pub(crate) mod table;
 mod text;
 
+pub use json::sorted_json;
 pub use streams::{
     check_printed, check_secret_printed, finish_printing, notice, print, print_stderr, print_with,
     write_stdout,

@@ -12,7 +12,7 @@ use trellis_api::admin::GroupsOverview;
 use trellis_cli::{
     client::Client,
     exit::{Exit, Failure},
-    output::{job_count, notice, print, print_stderr},
+    output::{job_count, notice, print, print_stderr, sorted_json},
 };
 use trellis_store::{BackupError, BackupReader};
 use trellis_types::GroupId;
@@ -22,7 +22,7 @@ use super::{
     directory::{self, with_latest},
     files::{self, BackupTarget},
     reader::{backup_failure, open, read_trailer, verify_file},
-    summary,
+    summary::{BackupSummary, SavedBackup},
 };
 use crate::progress::Progress;
 
@@ -54,11 +54,11 @@ fn save(args: &SaveArgs) -> Result<(), Failure> {
     let report = download(args, &args.admin.connect()?, None, target)?;
     if is_stdout {
         // Standard output carries the backup, so the report goes to standard error.
-        print_stderr(&summary::format_saved(&report));
+        print_stderr(&report.to_text());
     } else if args.json {
-        print(&format!("{report:#}\n"));
+        print(&sorted_json(&report));
     } else {
-        print(&summary::format_saved(&report));
+        print(&report.to_text());
     }
     Ok(())
 }
@@ -79,10 +79,7 @@ fn save_all_groups(args: &SaveArgs) -> Result<(), Failure> {
         match save_group(args, &admin, group) {
             Ok(report) if args.json => reports.push(report),
             Ok(report) => {
-                print(&format!(
-                    "shard {group}: {}",
-                    summary::format_saved(&report)
-                ));
+                print(&format!("shard {group}: {}", report.to_text()));
                 reports.push(report);
             }
             Err(failure) => failures.push((group, failure)),
@@ -113,7 +110,7 @@ fn save_all_groups(args: &SaveArgs) -> Result<(), Failure> {
     }
 }
 
-fn save_group(args: &SaveArgs, admin: &Client, group: GroupId) -> Result<Value, Failure> {
+fn save_group(args: &SaveArgs, admin: &Client, group: GroupId) -> Result<SavedBackup, Failure> {
     let directory = directory::of_group(&args.file, group);
     let created = match fs::create_dir(&directory) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
@@ -134,7 +131,7 @@ fn download(
     admin: &Client,
     group: Option<GroupId>,
     mut target: BackupTarget,
-) -> Result<Value, Failure> {
+) -> Result<SavedBackup, Failure> {
     let started_at = Instant::now();
     let group_parameter = group.map(|group| format!("&group={group}"));
     let query = format!(
@@ -181,16 +178,11 @@ fn download(
         ));
     }
 
-    let mut report = summary::to_json(
-        &name,
-        header,
-        reader.lineage(),
-        reader.trailer(),
-        reader.bytes_read(),
-    );
-    report["seconds"] = json!((started_at.elapsed().as_secs_f64() * 10.0).round() / 10.0);
-    report["removed"] = json!(removed);
-    Ok(report)
+    Ok(SavedBackup {
+        summary: BackupSummary::from_reader(&name, &reader),
+        seconds: (started_at.elapsed().as_secs_f64() * 10.0).round() / 10.0,
+        removed,
+    })
 }
 
 /// Runs `trellis backup copy`.
@@ -255,8 +247,7 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
         let _ = reader.next_block();
         read_trailer(file).map_err(|error| backup_failure(&name, &BackupError::Read(error)))?
     };
-    let is_complete = trailer.is_some();
-    let report = summary::to_json(
+    let report = BackupSummary::new(
         &name,
         reader.header(),
         reader.lineage(),
@@ -264,11 +255,11 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
         bytes,
     );
     if as_json {
-        print(&format!("{report:#}\n"))
+        print(&sorted_json(&report))
     } else {
-        print(&summary::format_info(&report))
+        print(&report.to_text())
     }
-    if is_complete {
+    if report.whole {
         return Ok(());
     }
     let reason = format!("{name} is incomplete: its trailer is missing");
@@ -278,14 +269,10 @@ fn info(file: &Path, as_json: bool) -> Result<(), Failure> {
 /// Runs `trellis backup verify`.
 fn verify(path: &Path, group: Option<u16>, as_json: bool) -> Result<(), Failure> {
     let report = with_latest(path, group, |file| verify_file(file, as_json))?;
-    let name = report["file"].as_str().unwrap_or_default();
     if as_json {
-        print(&format!("{report:#}\n"))
+        print(&sorted_json(&report))
     } else {
-        print(&format!(
-            "{name} is valid\n{}",
-            summary::format_info(&report)
-        ))
+        print(&format!("{} is valid\n{}", report.file, report.to_text()))
     }
     Ok(())
 }

@@ -7,10 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use trellis_cli::{
     exit::{Exit, Failure},
-    output::{align_columns, notice, print},
+    output::{align_columns, notice, optional_cell, print},
 };
 use trellis_rpc::{ClusterId, pb::BackupHeader};
 use trellis_store::{BackupError, BackupLineage, BackupReader};
@@ -20,7 +21,7 @@ use super::{
     files,
     reader::{read_trailer, verify_file},
     selection::{Owner, choose_lineage},
-    summary,
+    summary::{self, BackupSummary},
 };
 
 /// A backup file and its header.
@@ -214,7 +215,7 @@ fn is_directory(path: &Path) -> bool {
 
 /// Runs `trellis backup list`.
 pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), Failure> {
-    let backups: Vec<Value> = entries(directory)?
+    let backups: Vec<ListedBackup> = entries(directory)?
         .into_iter()
         .map(|entry| describe(entry, verify, as_json))
         .collect();
@@ -233,12 +234,29 @@ pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
     Ok(())
 }
 
-/// Returns the JSON fields of `backup info`, plus an `error` that is set if the file is unusable.
-fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> Value {
+/// An item of `backup list`.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ListedBackup {
+    Described {
+        #[serde(flatten)]
+        summary: Box<BackupSummary>,
+        /// Why the backup is unusable, if it is.
+        error: Option<String>,
+    },
+    Unreadable {
+        file: String,
+        /// Always false. Every item has this key.
+        whole: bool,
+        error: String,
+    },
+}
+
+fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> ListedBackup {
     let name = entry.path.display().to_string();
-    let report = entry.header.and_then(|header| {
+    let summary = entry.header.and_then(|header| {
         let (trailer, bytes) = read_trailer(&entry.path).map_err(BackupError::Read)?;
-        Ok(summary::to_json(
+        Ok(BackupSummary::new(
             &name,
             &header,
             entry.lineage.as_ref(),
@@ -246,49 +264,47 @@ fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> Value {
             bytes,
         ))
     });
-    let (mut report, error) = match report {
-        Err(error) => (
-            json!({ "file": name, "whole": false }),
-            Some(error.to_string()),
-        ),
-        Ok(report) if report["whole"] == false => (report, Some("is truncated".to_owned())),
-        Ok(report) if verify => {
-            let failure = verify_file(&entry.path, is_quiet).err();
-            let prefix = format!("{name} ");
-            (
-                report,
-                failure.map(|cause| cause.message.replacen(&prefix, "", 1)),
-            )
+    let summary = match summary {
+        Ok(summary) => Box::new(summary),
+        Err(error) => {
+            return ListedBackup::Unreadable {
+                file: name,
+                whole: false,
+                error: error.to_string(),
+            };
         }
-        Ok(report) => (report, None),
     };
-    report["error"] = json!(error);
-    report
+    let error = if !summary.whole {
+        Some("is truncated".to_owned())
+    } else if verify && let Err(failure) = verify_file(&entry.path, is_quiet) {
+        Some(failure.message.replacen(&format!("{name} "), "", 1))
+    } else {
+        None
+    };
+    ListedBackup::Described { summary, error }
 }
 
-fn row(backup: &Value, directory: &Path, verify: bool) -> [String; 7] {
-    let cell = |key: &str| match &backup[key] {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
+fn row(backup: &ListedBackup, directory: &Path, verify: bool) -> [String; 7] {
+    let (file, summary, error) = match backup {
+        ListedBackup::Described { summary, error } => {
+            (&summary.file, Some(summary), error.as_ref())
+        }
+        ListedBackup::Unreadable { file, error, .. } => (file, None, Some(error)),
     };
-    let file = PathBuf::from(cell("file"));
-    let name = file
-        .strip_prefix(directory)
-        .unwrap_or(&file)
-        .to_string_lossy();
-    let state = match backup["error"].as_str() {
+    let file = Path::new(file);
+    let name = file.strip_prefix(directory).unwrap_or(file);
+    let state = match error {
         Some(error) => error.strip_prefix("is ").unwrap_or(error),
         None if verify => "verified",
         None => "complete",
     };
     [
-        name.escape_debug().to_string(),
-        cell("written"),
-        cell("jobs"),
-        cell("bytes"),
-        cell("cluster"),
-        cell("group"),
+        name.to_string_lossy().escape_debug().to_string(),
+        optional_cell(summary.map(|summary| &summary.written)),
+        optional_cell(summary.and_then(|summary| summary.jobs())),
+        optional_cell(summary.map(|summary| summary.bytes)),
+        optional_cell(summary.and_then(|summary| summary.cluster.as_ref())),
+        optional_cell(summary.and_then(|summary| summary.group())),
         state.to_owned(),
     ]
 }

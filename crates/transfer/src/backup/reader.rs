@@ -6,11 +6,10 @@ use std::{
     path::Path,
 };
 
-use serde_json::Value;
 use trellis_cli::exit::{Exit, Failure};
 use trellis_store::{BackupError, BackupReader, find_trailer, load_backup};
 
-use super::summary;
+use super::summary::BackupSummary;
 use crate::progress::Progress;
 
 /// Converts an error in the backup called `name` to a message and an exit code.
@@ -65,17 +64,11 @@ pub(crate) fn read_trailer(
 }
 
 /// Loads a backup as a restore would, without writing anything, and returns its description.
-pub(crate) fn verify_file(file: &Path, is_quiet: bool) -> Result<Value, Failure> {
+pub(crate) fn verify_file(file: &Path, is_quiet: bool) -> Result<BackupSummary, Failure> {
     let (name, mut reader) = open(file)?;
     let mut progress = Progress::new(is_quiet);
     let on_progress = |reader: &BackupReader<_>| progress.update_backup("reading", reader);
     load_backup(&mut reader, |_, _| Ok(()), on_progress)
         .map_err(|error| backup_failure(&name, &error))?;
-    Ok(summary::to_json(
-        &name,
-        reader.header(),
-        reader.lineage(),
-        reader.trailer(),
-        reader.bytes_read(),
-    ))
+    Ok(BackupSummary::from_reader(&name, &reader))
 }

@@ -1,103 +1,227 @@
-//! Describes a backup as JSON, and formats that description as text.
+//! The description of a backup that commands print, as text or as JSON.
 
-use serde_json::{Value, json};
+use std::io::Read;
+
+use serde::Serialize;
 use trellis_cli::{output::job_count, utc};
 use trellis_rpc::{ClusterId, pb};
-use trellis_store::BackupLineage;
-use trellis_types::NodeId;
+use trellis_store::{BackupLineage, BackupReader};
+use trellis_types::{GroupId, NodeId};
 
-/// Describes a backup from its header and trailer. Without a trailer, the backup is incomplete and
-/// the job counts are omitted.
-pub fn to_json(
-    name: &str,
-    header: &pb::BackupHeader,
-    lineage: Option<&BackupLineage>,
-    trailer: Option<&pb::BackupTrailer>,
-    bytes: u64,
-) -> Value {
-    let position = header.position.unwrap_or_default();
-    let mut report = json!({
-        "file": name,
-        "bytes": bytes,
-        "whole": trailer.is_some(),
-        "written": utc::format_time(header.written_at_ms),
-        "written_ms": header.written_at_ms,
-        "version": header.version,
-        "feature_level": header.feature_level,
-        "cluster": cluster_id(header).map(|cluster| cluster.to_string()),
-        "node": NodeId(header.node).to_string(),
-        "name": header.node_name,
-        "term": position.term,
-        "index": position.index,
-        "digest": format!("{:016x}", header.digest),
-    });
-    if let Some(lineage) = lineage {
-        let ancestors = lineage.ancestors.iter();
-        report["group"] = lineage.group.0.into();
-        report["ancestors"] = ancestors.map(ToString::to_string).collect();
+/// A backup as its header and trailer describe it. The field names are the keys of `--json`.
+#[derive(Debug, Serialize)]
+pub struct BackupSummary {
+    /// The path, or the name of a standard stream.
+    pub(super) file: String,
+    pub(super) bytes: u64,
+    /// Whether the backup has its trailer.
+    pub(super) whole: bool,
+    pub(super) written: String,
+    written_ms: u64,
+    version: String,
+    feature_level: u32,
+    /// `None` if the header's field is malformed.
+    pub(super) cluster: Option<String>,
+    /// The ID of the node that wrote the backup.
+    node: String,
+    /// That node's name.
+    name: String,
+    term: u64,
+    index: u64,
+    digest: String,
+    /// `None` if the first block is unreadable.
+    #[serde(flatten)]
+    lineage: Option<Lineage>,
+    /// `None` if the trailer is missing.
+    #[serde(flatten)]
+    counts: Option<Counts>,
+}
+
+#[derive(Debug, Serialize)]
+struct Lineage {
+    group: GroupId,
+    ancestors: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Counts {
+    jobs: u64,
+    ready: u64,
+    reserved: u64,
+    delayed: u64,
+    buried: u64,
+    job_bytes: u64,
+}
+
+impl BackupSummary {
+    /// Describes the backup called `name`, which `reader` has read to its end.
+    pub fn from_reader(name: &str, reader: &BackupReader<impl Read>) -> Self {
+        Self::new(
+            name,
+            reader.header(),
+            reader.lineage(),
+            reader.trailer(),
+            reader.bytes_read(),
+        )
     }
-    if let Some(trailer) = trailer {
-        report["jobs"] =
-            (trailer.ready + trailer.reserved + trailer.delayed + trailer.buried).into();
-        report["ready"] = trailer.ready.into();
-        report["reserved"] = trailer.reserved.into();
-        report["delayed"] = trailer.delayed.into();
-        report["buried"] = trailer.buried.into();
-        report["job_bytes"] = trailer.body_bytes.into();
+
+    pub(super) fn new(
+        name: &str,
+        header: &pb::BackupHeader,
+        lineage: Option<&BackupLineage>,
+        trailer: Option<&pb::BackupTrailer>,
+        bytes: u64,
+    ) -> Self {
+        let position = header.position.unwrap_or_default();
+        Self {
+            file: name.to_owned(),
+            bytes,
+            whole: trailer.is_some(),
+            written: utc::format_time(header.written_at_ms),
+            written_ms: header.written_at_ms,
+            version: header.version.clone(),
+            feature_level: header.feature_level,
+            cluster: cluster_id(header).map(|cluster| cluster.to_string()),
+            node: NodeId(header.node).to_string(),
+            name: header.node_name.clone(),
+            term: position.term,
+            index: position.index,
+            digest: format!("{:016x}", header.digest),
+            lineage: lineage.map(|lineage| Lineage {
+                group: lineage.group,
+                ancestors: lineage.ancestors.iter().map(ToString::to_string).collect(),
+            }),
+            counts: trailer.map(|trailer| Counts {
+                jobs: trailer.ready + trailer.reserved + trailer.delayed + trailer.buried,
+                ready: trailer.ready,
+                reserved: trailer.reserved,
+                delayed: trailer.delayed,
+                buried: trailer.buried,
+                job_bytes: trailer.body_bytes,
+            }),
+        }
     }
-    report
+
+    pub(super) fn group(&self) -> Option<GroupId> {
+        self.lineage.as_ref().map(|lineage| lineage.group)
+    }
+
+    pub(super) fn jobs(&self) -> Option<u64> {
+        self.counts.as_ref().map(|counts| counts.jobs)
+    }
+
+    /// Formats the text of `backup info` and `backup verify`.
+    pub(super) fn to_text(&self) -> String {
+        let Self {
+            bytes,
+            written,
+            version,
+            name,
+            term,
+            index,
+            digest,
+            ..
+        } = self;
+        let jobs = match &self.counts {
+            Some(counts) => format!(
+                "{}: {} ready, {} reserved, {} delayed, {} buried; {} bytes of bodies",
+                job_count(counts.jobs),
+                counts.ready,
+                counts.reserved,
+                counts.delayed,
+                counts.buried,
+                counts.job_bytes
+            ),
+            None => "the number of jobs is unknown".to_owned(),
+        };
+        let age = utc::format_age(self.written_ms);
+        let group = self
+            .group()
+            .map_or("unknown".to_owned(), |group| group.to_string());
+        let cluster = self.cluster.as_deref().unwrap_or("unknown");
+        format!(
+            "{jobs}\n\
+             written {written} ({age} ago) by {name}, Trellis {version}\n\
+             shard {group}, cluster {cluster}, entry {term}/{index}, digest {digest}\n\
+             {bytes} bytes\n"
+        )
+    }
+}
+
+/// The report of `backup save`.
+#[derive(Debug, Serialize)]
+pub(super) struct SavedBackup {
+    #[serde(flatten)]
+    pub(super) summary: BackupSummary,
+    /// The duration of the command, rounded to tenths.
+    pub(super) seconds: f64,
+    /// The names of the files that `--keep` deleted.
+    pub(super) removed: Vec<String>,
+}
+
+impl SavedBackup {
+    pub(super) fn to_text(&self) -> String {
+        let mut text = format!(
+            "{} saved to {} in {:.1} s ({} MiB)\n",
+            job_count(self.summary.jobs().unwrap_or_default()),
+            self.summary.file,
+            self.seconds,
+            self.summary.bytes >> 20,
+        );
+        for name in &self.removed {
+            text.push_str(&format!("deleted {name}\n"));
+        }
+        text
+    }
 }
 
 /// Returns the ID of the cluster that wrote the backup, or `None` if the field is malformed.
-pub(crate) fn cluster_id(header: &pb::BackupHeader) -> Option<ClusterId> {
+pub(super) fn cluster_id(header: &pb::BackupHeader) -> Option<ClusterId> {
     let bytes = header.cluster[..].try_into().ok()?;
     Some(ClusterId(u128::from_be_bytes(bytes)))
 }
 
-/// Formats the result of [`to_json`] for `backup info` and `backup verify`.
-pub(crate) fn format_info(report: &Value) -> String {
-    let text = |key: &str| report[key].as_str().unwrap_or("unknown").to_owned();
-    let age = utc::format_age(report["written_ms"].as_u64().unwrap_or_default());
-    let group = report["group"]
-        .as_u64()
-        .map_or("unknown".to_owned(), |group| group.to_string());
-    let jobs = match report["jobs"].as_u64() {
-        Some(jobs) => format!(
-            "{}: {} ready, {} reserved, {} delayed, {} buried; {} bytes of bodies",
-            job_count(jobs),
-            report["ready"],
-            report["reserved"],
-            report["delayed"],
-            report["buried"],
-            report["job_bytes"]
-        ),
-        None => "the number of jobs is unknown".to_owned(),
-    };
-    format!(
-        "{jobs}\nwritten {} ({age} ago) by {}, Trellis {}\nshard {group}, cluster {}, entry {}/{}, digest {}\n{} bytes\n",
-        text("written"),
-        text("name"),
-        text("version"),
-        text("cluster"),
-        report["term"],
-        report["index"],
-        text("digest"),
-        report["bytes"],
-    )
-}
+#[cfg(test)]
+mod tests {
+    use trellis_cli::output::sorted_json;
 
-/// Formats the report of `backup save`, including the old backups that it deleted.
-pub(crate) fn format_saved(report: &Value) -> String {
-    let mut text = format!(
-        "{} saved to {} in {} s ({} MiB)\n",
-        job_count(report["jobs"].as_u64().unwrap_or_default()),
-        report["file"].as_str().unwrap_or_default(),
-        report["seconds"],
-        report["bytes"].as_u64().unwrap_or_default() >> 20,
-    );
-    let removed = report["removed"].as_array().into_iter().flatten();
-    for name in removed.filter_map(Value::as_str) {
-        text.push_str(&format!("deleted {name}\n"));
+    use super::*;
+
+    /// The keys of a report, in the order in which `--json` prints them.
+    fn keys(report: &impl Serialize) -> String {
+        let text = sorted_json(report);
+        let keys: Vec<&str> = text
+            .lines()
+            .filter_map(|line| line.split('"').nth(1))
+            .collect();
+        keys.join(" ")
     }
-    text
+
+    #[test]
+    fn the_json_keys_are_sorted_and_unknown_values_are_omitted() {
+        let header = pb::BackupHeader::default();
+        let truncated = BackupSummary::new("a", &header, None, None, 0);
+        assert_eq!(
+            keys(&truncated),
+            "bytes cluster digest feature_level file index name node term version whole written \
+             written_ms"
+        );
+
+        let lineage = BackupLineage {
+            group: GroupId(1),
+            ancestors: Vec::new(),
+        };
+        let trailer = pb::BackupTrailer::default();
+        let saved = SavedBackup {
+            summary: BackupSummary::new("a", &header, Some(&lineage), Some(&trailer), 0),
+            seconds: 2.0,
+            removed: Vec::new(),
+        };
+        assert_eq!(
+            keys(&saved),
+            "ancestors buried bytes cluster delayed digest feature_level file group index job_bytes \
+             jobs name node ready removed reserved seconds term version whole written written_ms"
+        );
+        assert_eq!(saved.to_text(), "0 jobs saved to a in 2.0 s (0 MiB)\n");
+    }
 }

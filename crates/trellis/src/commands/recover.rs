@@ -8,15 +8,15 @@
 
 use std::path::Path;
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use trellis_cli::{
-    output::{job_count, print},
+    output::{job_count, print, sorted_json},
     utc,
 };
 use trellis_consensus::{Member, Position};
 use trellis_node::cluster::SurveyResponse;
 use trellis_store::{OfflineReplica, OpenError, StoreOptions};
-use trellis_types::NodeId;
 
 use crate::{
     args::ServeArgs,
@@ -25,6 +25,49 @@ use crate::{
     peers::{self, PeerResponses},
     serve::{process::restrict_umask, storage},
 };
+
+/// What the surviving node has, and what it knows of the others. The field names are the keys of
+/// `--json`.
+#[derive(Default, Serialize)]
+struct SurvivorReport {
+    cluster: String,
+    name: String,
+    node: String,
+    /// The end of the log, as `term/index`.
+    last: String,
+    /// The cluster time of the last entry.
+    last_ms: u64,
+    last_at: String,
+    jobs: u64,
+    ready: u64,
+    reserved: u64,
+    delayed: u64,
+    buried: u64,
+    /// Whether the node has committed entries that its cluster has lost.
+    has_lost_entries: bool,
+    others: Vec<OtherMember>,
+    /// Why the node must not be recovered.
+    refused: Option<String>,
+}
+
+#[derive(Default, Serialize)]
+struct OtherMember {
+    name: String,
+    address: String,
+    present: bool,
+    /// Its response, or why there was none.
+    says: String,
+}
+
+/// The JSON report of a recovery that took place.
+#[derive(Default, Serialize)]
+struct RecoveryReport {
+    #[serde(flatten)]
+    survivor: SurvivorReport,
+    /// Always true. It is false in the report of a skipped recovery.
+    recovered: bool,
+    new_cluster: String,
+}
 
 /// Runs `trellis recover`.
 pub(crate) fn run(
@@ -73,37 +116,32 @@ pub(crate) fn run(
         return skip(format!("this node has already replaced cluster {previous}"));
     }
     let responses = survey_members(&settings, &survivor)?;
-    let cluster = survivor
-        .identity()
-        .cluster
-        .map(|cluster| cluster.to_string());
-    let cluster = cluster.unwrap_or_default();
-    let refusal = refusal_reason(&survivor, &responses, force);
-    let mut report = build_report(&survivor, &cluster, &responses);
-    report["refused"] = json!(refusal);
+    let report = build_report(&survivor, &responses, force);
+    let SurvivorReport { cluster, name, .. } = &report;
 
     let Some(requested) = give_up else {
         if as_json {
-            print(&format!("{report:#}\n"))
+            print(&sorted_json(&report))
         } else {
             print(&format_report(&report, dir))
         }
         return Ok(());
     };
-    if requested.to_lowercase() != cluster {
+    if requested.to_lowercase() != *cluster {
         let reason =
             format!("--give-up is {requested:?}, but this node belongs to cluster {cluster}");
         return Err(Failure::new(Exit::Usage, reason));
     }
-    if let Some(reason) = refusal {
+    if let Some(reason) = &report.refused {
         return Err(Failure::new(Exit::Failed, reason));
     }
-    let name = survivor.identity().name.clone();
     let new_cluster = survivor.force_new_cluster().map_err(write_failure)?;
     if as_json {
-        report["recovered"] = true.into();
-        report["new_cluster"] = new_cluster.to_string().into();
-        print(&format!("{report:#}\n"));
+        print(&sorted_json(&RecoveryReport {
+            survivor: report,
+            recovered: true,
+            new_cluster: new_cluster.to_string(),
+        }));
     } else {
         print(&format!(
             "{name} is now the first node of cluster {new_cluster} and has kept all its data: start it, then start the \
@@ -219,77 +257,109 @@ fn format_position(position: Option<Position>) -> String {
     }
 }
 
-fn build_report(survivor: &OfflineReplica, cluster: &str, responses: &PeerResponses) -> Value {
-    let last = survivor.last_position();
+fn build_report(
+    survivor: &OfflineReplica,
+    responses: &PeerResponses,
+    force: bool,
+) -> SurvivorReport {
+    let identity = survivor.identity();
     let machine = survivor.machine();
     let (server, last_ms) = (machine.server(), machine.now().0);
-    let responses = responses.iter().map(|(member, result)| {
-        let is_responding = responding_members(survivor, responses).any(|(responder, _)| responder.id == member.id);
-        let description = match result {
-            Ok(response) if is_responding => {
-                format!("responds but has no leader; its log ends with {}", format_position(response.last_log))
+    let others = responses.iter().map(|(member, result)| {
+        let present =
+            responding_members(survivor, responses).any(|(responder, _)| responder.id == member.id);
+        let says = match result {
+            Ok(response) if present => {
+                let last = format_position(response.last_log);
+                format!("responds but has no leader; its log ends with {last}")
             }
             Ok(_) => "the address now belongs to another node".to_owned(),
             Err(reason) => reason.clone(),
         };
-        json!({ "name": member.name, "address": member.address, "present": is_responding, "says": description })
+        OtherMember {
+            name: member.name.clone(),
+            address: member.address.clone(),
+            present,
+            says,
+        }
     });
-    json!({
-        "cluster": cluster,
-        "name": survivor.identity().name,
-        "node": NodeId(survivor.identity().node.0).to_string(),
-        "last": format_position(Some(last)),
-        "last_ms": last_ms,
-        "last_at": utc::format_time(last_ms),
-        "jobs": server.ready + server.reserved + server.delayed + server.buried,
-        "ready": server.ready,
-        "reserved": server.reserved,
-        "delayed": server.delayed,
-        "buried": server.buried,
-        "has_lost_entries": survivor.is_ahead(),
-        "others": responses.collect::<Vec<_>>(),
-    })
+    SurvivorReport {
+        cluster: identity
+            .cluster
+            .map_or_else(String::new, |cluster| cluster.to_string()),
+        name: identity.name.clone(),
+        node: identity.node.to_string(),
+        last: format_position(Some(survivor.last_position())),
+        last_ms,
+        last_at: utc::format_time(last_ms),
+        jobs: server.ready + server.reserved + server.delayed + server.buried,
+        ready: server.ready,
+        reserved: server.reserved,
+        delayed: server.delayed,
+        buried: server.buried,
+        has_lost_entries: survivor.is_ahead(),
+        others: others.collect(),
+        refused: refusal_reason(survivor, responses, force),
+    }
 }
 
-fn format_report(report: &Value, dir: &Path) -> String {
-    let text = |key: &str| report[key].as_str().unwrap_or_default();
+fn format_report(report: &SurvivorReport, dir: &Path) -> String {
+    let SurvivorReport {
+        cluster,
+        name,
+        last,
+        last_at,
+        ..
+    } = report;
     let mut lines = format!(
-        "{} of cluster {} has {}: {} ready, {} reserved, {} delayed, {} buried\n\
-         its log ends with {} (term/index), written about {}\n",
-        text("name"),
-        text("cluster"),
-        job_count(report["jobs"].as_u64().unwrap_or_default()),
-        report["ready"],
-        report["reserved"],
-        report["delayed"],
-        report["buried"],
-        text("last"),
-        text("last_at"),
+        "{name} of cluster {cluster} has {}: {} ready, {} reserved, {} delayed, {} buried\n\
+         its log ends with {last} (term/index), written about {last_at}\n",
+        job_count(report.jobs),
+        report.ready,
+        report.reserved,
+        report.delayed,
+        report.buried,
     );
-    for other in report["others"].as_array().into_iter().flatten() {
-        let field = |key: &str| other[key].as_str().unwrap_or_default();
+    for other in &report.others {
         lines.push_str(&format!(
             "{} at {}: {}\n",
-            field("name"),
-            field("address"),
-            field("says")
+            other.name, other.address, other.says
         ));
     }
-    let advice = if report["has_lost_entries"] == true {
+    let advice = if report.has_lost_entries {
         "This node has committed entries that its cluster has lost, so recover it even if other logs are newer"
     } else {
         "If other nodes survive, run this command on each. Recover one that has entries that the cluster has lost, \
              and otherwise the one whose log ends with the highest term, then index"
     };
-    lines.push_str(&match report["refused"].as_str() {
+    lines.push_str(&match &report.refused {
         Some(reason) => format!("recovery refused: {reason}\n"),
         None => format!(
-            "changes acknowledged after {} that did not reach this node will be lost. {advice}.\nto recover \
-             this node: trellis recover --data-dir {} --give-up {}\n",
-            text("last_at"),
+            "changes acknowledged after {last_at} that did not reach this node will be lost. {advice}.\nto recover \
+             this node: trellis recover --data-dir {} --give-up {cluster}\n",
             dir.display(),
-            text("cluster"),
         ),
     });
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_json_keys_are_sorted() {
+        let mut report = RecoveryReport::default();
+        report.survivor.others.push(OtherMember::default());
+        let text = sorted_json(&report);
+        let keys: Vec<&str> = text
+            .lines()
+            .filter_map(|line| line.split('"').nth(1))
+            .collect();
+        assert_eq!(
+            keys.join(" "),
+            "buried cluster delayed has_lost_entries jobs last last_at last_ms name new_cluster node \
+             others address name present says ready recovered refused reserved"
+        );
+    }
 }

@@ -6,15 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde::Serialize;
 use serde_json::json;
 use trellis_cli::{
-    output::{job_count, print, print_stderr},
+    output::{job_count, print, print_stderr, sorted_json},
     utc,
 };
 use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
 use trellis_transfer::{
     Progress,
-    backup::{self, backup_failure, open, summary},
+    backup::{self, BackupSummary, backup_failure, open},
 };
 
 use crate::{
@@ -30,6 +31,17 @@ use crate::{
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(600);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The JSON report of a restore that took place.
+#[derive(Serialize)]
+struct RestoreReport {
+    #[serde(flatten)]
+    backup: BackupSummary,
+    /// Always true. It is false in the report of a skipped restore.
+    restored: bool,
+    new_cluster: String,
+    new_node: String,
+}
 
 /// Runs `trellis restore`.
 pub(crate) fn run(
@@ -82,17 +94,12 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
         RestoreError::Backup(error) => backup_failure(&name, &error),
     })?;
     if as_json {
-        let mut report = summary::to_json(
-            &name,
-            &header,
-            reader.lineage(),
-            reader.trailer(),
-            reader.bytes_read(),
-        );
-        report["restored"] = true.into();
-        report["new_cluster"] = restored.cluster.to_string().into();
-        report["new_node"] = restored.node.to_string().into();
-        print(&format!("{report:#}\n"));
+        print(&sorted_json(&RestoreReport {
+            backup: BackupSummary::from_reader(&name, &reader),
+            restored: true,
+            new_cluster: restored.cluster.to_string(),
+            new_node: restored.node.to_string(),
+        }));
         return Ok(());
     }
     print(&format!(
