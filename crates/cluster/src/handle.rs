@@ -148,15 +148,11 @@ impl ClusterHandle {
     pub async fn unbind(&self) -> Result<String, AdminError> {
         let context = &self.0;
         let _guard = context.bind_lock.lock().await;
-        let permanent = |reason: String| AdminError {
-            reason,
-            retryable: false,
-        };
         let Some(cluster) = context.cluster() else {
-            return Err(permanent("this node is not bound to a cluster".to_owned()));
+            return Err(AdminError::permanent("this node is not bound to a cluster"));
         };
         if context.has_log() {
-            return Err(permanent(format!(
+            return Err(AdminError::permanent(format!(
                 "this node is a member of cluster {cluster}; to remove it, run `trellis member remove` on that \
                  cluster and restart the node with an empty data directory"
             )));
@@ -164,7 +160,7 @@ impl ClusterHandle {
         context
             .update_identity(IdentityChange::Unbind)
             .await
-            .map_err(|error| permanent(error.to_string()))?;
+            .map_err(|error| AdminError::permanent(error.to_string()))?;
         context.peer_identity().set_cluster(ClusterId::NONE);
         info!(%cluster, "unbound");
         if !matches!(*context.stage.borrow(), Stage::Bootstrapping(_)) {
@@ -191,10 +187,10 @@ impl ClusterHandle {
     }
 
     fn consensus(&self) -> Result<&Consensus, AdminError> {
-        self.0.consensus.get().ok_or_else(|| AdminError {
-            reason: "this node is still starting".to_owned(),
-            retryable: true,
-        })
+        self.0
+            .consensus
+            .get()
+            .ok_or_else(|| AdminError::retryable("this node is still starting"))
     }
 
     /// Returns the consensus handle if the node has a log. A node that is still bootstrapping has
@@ -204,10 +200,9 @@ impl ClusterHandle {
         if self.0.has_log() {
             return Ok(consensus);
         }
-        Err(AdminError {
-            reason: "this node is not part of a cluster yet".to_owned(),
-            retryable: true,
-        })
+        Err(AdminError::retryable(
+            "this node is not part of a cluster yet",
+        ))
     }
 
     /// Runs `read` on the state that this node has applied, even if it has no leader or has not
@@ -228,9 +223,8 @@ impl ClusterHandle {
         read: impl FnOnce(&Machine) -> R + Send + 'static,
     ) -> Result<R, AdminError> {
         let result = self.consensus_with_log()?.between_entries(read).await;
-        result.ok_or_else(|| AdminError {
-            reason: "this node is not currently participating in its cluster".to_owned(),
-            retryable: true,
+        result.ok_or_else(|| {
+            AdminError::retryable("this node is not currently participating in its cluster")
         })
     }
 

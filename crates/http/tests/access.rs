@@ -36,11 +36,7 @@ impl Backups for Stub {
         &self,
         _: bool,
     ) -> Pin<Box<dyn Future<Output = Result<BackupChunks, AdminError>> + Send>> {
-        let reason = "the node is starting".to_owned();
-        Box::pin(ready(Err(AdminError {
-            reason,
-            retryable: true,
-        })))
+        Box::pin(ready(Err(AdminError::retryable("the node is starting"))))
     }
 
     fn record_stored(&self) {}

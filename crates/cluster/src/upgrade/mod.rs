@@ -39,13 +39,10 @@ impl ClusterHandle {
         }
         Err(match upgrade_status(context) {
             Some(status) if !status.behind.is_empty() => unfinished_error(&status.behind),
-            _ => AdminError {
-                reason: format!(
-                    "timed out raising the feature level to {level}; check in `trellis status` that the cluster has \
-                     a leader and that no member is joining"
-                ),
-                retryable: true,
-            },
+            _ => AdminError::retryable(format!(
+                "timed out raising the feature level to {level}; check in `trellis status` that the cluster has \
+                 a leader and that no member is joining"
+            )),
         })
     }
 
@@ -58,10 +55,9 @@ impl ClusterHandle {
     pub async fn finish_upgrade(&self) -> Result<String, AdminError> {
         let context = &self.0;
         if !context.has_log() {
-            return Err(AdminError {
-                reason: "this node is not part of a cluster yet".to_owned(),
-                retryable: true,
-            });
+            return Err(AdminError::retryable(
+                "this node is not part of a cluster yet",
+            ));
         }
         let Some(status) = upgrade_status(context) else {
             let level = *context.watch_level().borrow();
@@ -81,11 +77,8 @@ impl ClusterHandle {
 }
 
 fn unfinished_error(behind: &[String]) -> AdminError {
-    AdminError {
-        reason: format!(
-            "the upgrade is not finished: {} must run the new version first",
-            behind.join(", ")
-        ),
-        retryable: false,
-    }
+    AdminError::permanent(format!(
+        "the upgrade is not finished: {} must run the new version first",
+        behind.join(", ")
+    ))
 }

@@ -79,19 +79,15 @@ impl BackupSource {
     /// Starts a backup and returns its chunks. Unless `stale` is set, the node first applies all
     /// acknowledged writes.
     async fn start_backup(&self, stale: bool) -> Result<BackupChunks, AdminError> {
-        let retryable = |reason: String| AdminError {
-            reason,
-            retryable: true,
-        };
         let Some((node, state)) = self.node.get().cloned() else {
-            return Err(retryable("this node is starting".to_owned()));
+            return Err(AdminError::retryable("this node is starting"));
         };
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit =
-            permit.map_err(|_| retryable("this node is already writing a backup".to_owned()))?;
+            permit.map_err(|_| AdminError::retryable("this node is already writing a backup"))?;
         let status = node.cluster().status();
         if let Some(reason) = status.quarantined {
-            return Err(retryable(format!(
+            return Err(AdminError::retryable(format!(
                 "this node is quarantined ({reason}): use another node"
             )));
         }
@@ -99,7 +95,7 @@ impl BackupSource {
             node.data_plane().catch_up().await.map_err(|_| {
                 let reason = "no majority is reachable, so this node may not have the latest jobs; pass `--stale` to save \
                      its state anyway";
-                retryable(reason.to_owned())
+                AdminError::retryable(reason)
             })?;
         }
         let cluster = status.cluster.as_deref().and_then(ClusterId::parse);
@@ -112,7 +108,7 @@ impl BackupSource {
         let store = Arc::clone(&state);
         let begin = move |machine: &_| store.begin_backup(machine);
         let backup = node.cluster().between_entries(begin).await?;
-        let backup = backup.map_err(|error| retryable(error.to_string()))?;
+        let backup = backup.map_err(|error| AdminError::retryable(error.to_string()))?;
 
         let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS_MAX);
         let name = status.name;
@@ -138,7 +134,7 @@ impl BackupSource {
         };
         let thread = thread::Builder::new().name("backup".to_owned());
         let started = thread.spawn(write);
-        started.map_err(|error| retryable(error.to_string()))?;
+        started.map_err(|error| AdminError::retryable(error.to_string()))?;
         Ok(chunks)
     }
 }
