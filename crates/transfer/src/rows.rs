@@ -32,25 +32,50 @@ impl ClockPair {
 /// Converts a job row to a binlog header. A reserved job becomes ready, as it does when beanstalkd
 /// restarts.
 pub(crate) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
-    let (state, deadline_ns) = match job.state {
+    // No `..`: a new field must not compile until an import or export copies it or ignores it.
+    let JobRow {
+        id,
+        priority,
+        delay,
+        ttr,
+        created,
+        state,
+        reserves,
+        undelivered,
+        timeouts,
+        releases,
+        buries,
+        kicks,
+        body_bytes,
+        trailer_bytes,
+        // A header has no place for these, so the reader of the backup keeps them beside it.
+        order: _,
+        tube: _,
+        body_crc: _,
+        // The wait starts again in the target.
+        ready_since: _,
+        // Reservations are not copied.
+        worker: _,
+    } = *job;
+    let (state, deadline_ns) = match state {
         JobState::Ready | JobState::Reserved { .. } => (State::Ready, 0),
         JobState::Delayed { until } => (State::Delayed, clock.wall_ns(until)),
         JobState::Buried { .. } => (State::Buried, 0),
     };
     Header {
-        job: job.id,
-        priority: job.priority,
-        delay_ns: u64::from(job.delay.0) * NANOS_PER_SECOND,
-        ttr_ns: u64::from(job.ttr.0.max(1)) * NANOS_PER_SECOND,
-        body_bytes: job.body_bytes.saturating_sub(job.trailer_bytes),
+        job: id,
+        priority,
+        delay_ns: u64::from(delay.0) * NANOS_PER_SECOND,
+        ttr_ns: u64::from(ttr.0.max(1)) * NANOS_PER_SECOND,
+        body_bytes: body_bytes.saturating_sub(trailer_bytes),
         // The binlog reader does not accept a creation time of zero.
-        created_ns: clock.wall_ns(job.created).max(1),
+        created_ns: clock.wall_ns(created).max(1),
         deadline_ns,
-        reserves: job.reserves.saturating_sub(job.undelivered),
-        timeouts: job.timeouts,
-        releases: job.releases,
-        buries: job.buries,
-        kicks: job.kicks,
+        reserves: reserves.saturating_sub(undelivered),
+        timeouts,
+        releases,
+        buries,
+        kicks,
         state,
     }
 }

@@ -71,33 +71,45 @@ pub(crate) async fn import(
 }
 
 fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::Message, Problem> {
-    if let Some(key) = &message.key {
+    // No `..`: a new field must not compile until it is stored.
+    let ImportedMessage {
+        body_base64,
+        priority,
+        delay_ms,
+        key,
+        labels,
+        attempt,
+        failures,
+        error,
+        buried,
+        timeout_s,
+        died,
+        sqs,
+    } = message;
+    if let Some(key) = &key {
         check_length("key", key, 1..=limits::KEY_BYTES_MAX)?;
     }
-    check_length("error", &message.error, 0..=limits::ERROR_BYTES_MAX)?;
-    let delay_ms = check_range("delay_ms", message.delay_ms.unwrap_or(0), 0..=TIME_MS_MAX)?;
-    if message.buried && delay_ms > 0 {
+    check_length("error", &error, 0..=limits::ERROR_BYTES_MAX)?;
+    let delay_ms = check_range("delay_ms", delay_ms.unwrap_or(0), 0..=TIME_MS_MAX)?;
+    if buried && delay_ms > 0 {
         return Err(Problem::contradiction(
             "delay_ms",
             "a buried message cannot have a delay",
         ));
     }
-    let timeout = message
-        .timeout_s
-        .map(|timeout| check_range("timeout_s", timeout, 1..=u32::MAX));
+    let timeout = timeout_s.map(|timeout| check_range("timeout_s", timeout, 1..=u32::MAX));
     let imported = ImportedState {
-        failures: check_range("failures", message.failures.unwrap_or(0), 0..=COUNT_MAX)?,
-        error: message.error,
-        attempts: check_range("attempt", message.attempt.unwrap_or(0), 0..=COUNT_MAX)?,
-        buried: message.buried,
+        failures: check_range("failures", failures.unwrap_or(0), 0..=COUNT_MAX)?,
+        error,
+        attempts: check_range("attempt", attempt.unwrap_or(0), 0..=COUNT_MAX)?,
+        buried,
         timeout: timeout.transpose()?.map(Seconds),
-        dead_letter: message
-            .died
+        dead_letter: died
             .map(|died| parse_dead_letter(died, caller))
             .transpose()?,
     };
-    let mut body = Vec::from(decode_body(&message.body_base64)?);
-    let metadata = message.sqs.unwrap_or_default();
+    let mut body = Vec::from(decode_body(&body_base64)?);
+    let metadata = sqs.unwrap_or_default();
     if let Some((name, _)) = metadata
         .attributes
         .iter()
@@ -115,11 +127,11 @@ fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::M
         keeps_key_order: false,
         is_copy: false,
         ttr: None,
-        priority: Priority(message.priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
+        priority: Priority(priority.unwrap_or(limits::MESSAGE_PRIORITY_DEFAULT)),
         delay_ms,
         position: QueuePosition::Default,
-        key: message.key,
-        labels: check_labels(message.labels)?,
+        key,
+        labels: check_labels(labels)?,
         dedup: None,
         imported: Some(Box::new(imported)),
     })
@@ -129,24 +141,22 @@ fn parse_dead_letter(
     dead_letter: DeadLetterOrigin,
     caller: &Caller,
 ) -> Result<ImportedDeadLetter, Problem> {
-    let queue = parse_queue("died.queue", &dead_letter.queue)?;
+    let DeadLetterOrigin {
+        queue,
+        reason,
+        age_ms,
+        failures,
+    } = dead_letter;
+    let queue = parse_queue("died.queue", &queue)?;
     // A later redrive sends the message to that queue, so the caller must be allowed to send there.
     caller.check_send(queue.as_str())?;
     Ok(ImportedDeadLetter {
         queue,
-        reason: match dead_letter.reason {
+        reason: match reason {
             DeathReason::Attempts => DeadLetterReason::RetriesExhausted,
             DeathReason::Rejected => DeadLetterReason::Rejected,
         },
-        age_ms: check_range(
-            "died.age_ms",
-            dead_letter.age_ms.unwrap_or(0),
-            0..=TIME_MS_MAX,
-        )?,
-        failures: check_range(
-            "died.failures",
-            dead_letter.failures.unwrap_or(0),
-            0..=COUNT_MAX,
-        )?,
+        age_ms: check_range("died.age_ms", age_ms.unwrap_or(0), 0..=TIME_MS_MAX)?,
+        failures: check_range("died.failures", failures.unwrap_or(0), 0..=COUNT_MAX)?,
     })
 }

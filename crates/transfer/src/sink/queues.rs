@@ -23,6 +23,7 @@ use trellis_cli::{
     queues::backlog,
 };
 use trellis_push::{Annotations as QueueAnnotations, DeliveryKind};
+use trellis_queue::managed::QueueConfig;
 use trellis_types::{JobId, TubeName};
 use trellis_wire::binlog::LoggedJob;
 
@@ -158,7 +159,17 @@ impl RestorePlan {
             next.filter(|candidate| self.new_queues.iter().all(|new| new.name != **candidate))
             && let Some(queue) = managed.queue(current)
         {
-            let saved = settings_json(&queue.policy);
+            // No `..`: a new field must not compile until an import copies it or ignores it.
+            let QueueConfig {
+                policy,
+                annotations,
+                // The target chooses its own.
+                version: _,
+                salt: _,
+                // A queue that was being deleted is recreated with the messages that it still had.
+                deleting: _,
+            } = queue;
+            let saved = settings_json(policy);
             if let Some(existing) = self.api.queue(current.as_str())?
                 && let Some(settings) = &existing.settings
                 && !progress_file.is_unfinished(current)
@@ -171,12 +182,12 @@ impl RestorePlan {
             let change = parse_change(&saved, None)?;
             let effect = preview(&self.api, current.as_str(), &change, false)?;
             self.warnings.extend(effect.warnings(current.as_str()));
-            if QueueAnnotations::read(&queue.annotations).sqs.is_some() {
+            if QueueAnnotations::read(annotations).sqs.is_some() {
                 self.warnings.push(format!(
                     "{current}: its tags and SQS-only attributes, such as DelaySeconds and ContentBasedDeduplication, are lost; set them again"
                 ));
             }
-            let consumer = self.check_consumer(current, &queue.annotations)?;
+            let consumer = self.check_consumer(current, annotations)?;
             let mut settings = change.settings;
             let limits = take_limits(&mut settings);
             self.new_queues.push(NewQueue {
@@ -186,7 +197,7 @@ impl RestorePlan {
                 consumer,
                 pause: managed.pause_remaining(current),
             });
-            next = queue.policy.dead_letter_queue.as_ref();
+            next = policy.dead_letter_queue.as_ref();
         }
         Ok(())
     }
@@ -273,14 +284,19 @@ impl RestorePlan {
                 if let Some(consumer) = &mut change.consumer
                     && saved.kind == DeliveryKind::Url
                 {
-                    consumer.url = Some(saved.url);
-                    consumer.secret = saved.secrets.first().map(|secret| secret.text().to_owned());
-                    consumer.outage_grace_s = saved.outage_grace_s;
-                    // Empty values are omitted, because these fields require feature level 3.
                     let headers = saved.headers.iter();
                     let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned()));
-                    consumer.headers = (!saved.headers.is_empty()).then(|| headers.collect());
-                    consumer.id_prefix = Some(saved.id_prefix).filter(|prefix| !prefix.is_empty());
+                    *consumer = NewConsumer {
+                        kind: consumer.kind,
+                        url: Some(saved.url),
+                        secret: saved.secrets.first().map(|secret| secret.text().to_owned()),
+                        outage_grace_s: saved.outage_grace_s,
+                        // Empty values are omitted, because these fields require feature level 3.
+                        headers: (!saved.headers.is_empty()).then(|| headers.collect()),
+                        id_prefix: Some(saved.id_prefix).filter(|prefix| !prefix.is_empty()),
+                        // It is restored with the queue's settings.
+                        concurrency: None,
+                    };
                 }
                 preview(&self.api, name.as_str(), &change, false).map(|_| change.consumer)
             },

@@ -1,5 +1,8 @@
 //! The data in a backup that plain jobs lack: queue settings, and the keys, labels and failure
 //! history of messages.
+//!
+//! The patterns in this file name every row and field, so that a new one does not compile until an
+//! import copies it or ignores it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +11,12 @@ use trellis_api::import::{DeadLetterOrigin, ImportedMessage};
 use trellis_cli::{output::message_count, utc};
 use trellis_queue::{
     JobRow, Row, TubeId, TubeRow,
-    managed::{Attributes, MessageGroupId, Policy, QueueConfig},
+    managed::{
+        Attributes, AttributesRow, DeadLetterInfo, MessageGroupId, MessageGroupRow, Policy,
+        QueueConfig, QueueRow,
+    },
 };
-use trellis_types::{JobId, TubeName};
+use trellis_types::{JobId, Timestamp, TubeName};
 use trellis_wire::binlog::LoggedJob;
 
 use super::bodies::BodyPosition;
@@ -19,7 +25,7 @@ use crate::{job::Job, rows::ClockPair};
 #[derive(Default)]
 pub(crate) struct ManagedMetadata {
     clock: ClockPair,
-    tubes: BTreeMap<TubeId, TubeRow>,
+    tubes: BTreeMap<TubeId, SavedTube>,
     queues: BTreeMap<TubeName, (TubeId, QueueConfig)>,
     keys: BTreeMap<MessageGroupId, String>,
     attributes: BTreeMap<JobId, Attributes>,
@@ -29,6 +35,13 @@ pub(crate) struct ManagedMetadata {
     without_ttr: BTreeSet<JobId>,
     /// The trailer size of each message that has one.
     trailer_bytes: BTreeMap<JobId, u32>,
+}
+
+/// The part of a tube's row that an import copies.
+struct SavedTube {
+    name: TubeName,
+    /// `None` if the tube is not paused.
+    paused_until: Option<Timestamp>,
 }
 
 impl ManagedMetadata {
@@ -42,21 +55,57 @@ impl ManagedMetadata {
     /// Adds a row other than a job. In a backup, tubes precede the rows that refer to them.
     pub(crate) fn add_row(&mut self, row: Row) {
         match row {
-            Row::Tube(row) => {
-                self.tubes.insert(row.id, row);
+            Row::Tube(TubeRow {
+                id,
+                name,
+                pause,
+                pause_until,
+                // These are sessions of the source cluster.
+                references: _,
+                // Statistics start again in the target.
+                total_jobs: _,
+                deletes: _,
+                pauses: _,
+            }) => {
+                let paused_until = (pause.0 > 0).then_some(pause_until);
+                self.tubes.insert(id, SavedTube { name, paused_until });
             }
             Row::Queue(row) => {
-                if let Some(name) = self.tube_name(row.tube) {
-                    self.queues.insert(name.clone(), (row.tube, row.config));
+                let QueueRow { tube, config } = *row;
+                if let Some(name) = self.tube_name(tube) {
+                    self.queues.insert(name.clone(), (tube, config));
                 }
             }
             Row::MessageGroup(row) => {
-                self.keys.insert(row.id, row.key);
+                let MessageGroupRow {
+                    id,
+                    key,
+                    // The target derives these from the messages that it receives and delivers.
+                    tube: _,
+                    order: _,
+                    limited_until: _,
+                } = *row;
+                self.keys.insert(id, key);
             }
             Row::Attributes(row) => {
-                self.attributes.insert(row.job, row.attributes);
+                let AttributesRow { job, attributes } = *row;
+                self.attributes.insert(job, attributes);
             }
-            _ => {}
+            // The caller passes these to `add_job`.
+            Row::Job(_) => {}
+            // These describe the source cluster and its clients.
+            Row::Meta(_)
+            | Row::Routing(_)
+            | Row::Incarnation(_)
+            | Row::BlockedReserve(_)
+            | Row::Worker(_)
+            | Row::Resumable(_) => {}
+            // Statistics and message history start again in the target.
+            Row::Counters(_) | Row::TimeSeries(_) | Row::HistorySegment(_) => {}
+            // These refer to the IDs of the source's messages.
+            Row::DedupRecord(_) => {}
+            // Documents, such as schedules and tokens, belong to no queue.
+            Row::Document(_) => {}
         }
     }
 
@@ -111,10 +160,9 @@ impl ManagedMetadata {
         let tube = self.tubes.get(&self.queues.get(name)?.0)?;
         let remaining_ms = self
             .clock
-            .wall_ms(tube.pause_until)
+            .wall_ms(tube.paused_until?)
             .saturating_sub(utc::now_ms());
-        (tube.pause.0 > 0 && remaining_ms > 0)
-            .then(|| u32::try_from(remaining_ms.div_ceil(1_000)).unwrap_or(u32::MAX))
+        (remaining_ms > 0).then(|| u32::try_from(remaining_ms.div_ceil(1_000)).unwrap_or(u32::MAX))
     }
 
     /// Returns the key that sorts the messages of a queue by arrival.
@@ -142,43 +190,61 @@ impl ManagedMetadata {
         logged: &LoggedJob<BodyPosition>,
         job: &Job,
     ) -> ImportedMessage {
-        let now = utc::now_ms();
-        let mut message = ImportedMessage {
-            body_base64: STANDARD.encode(&job.body),
-            priority: Some(job.priority.0),
-            attempt: Some(logged.header.reserves),
-            buried: job.buried,
-            ..ImportedMessage::default()
-        };
+        let stored = self.attributes.get(&job.id);
+        let Attributes {
+            failures,
+            error,
+            message_group,
+            labels,
+            dead_letter,
+            // Deduplication records are not copied, which `losses` reports.
+            dedup: _,
+            // Ages start again in the target.
+            arrival: _,
+            first_delivered: _,
+            // These concern leases and receipt handles, which are valid only in the source.
+            reported_attempt: _,
+            sqs_redeliveries: _,
+        } = stored.cloned().unwrap_or_default();
         // The values are compared because, below feature level 3, every message stored a copy of
         // its queue's timeout.
-        if self
+        let has_own_timeout = self
             .queue(&job.tube)
-            .is_some_and(|queue| queue.policy.processing_timeout != job.ttr)
-        {
-            message.timeout_s = Some(job.ttr.0);
+            .is_some_and(|queue| queue.policy.processing_timeout != job.ttr);
+        let key = message_group.and_then(|message_group| self.keys.get(&message_group));
+        ImportedMessage {
+            body_base64: STANDARD.encode(&job.body),
+            priority: Some(job.priority.0),
+            key: key.filter(|key| !key.is_empty()).cloned(),
+            labels: labels.into_iter().collect(),
+            attempt: Some(logged.header.reserves),
+            failures: stored.is_some().then_some(failures),
+            error,
+            buried: job.buried,
+            timeout_s: has_own_timeout.then_some(job.ttr.0),
+            died: dead_letter.map(|dead_letter| self.to_origin(dead_letter)),
+            delay_ms: None,
+            sqs: None,
         }
-        let Some(attributes) = self.attributes.get(&job.id) else {
-            return message;
-        };
-        message.failures = Some(attributes.failures);
-        message.error.clone_from(&attributes.error);
-        message.labels = attributes.labels.iter().cloned().collect();
-        message.key = attributes
-            .message_group
-            .and_then(|message_group| self.keys.get(&message_group))
-            .filter(|key| !key.is_empty())
-            .cloned();
-        message.died = attributes
-            .dead_letter
-            .as_ref()
-            .map(|dead_letter| DeadLetterOrigin {
-                queue: dead_letter.queue.to_string(),
-                reason: dead_letter.reason.into(),
-                age_ms: Some(now.saturating_sub(self.clock.wall_ms(dead_letter.at))),
-                failures: Some(dead_letter.failures),
-            });
-        message
+    }
+
+    fn to_origin(&self, dead_letter: DeadLetterInfo) -> DeadLetterOrigin {
+        let DeadLetterInfo {
+            queue,
+            reason,
+            at,
+            failures,
+            // The target knows the source queue only by name.
+            tube: _,
+            // It identifies a lease, which is valid only in the source.
+            attempt: _,
+        } = dead_letter;
+        DeadLetterOrigin {
+            queue: queue.to_string(),
+            reason: reason.into(),
+            age_ms: Some(utc::now_ms().saturating_sub(self.clock.wall_ms(at))),
+            failures: Some(failures),
+        }
     }
 
     /// Describes, per tube, what the import loses. `queues` are those that become plain tubes, and
@@ -197,22 +263,29 @@ impl ManagedMetadata {
             let Some(attributes) = self.attributes.get(&job.header.job) else {
                 continue;
             };
+            let Attributes {
+                failures,
+                error,
+                message_group,
+                labels,
+                dead_letter,
+                dedup,
+                // Every import loses these, and they are not worth a warning.
+                arrival: _,
+                first_delivered: _,
+                reported_attempt: _,
+                sqs_redeliveries: _,
+            } = attributes;
             let plain = !uses_api(job);
             for (feature, is_lost) in [
-                (
-                    "keys and per-key order",
-                    plain && attributes.message_group.is_some(),
-                ),
-                ("labels", plain && !attributes.labels.is_empty()),
+                ("keys and per-key order", plain && message_group.is_some()),
+                ("labels", plain && !labels.is_empty()),
                 (
                     "errors and failure counts",
-                    plain && (attributes.failures > 0 || !attributes.error.is_empty()),
+                    plain && (*failures > 0 || !error.is_empty()),
                 ),
-                (
-                    "dead-letter origins",
-                    plain && attributes.dead_letter.is_some(),
-                ),
-                ("deduplication ids", attributes.dedup.is_some()),
+                ("dead-letter origins", plain && dead_letter.is_some()),
+                ("deduplication ids", dedup.is_some()),
             ] {
                 if is_lost {
                     *counts.entry((&job.tube, feature)).or_default() += 1;
