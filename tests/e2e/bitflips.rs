@@ -19,6 +19,7 @@ use trellis_store::tamper::corrupt_job_priority;
 use trellis_testkit::{
     Client, Load, Roles,
     admin::{get, status},
+    assert_released_metrics,
     process::{Cluster, trellis_binary},
     rounds, wait_until_within,
 };
@@ -544,6 +545,9 @@ fn a_quarantined_node_keeps_running_while_it_is_rebuilt() {
         "  out: {}",
         wait_until_within(TIMEOUT, "the quarantine", quarantined)
     );
+    let metrics = get(filled.cluster.admin_address(victim), "/metrics").expect("metrics");
+    assert!(metrics.contains("trellis_quarantined 1"), "{metrics}");
+    assert_released_metrics("quarantined", &metrics);
     let pid = filled.cluster.pid(victim).expect("the node is running");
 
     // Imitate a slow rebuild: hold the directory's lock, and mark the directory as being rebuilt.

@@ -1,5 +1,5 @@
-//! Basic behavior of a cluster: serving through any node, file permissions, documented metrics,
-//! staying idle, and replacing a lost disk.
+//! Basic behavior of a cluster: serving through any node, file permissions, staying idle, and
+//! replacing a lost disk.
 
 use std::{
     fs, io,
@@ -16,7 +16,7 @@ use trellis_testkit::{
     Client, Roles,
     admin::{get, status},
     process::Cluster,
-    repository_path, wait_until,
+    wait_until,
 };
 use trellis_types::TubeName;
 use trellis_wire::beanstalk::{Reply, Request};
@@ -102,25 +102,6 @@ fn accessible_to_others(path: &Path) -> Vec<PathBuf> {
         accessible.extend(accessible_to_others(&entry.path()));
     }
     accessible
-}
-
-#[test]
-fn every_metric_is_documented() {
-    let cluster = Cluster::builder().start().expect("a cluster");
-    let metrics = get(cluster.admin_address(0), "/metrics").expect("metrics");
-    let document = repository_path("docs/reference/metrics.md");
-    let document = fs::read_to_string(document).expect("the document");
-    let names = metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix("# HELP ")?.split(' ').next());
-    let missing: Vec<_> = names
-        .filter(|name| !document.contains(&format!("`{name}`")))
-        .collect();
-    assert!(metrics.contains("# HELP "), "{metrics}");
-    assert!(
-        missing.is_empty(),
-        "docs/reference/metrics.md does not explain {missing:#?}"
-    );
 }
 
 /// See design 4.5.

@@ -9,6 +9,7 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use trellis_testkit::{
     admin::get,
+    assert_released_metrics,
     certificates::{CertificateAuthority, CertificateKind},
     process::{Nodes, Server, ServerCommand, clean_command, free_port, temporary_dir},
     wait_until,
@@ -273,4 +274,6 @@ fn an_unusable_address_is_reported_without_clients() {
         is_reported.then_some(()).ok_or(log)
     });
     assert_eq!(usable(wrong), 0);
+    let metrics = get(proxy.admin_address, "/metrics").expect("metrics");
+    assert_released_metrics("proxy", &metrics);
 }
