@@ -19,7 +19,7 @@ mod websocket;
 
 pub use adf::AdfSettings;
 pub use admin::{
-    metrics::{Metrics, PeerMetrics, QueueMetrics, TubeMetrics},
+    metrics::Metrics,
     port::AdminPort,
     state::{AdminActions, AdminState},
 };

@@ -7,8 +7,9 @@ use prometheus_client::{
         counter::Counter,
         histogram::{Histogram, exponential_buckets},
     },
-    registry::{Registry, Unit},
+    registry::Registry,
 };
+use trellis_metrics::MetricSet;
 use trellis_queue::{BatchStatus, Event};
 
 /// The metrics of the data plane. Clones share them.
@@ -23,14 +24,28 @@ pub struct NodeMetrics {
     /// The number of times that this node has asked the leader, which may be itself, for a read
     /// index.
     pub read_index_requests: Counter,
+    set: MetricSet,
 }
 
 impl Default for NodeMetrics {
     fn default() -> Self {
+        let mut set = MetricSet::default();
         Self {
-            commit_seconds: Histogram::new(exponential_buckets(0.000_25, 2.0, 17)),
-            commands_per_entry: Histogram::new(exponential_buckets(1.0, 2.0, 14)),
-            read_index_requests: Counter::default(),
+            commit_seconds: set.histogram(
+                "commit_seconds",
+                "Time from when a command is ready for submission until this node has applied it",
+                exponential_buckets(0.000_25, 2.0, 17),
+            ),
+            commands_per_entry: set.histogram(
+                "commands_per_entry",
+                "Commands applied per log entry",
+                exponential_buckets(1.0, 2.0, 14),
+            ),
+            read_index_requests: set.counter(
+                "read_index_requests",
+                "Requests for a read index that this node has made",
+            ),
+            set,
         }
     }
 }
@@ -38,22 +53,7 @@ impl Default for NodeMetrics {
 impl NodeMetrics {
     /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register_with_unit(
-            "commit",
-            "Time from when a command is ready for submission until this node has applied it",
-            Unit::Seconds,
-            self.commit_seconds.clone(),
-        );
-        registry.register(
-            "commands_per_entry",
-            "Commands applied per log entry",
-            self.commands_per_entry.clone(),
-        );
-        registry.register(
-            "read_index_requests",
-            "Requests for a read index that this node has made",
-            self.read_index_requests.clone(),
-        );
+        self.set.register(registry);
     }
 
     pub(crate) fn observe_commit(&self, latency: Duration) {

@@ -9,8 +9,9 @@ use prometheus_client::{
         gauge::Gauge,
         histogram::{Histogram, exponential_buckets},
     },
-    registry::{Registry, Unit},
+    registry::Registry,
 };
+use trellis_metrics::MetricSet;
 
 use crate::session::Failure;
 
@@ -28,26 +29,48 @@ pub struct ProxyMetrics {
     failed_sessions: Family<Labels, Counter>,
     node_usable: Family<NodeLabels, Gauge>,
     node_connections: Family<NodeLabels, Gauge>,
+    set: MetricSet,
 }
 
 impl Default for ProxyMetrics {
     fn default() -> Self {
-        let failed_sessions = Family::<Labels, Counter>::default();
+        let mut set = MetricSet::default();
+        let metrics = Self {
+            connections: set.gauge("connections", "Open client connections"),
+            relayed_connections: set.gauge(
+                "relayed_connections",
+                "Open client connections without failover, because they were opened below feature level 4",
+            ),
+            refused_connections: set.counter(
+                "refused_connections",
+                "Client connections that were closed at the connection limit",
+            ),
+            moved_sessions: set.counter(
+                "moved_sessions",
+                "Sessions that continued on another connection to a node",
+            ),
+            resume_seconds: set.histogram(
+                "resume_seconds",
+                "Time from detecting a failed or draining node until the session continued on another",
+                exponential_buckets(0.005, 2.0, 13),
+            ),
+            failed_sessions: set.family(
+                "failed_sessions",
+                "Client connections that were closed because their session could not continue",
+            ),
+            node_usable: set.family(
+                "node_usable",
+                "1 if this address accepted the latest connection or probe",
+            ),
+            node_connections: set.family("node_connections", "Open connections to this address"),
+            set,
+        };
         // An alert on an increase would miss the first failure of a series that did not exist
         // before.
         for reason in Failure::LABELS {
-            drop(failed_sessions.get_or_create(&[("reason", reason)]));
+            drop(metrics.failed_sessions.get_or_create(&[("reason", reason)]));
         }
-        Self {
-            connections: Gauge::default(),
-            relayed_connections: Gauge::default(),
-            refused_connections: Counter::default(),
-            moved_sessions: Counter::default(),
-            resume_seconds: Histogram::new(exponential_buckets(0.005, 2.0, 13)),
-            failed_sessions,
-            node_usable: Family::default(),
-            node_connections: Family::default(),
-        }
+        metrics
     }
 }
 
@@ -86,47 +109,7 @@ impl ProxyMetrics {
     /// Returns a registry with all metrics.
     pub fn registry(&self) -> Registry {
         let mut registry = Registry::with_prefix("trellis_proxy");
-        registry.register(
-            "connections",
-            "Open client connections",
-            self.connections.clone(),
-        );
-        registry.register(
-            "relayed_connections",
-            "Open client connections without failover, because they were opened below feature level 4",
-            self.relayed_connections.clone(),
-        );
-        registry.register(
-            "refused_connections",
-            "Client connections that were closed at the connection limit",
-            self.refused_connections.clone(),
-        );
-        registry.register(
-            "moved_sessions",
-            "Sessions that continued on another connection to a node",
-            self.moved_sessions.clone(),
-        );
-        registry.register_with_unit(
-            "resume",
-            "Time from detecting a failed or draining node until the session continued on another",
-            Unit::Seconds,
-            self.resume_seconds.clone(),
-        );
-        registry.register(
-            "failed_sessions",
-            "Client connections that were closed because their session could not continue",
-            self.failed_sessions.clone(),
-        );
-        registry.register(
-            "node_usable",
-            "1 if this address accepted the latest connection or probe",
-            self.node_usable.clone(),
-        );
-        registry.register(
-            "node_connections",
-            "Open connections to this address",
-            self.node_connections.clone(),
-        );
+        self.set.register(&mut registry);
         registry
     }
 }

@@ -10,8 +10,9 @@ use prometheus_client::{
         gauge::Gauge,
         histogram::{Histogram, exponential_buckets},
     },
-    registry::{Registry, Unit},
+    registry::Registry,
 };
+use trellis_metrics::MetricSet;
 
 use crate::webhook::DeliveryOutcome;
 
@@ -21,6 +22,7 @@ pub struct PushMetrics {
     deliveries: Family<DeliveryLabels, Counter>,
     response_time: Histogram,
     pub(crate) open_breakers: Gauge,
+    set: MetricSet,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -39,33 +41,27 @@ enum OutcomeLabel {
 
 impl Default for PushMetrics {
     fn default() -> Self {
+        let mut set = MetricSet::default();
         Self {
-            deliveries: Family::default(),
-            response_time: Histogram::new(exponential_buckets(0.001, 2.0, 17)),
-            open_breakers: Gauge::default(),
+            deliveries: set.family("webhooks", "Webhooks sent by this node, by result"),
+            response_time: set.histogram(
+                "webhook_seconds",
+                "Response time of webhook receivers",
+                exponential_buckets(0.001, 2.0, 17),
+            ),
+            open_breakers: set.gauge(
+                "webhooks_resting",
+                "Queues whose webhook circuit breaker is open on this node",
+            ),
+            set,
         }
     }
 }
 
 impl PushMetrics {
-    /// Registers all metrics with `registry`.
+    /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "webhooks",
-            "Webhooks sent by this node, by result",
-            self.deliveries.clone(),
-        );
-        registry.register_with_unit(
-            "webhook",
-            "Response time of webhook receivers",
-            Unit::Seconds,
-            self.response_time.clone(),
-        );
-        registry.register(
-            "webhooks_resting",
-            "Queues whose webhook circuit breaker is open on this node",
-            self.open_breakers.clone(),
-        );
+        self.set.register(registry);
     }
 
     pub(crate) fn record_delivery(&self, delivery: &DeliveryOutcome, duration: Duration) {

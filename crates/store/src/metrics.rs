@@ -3,7 +3,8 @@
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use prometheus_client::registry::{Registry, Unit};
+use prometheus_client::registry::Registry;
+use trellis_metrics::MetricSet;
 
 /// The metrics of the Raft log. Clones share the same values.
 #[derive(Clone, Debug)]
@@ -23,67 +24,41 @@ pub struct LogMetrics {
     pub synced_index: Gauge,
     /// The number of reads that the in-memory tail could not serve.
     pub disk_reads: Counter,
+    set: MetricSet,
 }
 
 impl Default for LogMetrics {
     fn default() -> Self {
+        let mut set = MetricSet::default();
         Self {
-            sync_seconds: Histogram::new(exponential_buckets(0.000_1, 2.0, 18)),
-            entries_per_sync: Histogram::new(exponential_buckets(1.0, 2.0, 12)),
-            entries: Counter::default(),
-            bytes: Counter::default(),
-            log_bytes: Gauge::default(),
-            tail_bytes: Gauge::default(),
-            synced_index: Gauge::default(),
-            disk_reads: Counter::default(),
+            sync_seconds: set.histogram(
+                "log_sync_seconds",
+                "Duration of a raft log write, including its sync",
+                exponential_buckets(0.000_1, 2.0, 18),
+            ),
+            entries_per_sync: set.histogram(
+                "log_entries_per_sync",
+                "Raft entries written per sync",
+                exponential_buckets(1.0, 2.0, 12),
+            ),
+            entries: set.counter("log_entries", "Raft entries written"),
+            bytes: set.counter("log_written_bytes", "Bytes of raft entries written"),
+            log_bytes: set.gauge("log_held_bytes", "Bytes of raft entries in the log"),
+            tail_bytes: set.gauge("log_tail_bytes", "Bytes of raft entries in memory"),
+            synced_index: set.gauge("log_flushed_index", "Latest raft index on this node's disk"),
+            disk_reads: set.counter(
+                "log_disk_reads",
+                "Raft log reads that were not served from memory",
+            ),
+            set,
         }
     }
 }
 
 impl LogMetrics {
-    /// Registers the metrics with the prefix `log_`.
+    /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let registry = registry.sub_registry_with_prefix("log");
-        registry.register_with_unit(
-            "sync",
-            "Duration of a raft log write, including its sync",
-            Unit::Seconds,
-            self.sync_seconds.clone(),
-        );
-        registry.register(
-            "entries_per_sync",
-            "Raft entries written per sync",
-            self.entries_per_sync.clone(),
-        );
-        registry.register("entries", "Raft entries written", self.entries.clone());
-        registry.register_with_unit(
-            "written",
-            "Bytes of raft entries written",
-            Unit::Bytes,
-            self.bytes.clone(),
-        );
-        registry.register_with_unit(
-            "held",
-            "Bytes of raft entries in the log",
-            Unit::Bytes,
-            self.log_bytes.clone(),
-        );
-        registry.register_with_unit(
-            "tail",
-            "Bytes of raft entries in memory",
-            Unit::Bytes,
-            self.tail_bytes.clone(),
-        );
-        registry.register(
-            "flushed_index",
-            "Latest raft index on this node's disk",
-            self.synced_index.clone(),
-        );
-        registry.register(
-            "disk_reads",
-            "Raft log reads that were not served from memory",
-            self.disk_reads.clone(),
-        );
+        self.set.register(registry);
     }
 }
 
@@ -118,96 +93,60 @@ pub struct StateMetrics {
     pub body_hits: Counter,
     /// The number of times that a pinned body was read from RocksDB.
     pub body_reads: Counter,
+    set: MetricSet,
 }
 
 impl Default for StateMetrics {
     fn default() -> Self {
+        let mut set = MetricSet::default();
         Self {
-            windows: Counter::default(),
-            rows: Counter::default(),
-            bytes: Counter::default(),
-            short_lived_jobs: Counter::default(),
-            window_seconds: Histogram::new(exponential_buckets(0.000_1, 2.0, 16)),
-            flush_seconds: Histogram::new(exponential_buckets(0.001, 2.0, 16)),
-            written_index: Gauge::default(),
-            durable_index: Gauge::default(),
-            snapshot_index: Gauge::default(),
-            snapshots: Counter::default(),
-            pinned_bytes: Gauge::default(),
-            body_hits: Counter::default(),
-            body_reads: Counter::default(),
+            windows: set.counter(
+                "state_windows",
+                "Batches of state changes (windows) written",
+            ),
+            rows: set.counter("state_rows", "Rows and bodies written or deleted"),
+            bytes: set.counter("state_written_bytes", "Bytes of rows and bodies written"),
+            short_lived_jobs: set.counter(
+                "state_annihilated_jobs",
+                "Jobs deleted before they were written to the state on disk",
+            ),
+            window_seconds: set.histogram(
+                "state_window_seconds",
+                "Duration of a window write",
+                exponential_buckets(0.000_1, 2.0, 16),
+            ),
+            flush_seconds: set.histogram(
+                "state_flush_seconds",
+                "Duration of a flush",
+                exponential_buckets(0.001, 2.0, 16),
+            ),
+            written_index: set.gauge(
+                "state_written_index",
+                "Applied index of the last written window",
+            ),
+            durable_index: set.gauge(
+                "state_durable_index",
+                "Applied index from which a restart replays the log",
+            ),
+            snapshot_index: set.gauge(
+                "state_snapshot_index",
+                "Applied index of the current snapshot",
+            ),
+            snapshots: set.counter("state_snapshots", "Snapshots built"),
+            pinned_bytes: set.gauge(
+                "state_owed_bytes",
+                "Bytes of bodies waiting to be sent to clients",
+            ),
+            body_hits: set.counter("state_body_hits", "Bodies found in memory"),
+            body_reads: set.counter("state_body_reads", "Bodies read from disk"),
+            set,
         }
     }
 }
 
 impl StateMetrics {
-    /// Registers the metrics with the prefix `state_`.
+    /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        let registry = registry.sub_registry_with_prefix("state");
-        registry.register(
-            "windows",
-            "Batches of state changes (windows) written",
-            self.windows.clone(),
-        );
-        registry.register(
-            "rows",
-            "Rows and bodies written or deleted",
-            self.rows.clone(),
-        );
-        registry.register_with_unit(
-            "written",
-            "Bytes of rows and bodies written",
-            Unit::Bytes,
-            self.bytes.clone(),
-        );
-        registry.register(
-            "annihilated_jobs",
-            "Jobs deleted before they were written to the state on disk",
-            self.short_lived_jobs.clone(),
-        );
-        registry.register_with_unit(
-            "window",
-            "Duration of a window write",
-            Unit::Seconds,
-            self.window_seconds.clone(),
-        );
-        registry.register_with_unit(
-            "flush",
-            "Duration of a flush",
-            Unit::Seconds,
-            self.flush_seconds.clone(),
-        );
-        registry.register(
-            "written_index",
-            "Applied index of the last written window",
-            self.written_index.clone(),
-        );
-        registry.register(
-            "durable_index",
-            "Applied index from which a restart replays the log",
-            self.durable_index.clone(),
-        );
-        registry.register(
-            "snapshot_index",
-            "Applied index of the current snapshot",
-            self.snapshot_index.clone(),
-        );
-        registry.register("snapshots", "Snapshots built", self.snapshots.clone());
-        registry.register_with_unit(
-            "owed",
-            "Bytes of bodies waiting to be sent to clients",
-            Unit::Bytes,
-            self.pinned_bytes.clone(),
-        );
-        registry.register(
-            "body_hits",
-            "Bodies found in memory",
-            self.body_hits.clone(),
-        );
-        registry.register(
-            "body_reads",
-            "Bodies read from disk",
-            self.body_reads.clone(),
-        );
+        self.set.register(registry);
     }
 }

@@ -10,18 +10,17 @@ use prometheus_client::registry::Registry;
 use tokio::{runtime::Handle, sync::watch};
 use trellis_beanstalk::Frontend;
 use trellis_consensus::BuildError;
-use trellis_http::{AdfSettings, AdminPort, AdminState, ApiPort, ApiSettings, Metrics};
+use trellis_http::{AdfSettings, AdminPort, AdminState, ApiPort, ApiSettings};
 use trellis_node::{BootError, BootParts, Environment, Node, boot_with};
 use trellis_push::{Push, PushMetrics};
 use trellis_service::QueueService;
 use trellis_store::OpenStore;
-use trellis_tls::PortMonitor;
 
 use super::{
     backups::BackupSource,
     control::{NodeControl, run_until_stopped},
     layer_settings::{consensus_settings, member_settings, node_settings},
-    metrics::{self, MetricsCollector},
+    metrics::MetricsCollector,
     open::{check_can_rejoin, open_store, will_open_empty},
     process::PidFile,
     runtimes,
@@ -61,29 +60,19 @@ pub(super) async fn run(
         rebuild_requested: Arc::default(),
     });
     let backups = BackupSource::new(&settings.data_dir);
-    let collector = Arc::new(MetricsCollector::new(
-        Arc::clone(&node_slot),
-        Arc::clone(&push),
-        frontend.errors(),
-        settings.connections_max,
-        backups.clone(),
-    ));
+    let collector = MetricsCollector {
+        name: settings.name.clone(),
+        node: Arc::clone(&node_slot),
+        push: Arc::clone(&push),
+        quarantine: quarantine.clone(),
+        errors: frontend.errors(),
+        connections_max: settings.connections_max,
+        backups: backups.clone(),
+        tls: security.tls_monitors.clone(),
+    };
     // The registry is filled only after the node has booted, but the admin port must respond before
     // that.
     let registry_slot = Arc::new(OnceLock::new());
-    let metrics = {
-        let (quarantine, name) = (quarantine.clone(), settings.name.clone());
-        let tls = security.tls_monitors.clone();
-        move || {
-            let metrics = collector.collect();
-            let metrics = metrics
-                .unwrap_or_else(|| metrics::without_node(&name, quarantine.borrow().is_some()));
-            Some(Metrics {
-                tls: tls.iter().map(PortMonitor::metrics).collect(),
-                ..metrics
-            })
-        }
-    };
     let view = AdminState {
         name: settings.name.clone(),
         node: Arc::clone(&node_slot),
@@ -91,7 +80,7 @@ pub(super) async fn run(
         actions: control.clone(),
         backups: Arc::new(backups.clone()),
         registry: Arc::clone(&registry_slot),
-        metrics: Arc::new(metrics),
+        metrics: Arc::new(move || Some(collector.collect())),
         runtime: Handle::current(),
     };
     security

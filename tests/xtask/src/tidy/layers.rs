@@ -6,6 +6,7 @@ use super::{Finding, SourceFile, Tree};
 /// The layer of each crate, by the name of its directory in `crates/`.
 const LAYERS: &[(&str, u8)] = &[
     ("types", 0),
+    ("metrics", 0),
     ("queue", 1),
     ("wire", 1),
     ("tls", 1),

@@ -1,0 +1,196 @@
+//! Collects the metrics that are computed at scrape time, from the node's status and its state
+//! machine. Those that are updated as events occur are in the `MetricSet` of their component.
+
+mod cluster;
+mod queues;
+mod tubes;
+
+use std::{
+    fs,
+    sync::{Arc, OnceLock},
+};
+
+use tokio::sync::watch;
+use trellis_beanstalk::ErrorReplies;
+use trellis_http::Metrics;
+use trellis_node::{Counters, Node};
+use trellis_push::Push;
+use trellis_service::QueueHealth;
+use trellis_tls::{PortMetrics, PortMonitor};
+use trellis_wire::beanstalk::StatsCounter;
+
+use self::{queues::QueueScan, tubes::TubeScan};
+use super::backups::BackupSource;
+
+/// The number of tubes that a scrape inspects, in order of creation. The state machine is locked
+/// meanwhile, which takes a fraction of a millisecond at this limit.
+const SCANNED_TUBES_MAX: usize = 1_000;
+
+/// Collects a node's metrics for each scrape. It exists before the node has started.
+pub(super) struct MetricsCollector {
+    /// The configured node name.
+    pub(super) name: String,
+    pub(super) node: Arc<OnceLock<Node>>,
+    pub(super) push: Arc<OnceLock<Push>>,
+    /// Why the data directory is quarantined, if that keeps the node from starting.
+    pub(super) quarantine: watch::Receiver<Option<String>>,
+    /// The error replies of the beanstalkd frontend.
+    pub(super) errors: Arc<ErrorReplies>,
+    /// The connection limit of the beanstalkd frontend.
+    pub(super) connections_max: usize,
+    pub(super) backups: BackupSource,
+    /// The ports that use TLS.
+    pub(super) tls: Vec<PortMonitor>,
+}
+
+impl MetricsCollector {
+    /// Returns the current metrics.
+    pub(super) fn collect(&self) -> Metrics {
+        let mut metrics = self.with_node().unwrap_or_else(|| self.without_node());
+        // The certificates are loaded before the node exists.
+        let ports: Vec<_> = self.tls.iter().map(PortMonitor::metrics).collect();
+        add_tls(&mut metrics, &ports);
+        metrics
+    }
+
+    /// Returns `None` if the node or its state machine is not available.
+    fn with_node(&self) -> Option<Metrics> {
+        let node = self.node.get()?;
+        let data_plane = node.data_plane();
+        let status = node.cluster().status();
+        // The state machine's time advances only with log entries, so an idle cluster needs the
+        // node's estimate of cluster time.
+        let cluster_time = data_plane.cluster_time().unwrap_or_default();
+        // The state machine is locked here, so values are only copied.
+        let (server, tubes, queues) = data_plane.with_machine(|machine| {
+            let now = cluster_time.max(machine.now());
+            let scanned = || machine.tubes().take(SCANNED_TUBES_MAX);
+            (
+                machine.server(),
+                TubeScan::run(machine, scanned(), now),
+                QueueScan::run(machine, scanned(), data_plane, now),
+            )
+        })?;
+
+        let mut metrics = Metrics::default();
+        cluster::add_status(&mut metrics, &status);
+        metrics.gauge(
+            "feature_level",
+            "Feature level of the cluster",
+            server.feature_level,
+        );
+        metrics.gauge(
+            "unreachable_groups",
+            "Other shards that this node cannot reach",
+            node.groups().unreachable().len(),
+        );
+        self.add_clients(&mut metrics, &data_plane.counters());
+        tubes::add_totals(&mut metrics, &server);
+        tubes.add_to(&mut metrics, &server);
+        queues::add_totals(&mut metrics, data_plane);
+        queues.add_to(&mut metrics);
+        if let Some(push) = self.push.get() {
+            queues::add_health(&mut metrics, &QueueHealth::collect(node, push));
+        }
+        metrics.gauge(
+            "backup_timestamp_seconds",
+            "Unix time of the last backup saved from this node; 0 if there was none",
+            self.backups.last_saved_seconds(),
+        );
+        if let Some(bytes) = resident_bytes() {
+            metrics.gauge(
+                "process_resident_memory_bytes",
+                "Resident memory of this process",
+                bytes,
+            );
+        }
+        Some(metrics)
+    }
+
+    /// Returns the metrics of a process that has no node, because it is starting or quarantined.
+    fn without_node(&self) -> Metrics {
+        let mut metrics = Metrics::default();
+        let is_quarantined = self.quarantine.borrow().is_some();
+        cluster::add_status_without_node(&mut metrics, &self.name, is_quarantined);
+        metrics
+    }
+
+    fn add_clients(&self, metrics: &mut Metrics, counters: &Counters) {
+        metrics.gauge(
+            "client_connections",
+            "Open client connections",
+            counters.connections,
+        );
+        metrics.gauge(
+            "client_connections_max",
+            "Maximum number of client connections on this node",
+            self.connections_max,
+        );
+        metrics.counter(
+            "client_connections_accepted",
+            "Client connections since startup",
+            counters.connections_total,
+        );
+        metrics.gauge(
+            "client_producers",
+            "Open connections that have sent a put",
+            counters.producers,
+        );
+        metrics.gauge(
+            "client_workers",
+            "Open connections that have sent a reserve",
+            counters.workers,
+        );
+        let commands = StatsCounter::ALL
+            .iter()
+            .map(|counter| [("command", counter.key().trim_start_matches("cmd-"))]);
+        metrics.counter_family(
+            "commands",
+            "Well-formed client commands",
+            commands.zip(counters.commands),
+        );
+        let errors = self.errors.counts().into_iter();
+        metrics.counter_family(
+            "client_errors",
+            "Error replies sent to clients",
+            errors.map(|(reply, count)| ([("reply", reply)], count)),
+        );
+    }
+}
+
+fn add_tls(metrics: &mut Metrics, ports: &[PortMetrics]) {
+    if ports.is_empty() {
+        return;
+    }
+    let label = |port: &PortMetrics| ("port", port.port);
+    metrics.gauge_family(
+        "tls_certificate_end_seconds",
+        "Expiry of the first certificate in use to expire, as a Unix timestamp",
+        ports
+            .iter()
+            .map(|port| ([label(port)], port.certificate_expiry)),
+    );
+    metrics.gauge_family(
+        "tls_reload_failed",
+        "Whether the certificates on disk are invalid, so that previous ones remain in use",
+        ports.iter().map(|port| ([label(port)], port.reload_failed)),
+    );
+    metrics.counter_family(
+        "tls_handshakes",
+        "TLS handshakes by result",
+        ports.iter().flat_map(|port| {
+            [
+                ([label(port), ("result", "done")], port.succeeded),
+                ([label(port), ("result", "failed")], port.failed),
+            ]
+        }),
+    );
+}
+
+/// Returns the resident set size of this process.
+fn resident_bytes() -> Option<u64> {
+    // The second field is the resident set size in pages (proc_pid_statm(5)).
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}

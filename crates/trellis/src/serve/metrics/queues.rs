@@ -1,0 +1,197 @@
+//! The metrics of managed queues, their message history and schedules.
+
+use std::cmp::Reverse;
+
+use trellis_http::Metrics;
+use trellis_node::{DataPlane, Times};
+use trellis_queue::{Machine, managed::Totals};
+use trellis_service::QueueHealth;
+use trellis_types::{Timestamp, TubeName};
+
+/// The number of managed queues that get their own labeled metrics. Each adds about 50 time series.
+const LABELED_QUEUES_MAX: usize = 100;
+
+/// Adds the metrics of all queues together.
+pub(super) fn add_totals(metrics: &mut Metrics, data_plane: &DataPlane) {
+    let (totals, excused, times) =
+        data_plane.queue_metrics(|all| (all.totals, all.excused_deliveries, all.times));
+    metrics.counter_family(
+        "messages",
+        "Messages of all managed queues by event, since startup",
+        events(&totals).map(|(event, count)| ([("event", event)], count)),
+    );
+    metrics.counter(
+        "deliveries_excused",
+        "Deliveries that cost no attempt because a fault of the cluster may have ended them, since startup",
+        excused,
+    );
+    metrics.histogram(
+        "message_wait_seconds",
+        "Time from when a message is due until its first delivery, in all queues",
+        times.wait,
+    );
+    metrics.histogram(
+        "message_run_seconds",
+        "Time from a delivery until it is acknowledged, fails or times out, in all queues",
+        times.run,
+    );
+    if let Some((bytes, limit)) = data_plane.with_machine(Machine::history_bytes) {
+        let is_suspended = limit == Some(0);
+        metrics.gauge(
+            "history_bytes",
+            "Size of the message history of all queues",
+            bytes,
+        );
+        metrics.gauge(
+            "history_suspended",
+            "Whether message history is not recorded for lack of disk space",
+            is_suspended,
+        );
+    }
+}
+
+/// Adds the metrics that alerts are based on.
+pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
+    metrics.gauge(
+        "backlog_age_seconds",
+        "Longest wait of a message since it became ready, except in queues that are paused or have only dead letters",
+        health.backlog_age_s,
+    );
+    metrics.gauge(
+        "dead_letters",
+        "Buried messages, and messages in dead-letter queues",
+        health.dead_letters,
+    );
+    metrics.gauge(
+        "schedules_missed",
+        "Schedules with a run that is overdue, or was late or skipped within the last hour",
+        health.missed_schedules,
+    );
+    metrics.gauge(
+        "outgoing_paused",
+        "Whether there are webhooks or schedules, and they are paused",
+        health.is_outgoing_paused,
+    );
+
+    let statuses: Vec<_> = health
+        .conditions
+        .iter()
+        .map(|(condition, count)| (condition.name(), *count))
+        .collect();
+    metrics.gauge_family(
+        "queues",
+        "Queues and plain tubes by status",
+        statuses
+            .iter()
+            .map(|(status, count)| ([("status", status.as_str())], *count)),
+    );
+    let needing_attention: Vec<_> = health
+        .needing_attention
+        .iter()
+        .map(|(queue, condition)| (queue.as_str(), condition.name()))
+        .collect();
+    metrics.gauge_family(
+        "queue_status",
+        "Status of a queue or plain tube that needs attention; reported for up to 100 in each status",
+        needing_attention
+            .iter()
+            .map(|(queue, status)| ([("queue", *queue), ("status", status.as_str())], 1)),
+    );
+}
+
+/// What a scrape copies from the managed queues that it inspects.
+pub(super) struct QueueScan {
+    /// The [`LABELED_QUEUES_MAX`] queues with the most operations.
+    busiest: Vec<LabeledQueue>,
+}
+
+/// A queue that has its own time series.
+struct LabeledQueue {
+    name: TubeName,
+    /// The counters since the queue was created.
+    totals: Totals,
+    /// The number of workers that the queue can keep busy.
+    workers_wanted: u64,
+    /// The durations since this node started.
+    times: Times,
+}
+
+impl LabeledQueue {
+    fn label(&self) -> (&'static str, &str) {
+        ("queue", self.name.as_str())
+    }
+}
+
+impl QueueScan {
+    /// Inspects those of `tubes` that are managed queues.
+    pub(super) fn run<'a>(
+        machine: &Machine,
+        tubes: impl Iterator<Item = &'a TubeName>,
+        data_plane: &DataPlane,
+        now: Timestamp,
+    ) -> Self {
+        let mut queues: Vec<_> = tubes
+            .filter(|name| machine.is_queue(name))
+            .filter_map(|name| Some((name, machine.queue(name, now)?.managed?.totals)))
+            .collect();
+        queues.sort_by_key(|(_, totals)| Reverse(totals.operations));
+        queues.truncate(LABELED_QUEUES_MAX);
+        let busiest = queues.into_iter().map(|(name, totals)| LabeledQueue {
+            name: name.clone(),
+            totals,
+            workers_wanted: data_plane.workers_wanted(machine, name, now).unwrap_or(0),
+            times: machine
+                .tube_id(name)
+                .map(|tube| data_plane.queue_metrics(|metrics| metrics.total(tube)))
+                .unwrap_or_default(),
+        });
+        Self {
+            busiest: busiest.collect(),
+        }
+    }
+
+    pub(super) fn add_to(&self, metrics: &mut Metrics) {
+        let queues = &self.busiest;
+        if queues.is_empty() {
+            return;
+        }
+        metrics.gauge_family(
+            "queue_workers_wanted",
+            "Messages in flight, and ready ones that may start; reported for the busiest queues only",
+            queues.iter().map(|queue| ([queue.label()], queue.workers_wanted)),
+        );
+        metrics.counter_family(
+            "queue_messages",
+            "Messages of a managed queue by event; reported for the busiest queues only",
+            queues.iter().flat_map(|queue| {
+                events(&queue.totals)
+                    .map(|(event, count)| ([queue.label(), ("event", event)], count))
+            }),
+        );
+        metrics.histogram_family(
+            "queue_wait_seconds",
+            "Time from when a message is due until its first delivery; reported for the busiest queues only",
+            queues.iter().map(|queue| ([queue.label()], queue.times.wait)),
+        );
+        metrics.histogram_family(
+            "queue_run_seconds",
+            "Time from a delivery until it is acknowledged, fails or times out; reported for the busiest queues only",
+            queues.iter().map(|queue| ([queue.label()], queue.times.run)),
+        );
+    }
+}
+
+/// Returns each value of the label `event`, with its number of messages.
+fn events(totals: &Totals) -> [(&'static str, u64); 9] {
+    [
+        ("sent", totals.sent),
+        ("delivered", totals.delivered),
+        ("done", totals.done),
+        ("failed", totals.failed),
+        ("died", totals.died),
+        ("dropped", totals.dropped),
+        ("expired", totals.expired),
+        ("deleted", totals.deleted),
+        ("duplicates", totals.duplicates),
+    ]
+}
