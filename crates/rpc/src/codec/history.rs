@@ -27,8 +27,8 @@ use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
 use super::{
     RowError,
-    managed::{decode_labels, decode_tube_name, encode_labels, encode_tube_name},
-    worker,
+    managed::{decode_labels, encode_labels},
+    tube_name, worker,
 };
 use crate::pb::{self, history_record::Reason};
 
@@ -186,7 +186,7 @@ fn encode_exit(exit: &MessageExit) -> pb::history_record::MessageExit {
         ExitReason::Dropped => (Reason::Dropped, Bytes::new()),
         ExitReason::Expired => (Reason::Expired, Bytes::new()),
         ExitReason::Deleted => (Reason::Deleted, Bytes::new()),
-        ExitReason::Moved(target) => (Reason::Moved, encode_tube_name(target)),
+        ExitReason::Moved(target) => (Reason::Moved, tube_name::encode(target)),
         ExitReason::Replaced(_) => (Reason::Replaced, Bytes::new()),
     };
     pb::history_record::MessageExit {
@@ -217,7 +217,7 @@ fn decode_exit(exit: pb::history_record::MessageExit) -> Option<MessageExit> {
             Reason::Dropped => ExitReason::Dropped,
             Reason::Expired => ExitReason::Expired,
             Reason::Deleted => ExitReason::Deleted,
-            Reason::Moved => ExitReason::Moved(decode_tube_name(&exit.moved_to)?),
+            Reason::Moved => ExitReason::Moved(tube_name::decode(&exit.moved_to)?),
             Reason::Replaced => ExitReason::Replaced(JobId(exit.replaced_by)),
         },
         created: Timestamp(exit.created),

@@ -11,9 +11,9 @@ use prost::{
     encoding::{WireType, decode_varint, encode_key, encode_varint, encoded_len_varint, key_len},
 };
 use trellis_queue::{BatchItem, Command, UndeliveredJobs};
-use trellis_types::{ConnectionId, JobId, Priority, Seconds, TubeName};
+use trellis_types::{ConnectionId, JobId, Priority, Seconds};
 
-use super::{managed, resumable, worker};
+use super::{managed, resumable, tube_name, worker};
 use crate::pb;
 
 /// Encodes one item, without the tag and length that precede it in a batch.
@@ -301,7 +301,7 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
     use pb::batch_item::Command as Proto;
     Some(match command {
         Proto::Put(put) => Command::Put {
-            tube: decode_tube_name(&put.tube)?,
+            tube: tube_name::decode(&put.tube)?,
             priority: Priority(put.priority),
             delay: Seconds(put.delay),
             ttr: Seconds(put.ttr),
@@ -311,7 +311,7 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
             let tubes: Option<Vec<_>> = reserve
                 .tubes
                 .iter()
-                .map(|tube| decode_tube_name(tube))
+                .map(|tube| tube_name::decode(tube))
                 .collect();
             Command::Reserve {
                 tubes: tubes.filter(|tubes| !tubes.is_empty())?,
@@ -337,11 +337,11 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
             job: JobId(touch.job),
         },
         Proto::Kick(kick) => Command::Kick {
-            tube: decode_tube_name(&kick.tube)?,
+            tube: tube_name::decode(&kick.tube)?,
             bound: kick.bound,
         },
         Proto::KickChunk(kick) => Command::KickChunk {
-            tube: decode_tube_name(&kick.tube)?,
+            tube: tube_name::decode(&kick.tube)?,
             bound: kick.bound,
             delayed: kick.delayed,
         },
@@ -349,7 +349,7 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
             job: JobId(kick.job),
         },
         Proto::PauseTube(pause) => Command::PauseTube {
-            tube: decode_tube_name(&pause.tube)?,
+            tube: tube_name::decode(&pause.tube)?,
             delay: Seconds(pause.delay),
             lasting: pause.lasting,
         },
@@ -362,7 +362,7 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
             lost: close.lost,
             keep_ms: close.keep_ms,
         },
-        Proto::KeepPause(keep) => Command::KeepPause(decode_tube_name(&keep.tube)?),
+        Proto::KeepPause(keep) => Command::KeepPause(tube_name::decode(&keep.tube)?),
         Proto::Identify(worker) => Command::Identify(worker::decode(worker)?),
         Proto::Resume(resume) => Command::Resume(Box::new(resumable::decode_resume(resume)?)),
         Proto::SetQueue(set) => Command::SetQueue(Box::new(managed::decode_set_queue(set)?)),
@@ -375,21 +375,17 @@ fn decode_command(command: pb::batch_item::Command) -> Option<Command> {
             Command::ReplaceDocument(Box::new(managed::decode_replace_document(replace)?))
         }
         Proto::TubeRef(reference) => Command::TubeRef {
-            tube: decode_tube_name(&reference.tube)?,
+            tube: tube_name::decode(&reference.tube)?,
             set: reference.set,
         },
     })
-}
-
-fn decode_tube_name(raw: &[u8]) -> Option<TubeName> {
-    TubeName::parse(raw).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*};
     use trellis_queue::{NumberedCommand, Protocol, ResumeCommand, WorkerInfo};
-    use trellis_types::{ResumeRequest, SessionKey, Timestamp, WriteNumber};
+    use trellis_types::{ResumeRequest, SessionKey, Timestamp, TubeName, WriteNumber};
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use prost::Message;
 use trellis_queue::{LeaderCommand, Setting};
-use trellis_types::{Epoch, GroupId, IncarnationId, NodeId, Timestamp, TubeName};
+use trellis_types::{Epoch, GroupId, IncarnationId, NodeId, Timestamp};
 
-use super::{FrameError, decode_routing_table};
+use super::{FrameError, decode_routing_table, tube_name};
 use crate::pb::{self, leader_command::Command, setting::Value};
 
 pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
@@ -25,7 +25,7 @@ pub fn encode_leader_command(command: &LeaderCommand) -> Bytes {
         LeaderCommand::Tick => Command::Tick(pb::Tick {}),
         LeaderCommand::RecordFault => Command::RecordFault(pb::RecordFault {}),
         LeaderCommand::RecordQueueFault(queue) => {
-            Command::RecordQueueFault(Bytes::copy_from_slice(queue.as_str().as_bytes()))
+            Command::RecordQueueFault(tube_name::encode(queue))
         }
         LeaderCommand::SkipIds(count) => Command::SkipIds(*count),
         LeaderCommand::RecordReplaced(cluster) => Command::RecordReplaced((*cluster).into()),
@@ -97,7 +97,7 @@ pub fn decode_leader_command(raw: &Bytes) -> Result<LeaderCommand, FrameError> {
         Command::Tick(_) => LeaderCommand::Tick,
         Command::RecordFault(_) => LeaderCommand::RecordFault,
         Command::RecordQueueFault(queue) => {
-            LeaderCommand::RecordQueueFault(TubeName::parse(&queue).map_err(|_| unknown())?)
+            LeaderCommand::RecordQueueFault(tube_name::decode(&queue).ok_or_else(unknown)?)
         }
         Command::SkipIds(count) => LeaderCommand::SkipIds(count),
         Command::RecordReplaced(cluster) => LeaderCommand::RecordReplaced(cluster.into()),
@@ -155,6 +155,8 @@ impl From<pb::IncarnationId> for IncarnationId {
 
 #[cfg(test)]
 mod tests {
+    use trellis_types::TubeName;
+
     use super::*;
     use crate::codec::routing::tests::sample_table;
 

@@ -12,6 +12,7 @@ mod release_logs;
 mod resumable;
 mod routing;
 mod row;
+mod tube_name;
 mod worker;
 
 pub use batch::{BatchBuilder, BatchHeader, FrameError, check_batch, decode_batch, encode_batch};

@@ -1,7 +1,6 @@
 //! Converts the rows of the state machine to and from protobuf, the form in which they are stored
 //! and backed up.
 
-use bytes::Bytes;
 use prost::Message;
 use trellis_queue::{
     BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeId,
@@ -12,7 +11,7 @@ use trellis_types::{
     TubeName,
 };
 
-use super::{RowError, decode_routing_table, history, managed, resumable, worker};
+use super::{RowError, decode_routing_table, history, managed, resumable, tube_name, worker};
 use crate::pb::{self, job_row::State, row::Row as Proto};
 
 pub fn encode_row(row: &Row) -> Vec<u8> {
@@ -42,7 +41,7 @@ fn to_proto(row: &Row) -> pb::Row {
         Row::BlockedReserve(row) => Proto::BlockedReserve(pb::BlockedReserveRow {
             session: Some(row.session.into()),
             sequence: row.sequence,
-            tubes: row.tubes.iter().map(encode_tube_name).collect(),
+            tubes: row.tubes.iter().map(tube_name::encode).collect(),
             timeout_at: row.timeout_at.map(|until| until.0),
             pull: row.pull.as_ref().map(pb::PullOptions::from),
         }),
@@ -200,7 +199,7 @@ fn encode_meta(row: &MetaRow) -> pb::MetaRow {
 fn encode_tube(row: &TubeRow) -> pb::TubeRow {
     pb::TubeRow {
         id: row.id.0,
-        name: encode_tube_name(&row.name),
+        name: tube_name::encode(&row.name),
         references: row
             .references
             .iter()
@@ -296,10 +295,7 @@ fn decode_job(row: pb::JobRow) -> Result<JobRow, RowError> {
     })
 }
 
-fn encode_tube_name(name: &TubeName) -> Bytes {
-    Bytes::copy_from_slice(name.as_str().as_bytes())
-}
-
+/// Unlike [`tube_name::decode`], says why a stored name is invalid.
 fn decode_tube_name(raw: &[u8]) -> Result<TubeName, RowError> {
     TubeName::parse(raw).map_err(|error| RowError(error.to_string()))
 }

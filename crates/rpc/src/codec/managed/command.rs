@@ -9,16 +9,19 @@ use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
 use super::{
     decode_dedup_mode, decode_document_kind, decode_hash, decode_labels, decode_policy,
-    decode_position, decode_tube_name, encode_dedup_mode, encode_document_kind, encode_hash,
-    encode_labels, encode_position, encode_tube_name,
+    decode_position, encode_dedup_mode, encode_document_kind, encode_hash, encode_labels,
+    encode_position,
     row::{decode_reason, encode_reason},
 };
-use crate::{codec::worker, pb};
+use crate::{
+    codec::{tube_name, worker},
+    pb,
+};
 
 impl From<&SetQueue> for pb::SetQueue {
     fn from(set: &SetQueue) -> Self {
         Self {
-            tube: encode_tube_name(&set.tube),
+            tube: tube_name::encode(&set.tube),
             version: set.version,
             policy: Some((&set.policy).into()),
             salt: set.salt,
@@ -29,7 +32,7 @@ impl From<&SetQueue> for pb::SetQueue {
 
 pub(in super::super) fn decode_set_queue(set: pb::SetQueue) -> Option<SetQueue> {
     Some(SetQueue {
-        tube: decode_tube_name(&set.tube)?,
+        tube: tube_name::decode(&set.tube)?,
         version: set.version,
         policy: decode_policy(set.policy?)?,
         salt: set.salt,
@@ -40,7 +43,7 @@ pub(in super::super) fn decode_set_queue(set: pb::SetQueue) -> Option<SetQueue> 
 impl From<&DropQueue> for pb::DropQueue {
     fn from(drop: &DropQueue) -> Self {
         Self {
-            tube: encode_tube_name(&drop.tube),
+            tube: tube_name::encode(&drop.tube),
             version: drop.version,
             purge: drop
                 .purge
@@ -51,7 +54,7 @@ impl From<&DropQueue> for pb::DropQueue {
 
 pub(in super::super) fn decode_drop_queue(drop: pb::DropQueue) -> Option<DropQueue> {
     Some(DropQueue {
-        tube: decode_tube_name(&drop.tube)?,
+        tube: tube_name::decode(&drop.tube)?,
         version: drop.version,
         purge: drop
             .purge
@@ -81,7 +84,7 @@ fn decode_idempotency_key(key: Option<pb::IdempotencyKey>) -> Option<Idempotency
 impl From<&SendCommand> for pb::SendCommand {
     fn from(send: &SendCommand) -> Self {
         Self {
-            tube: encode_tube_name(&send.tube),
+            tube: tube_name::encode(&send.tube),
             idempotency_key: send.idempotency_key.map(Into::into),
             messages: send.messages.iter().map(encode_message).collect(),
         }
@@ -143,7 +146,7 @@ pub(in super::super) fn decode_send(send: pb::SendCommand) -> Option<SendCommand
         messages.push(message(encoded)?);
     }
     Some(SendCommand {
-        tube: decode_tube_name(&send.tube)?,
+        tube: tube_name::decode(&send.tube)?,
         idempotency_key: decode_idempotency_key(send.idempotency_key),
         messages,
     })
@@ -159,7 +162,7 @@ impl From<&ImportedState> for pb::send_command::ImportedState {
             timeout: state.timeout.map(|timeout| timeout.0),
             dead_letter: state.dead_letter.as_ref().map(|dead_letter| {
                 pb::send_command::ImportedDeadLetter {
-                    queue: encode_tube_name(&dead_letter.queue),
+                    queue: tube_name::encode(&dead_letter.queue),
                     reason: encode_reason(dead_letter.reason).into(),
                     age_ms: dead_letter.age_ms,
                     failures: dead_letter.failures,
@@ -179,7 +182,7 @@ fn decode_imported(state: pb::send_command::ImportedState) -> Option<ImportedSta
         dead_letter: match state.dead_letter {
             None => None,
             Some(dead_letter) => Some(ImportedDeadLetter {
-                queue: decode_tube_name(&dead_letter.queue)?,
+                queue: tube_name::decode(&dead_letter.queue)?,
                 reason: decode_reason(dead_letter.reason)?,
                 age_ms: dead_letter.age_ms,
                 failures: dead_letter.failures,
@@ -191,7 +194,7 @@ fn decode_imported(state: pb::send_command::ImportedState) -> Option<ImportedSta
 impl From<&PullCommand> for pb::PullCommand {
     fn from(pull: &PullCommand) -> Self {
         Self {
-            tube: encode_tube_name(&pull.tube),
+            tube: tube_name::encode(&pull.tube),
             messages_max: pull.messages_max,
             bytes_max: pull.bytes_max,
             timeout: pull.timeout.map(|timeout| timeout.0),
@@ -208,7 +211,7 @@ impl From<&PullCommand> for pb::PullCommand {
 
 pub(in super::super) fn decode_pull(pull: pb::PullCommand) -> Option<PullCommand> {
     Some(PullCommand {
-        tube: decode_tube_name(&pull.tube)?,
+        tube: tube_name::decode(&pull.tube)?,
         messages_max: pull.messages_max,
         bytes_max: pull.bytes_max,
         timeout: pull.timeout.map(Seconds),
@@ -237,7 +240,7 @@ impl From<&SettleCommand> for pb::SettleCommand {
                 }),
         };
         Self {
-            tube: encode_tube_name(&settle.tube),
+            tube: tube_name::encode(&settle.tube),
             items: settle.items.iter().map(item).collect(),
             receipt_handles: settle.receipt_handles,
         }
@@ -308,7 +311,7 @@ pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<Settl
         })
     };
     Some(SettleCommand {
-        tube: decode_tube_name(&settle.tube)?,
+        tube: tube_name::decode(&settle.tube)?,
         items: settle.items.into_iter().map(item).collect::<Option<_>>()?,
         receipt_handles: settle.receipt_handles,
     })
@@ -327,7 +330,7 @@ impl From<&BulkCommand> for pb::BulkCommand {
             Some(Phase::Dead) => ProtoPhase::Dead,
         };
         Self {
-            tube: encode_tube_name(&bulk.tube),
+            tube: tube_name::encode(&bulk.tube),
             jobs: bulk.jobs.iter().map(|job| job.0).collect(),
             phase: phase.into(),
             cutoff_job: bulk.cutoff.next_job,
@@ -339,7 +342,7 @@ impl From<&BulkCommand> for pb::BulkCommand {
                 BulkOperation::Retry => Proto::Retry(Retry {}),
                 BulkOperation::Redrive => Proto::Redrive(Redrive {}),
                 BulkOperation::Move(target) => Proto::Move(Move {
-                    tube: encode_tube_name(target),
+                    tube: tube_name::encode(target),
                 }),
             }),
         }
@@ -349,7 +352,7 @@ impl From<&BulkCommand> for pb::BulkCommand {
 pub(in super::super) fn decode_bulk_command(bulk: pb::BulkCommand) -> Option<BulkCommand> {
     use pb::bulk_command::{Action as Proto, Phase as ProtoPhase};
     Some(BulkCommand {
-        tube: decode_tube_name(&bulk.tube)?,
+        tube: tube_name::decode(&bulk.tube)?,
         jobs: bulk.jobs.into_iter().map(JobId).collect(),
         phase: match ProtoPhase::try_from(bulk.phase).ok()? {
             ProtoPhase::Any => None,
@@ -368,7 +371,7 @@ pub(in super::super) fn decode_bulk_command(bulk: pb::BulkCommand) -> Option<Bul
             },
             Proto::Retry(_) => BulkOperation::Retry,
             Proto::Redrive(_) => BulkOperation::Redrive,
-            Proto::Move(target) => BulkOperation::Move(decode_tube_name(&target.tube)?),
+            Proto::Move(target) => BulkOperation::Move(tube_name::decode(&target.tube)?),
         },
     })
 }

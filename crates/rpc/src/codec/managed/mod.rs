@@ -12,9 +12,9 @@ use trellis_queue::managed::{
     BodyRule, DedupMode, DedupRule, DocumentKind, ExhaustedAction, PerKeyPolicy, Pointer, Policy,
     QueuePosition, Rate,
 };
-use trellis_types::{Seconds, TubeName};
+use trellis_types::Seconds;
 
-use crate::pb;
+use crate::{codec::tube_name, pb};
 
 pub(super) use command::{
     decode_bulk_command, decode_drop_queue, decode_pull, decode_replace_document, decode_send,
@@ -24,14 +24,6 @@ pub(super) use row::{
     decode_attributes_row, decode_counters_row, decode_dedup_row, decode_document_row,
     decode_message_group_row, decode_pull_options, decode_queue_row, decode_time_series_row,
 };
-
-pub(super) fn decode_tube_name(raw: &[u8]) -> Option<TubeName> {
-    TubeName::parse(raw).ok()
-}
-
-pub(super) fn encode_tube_name(name: &TubeName) -> bytes::Bytes {
-    bytes::Bytes::copy_from_slice(name.as_str().as_bytes())
-}
 
 fn encode_hash(words: [u64; 2]) -> pb::Hash {
     let [first, second] = words;
@@ -176,7 +168,7 @@ impl From<&Policy> for pb::Policy {
             dead_letter_queue: policy
                 .dead_letter_queue
                 .as_ref()
-                .map(encode_tube_name)
+                .map(tube_name::encode)
                 .unwrap_or_default(),
             exhausted: exhausted.into(),
             processing_timeout: policy.processing_timeout.0,
@@ -207,7 +199,7 @@ fn decode_policy(policy: pb::Policy) -> Option<Policy> {
         retry_delay_max: Seconds(policy.retry_delay_max),
         dead_letter_queue: match &*policy.dead_letter_queue {
             [] => None,
-            raw => Some(decode_tube_name(raw)?),
+            raw => Some(tube_name::decode(raw)?),
         },
         exhausted: match Proto::try_from(policy.exhausted).ok()? {
             Proto::Unspecified => None,

@@ -18,10 +18,12 @@ use trellis_types::{
 
 use super::{
     decode_dedup_mode, decode_document_kind, decode_hash, decode_labels, decode_policy,
-    decode_rate, decode_tube_name, encode_dedup_mode, encode_document_kind, encode_hash,
-    encode_labels, encode_rate, encode_tube_name,
+    decode_rate, encode_dedup_mode, encode_document_kind, encode_hash, encode_labels, encode_rate,
 };
-use crate::{codec::worker, pb};
+use crate::{
+    codec::{tube_name, worker},
+    pb,
+};
 
 impl From<&QueueRow> for pb::QueueRow {
     fn from(row: &QueueRow) -> Self {
@@ -254,7 +256,7 @@ impl From<&AttributesRow> for pb::AttributesRow {
     fn from(row: &AttributesRow) -> Self {
         let value = &row.attributes;
         let dead_letter = |dead_letter: &DeadLetterInfo| pb::attributes_row::DeadLetterInfo {
-            queue: encode_tube_name(&dead_letter.queue),
+            queue: tube_name::encode(&dead_letter.queue),
             tube: dead_letter.tube.0,
             reason: encode_reason(dead_letter.reason).into(),
             at: dead_letter.at.0,
@@ -292,7 +294,7 @@ impl From<&AttributesRow> for pb::AttributesRow {
 pub(in super::super) fn decode_attributes_row(row: pb::AttributesRow) -> Option<AttributesRow> {
     let dead_letter = |dead_letter: pb::attributes_row::DeadLetterInfo| {
         Some(DeadLetterInfo {
-            queue: decode_tube_name(&dead_letter.queue)?,
+            queue: tube_name::decode(&dead_letter.queue)?,
             tube: TubeId(dead_letter.tube),
             reason: decode_reason(dead_letter.reason)?,
             at: Timestamp(dead_letter.at),
