@@ -203,55 +203,32 @@ impl Totals {
         ]
     }
 
-    /// The inverse of [`Self::values`].
-    pub fn from_values(values: [u64; 12]) -> Self {
-        let [
-            sent,
-            moved_in,
-            delivered,
-            done,
-            failed,
-            died,
-            dropped,
-            expired,
-            deleted,
-            moved_out,
-            duplicates,
-            operations,
-        ] = values;
-        Self {
-            sent,
-            moved_in,
-            delivered,
-            done,
-            failed,
-            died,
-            dropped,
-            expired,
-            deleted,
-            moved_out,
-            duplicates,
-            operations,
-        }
-    }
-
     /// Adds the two sets of counters field by field.
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
-        let mut values = self.values();
-        for (value, addend) in values.iter_mut().zip(other.values()) {
-            *value = value.saturating_add(addend);
-        }
-        Self::from_values(values)
+        self.combine(other, u64::saturating_add)
     }
 
     /// Returns how much each counter has grown since `earlier`.
     pub fn since(&self, earlier: &Self) -> Self {
-        let mut values = self.values();
-        for (value, before) in values.iter_mut().zip(earlier.values()) {
-            *value = value.saturating_sub(before);
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    fn combine(&self, other: &Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            sent: operation(self.sent, other.sent),
+            moved_in: operation(self.moved_in, other.moved_in),
+            delivered: operation(self.delivered, other.delivered),
+            done: operation(self.done, other.done),
+            failed: operation(self.failed, other.failed),
+            died: operation(self.died, other.died),
+            dropped: operation(self.dropped, other.dropped),
+            expired: operation(self.expired, other.expired),
+            deleted: operation(self.deleted, other.deleted),
+            moved_out: operation(self.moved_out, other.moved_out),
+            duplicates: operation(self.duplicates, other.duplicates),
+            operations: operation(self.operations, other.operations),
         }
-        Self::from_values(values)
     }
 }
 
