@@ -5,7 +5,6 @@ use std::fmt;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use trellis_queue::managed::QueueError;
-use trellis_types::limits;
 use utoipa::ToSchema;
 
 /// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`]
@@ -253,11 +252,6 @@ impl Problem {
     pub fn with_selection(mut self, selection: String) -> Self {
         self.0.selection = Some(selection);
         self
-    }
-
-    /// The problem for a request body above the default size limit.
-    pub fn request_too_large() -> Self {
-        Self::request_exceeds(limits::API_REQUEST_BYTES_MAX)
     }
 
     /// The problem for a request body of more than `max` bytes.

@@ -138,14 +138,6 @@ impl<O: Operation> Request<O> {
         }
     }
 
-    /// Sets the idempotency key.
-    pub fn with_idempotency_key(self, key: HeaderValue) -> Self {
-        Self {
-            idempotency_key: Some(key),
-            ..self
-        }
-    }
-
     /// Encodes the request. Equal requests have equal encodings, which idempotent retries rely on.
     pub fn encode(&self) -> RawRequest {
         let mut values = self.path.values().into_iter();

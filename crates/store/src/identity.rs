@@ -200,14 +200,6 @@ impl IdentityStore {
         Ok(())
     }
 
-    /// Sets [`StoredIdentity::bootstrapped`].
-    pub fn set_bootstrapped(&self) -> io::Result<()> {
-        if !self.get().bootstrapped {
-            self.update(|identity| identity.bootstrapped = true)?;
-        }
-        Ok(())
-    }
-
     /// Records that all initial members have joined the restored or recovered cluster.
     pub fn stop_admitting_members(&self) -> io::Result<()> {
         self.update(|identity| identity.admits_initial_members = false)

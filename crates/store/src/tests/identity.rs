@@ -53,13 +53,8 @@ async fn a_node_binds_once_and_may_be_unbound_while_its_log_is_empty() {
         store.identity_store.unbind(),
         Err(IdentityError::HasLog)
     ));
-    store.identity_store.set_bootstrapped().unwrap();
     store.identity_store.set_name("trellis-0").unwrap();
-    let identity = dir.crash_image().open().identity;
-    assert_eq!(
-        (identity.bootstrapped, identity.name.as_str()),
-        (true, "trellis-0")
-    );
+    assert_eq!(dir.crash_image().open().identity.name, "trellis-0");
 }
 
 #[test]
