@@ -22,7 +22,7 @@ use trellis_service::{
     Caller, Confirmation, LeaseGuard, LocalQueues, Permit, StateView, check_consumer, hash,
     leases_ended, read_body, recheck_consumer,
 };
-use trellis_types::{JobId, Timestamp, TubeName, limits};
+use trellis_types::{JobId, Timestamp, TubeName};
 use trellis_wire::adf::{Action, BodyEncodingError, Request, Success};
 
 use super::{
@@ -213,9 +213,6 @@ impl AdfState {
     ) -> Result<Option<DeliveredMessage>, Problem> {
         check_consumer(&self.local, queue, DeliveryKind::Pull).await?;
         let pull = PullCommand {
-            tube: queue.clone(),
-            messages_max: 1,
-            bytes_max: limits::PULLED_BYTES_MAX,
             timeout: Some(self.settings.timeout),
             wait: Some(self.settings.wait),
             lease: true,
@@ -224,10 +221,7 @@ impl AdfState {
                 .local
                 .has(Feature::ProvisionalLeases)
                 .then_some(Timestamp(0)),
-            idempotency_key: None,
-            only_message: None,
-            consecutive: false,
-            worker: Some(caller.as_worker(Protocol::Http)),
+            ..PullCommand::new(queue.clone(), caller.as_worker(Protocol::Http))
         };
         let mut result = self.local.execute(pull.clone()).await;
         if result.as_ref().is_err_and(is_queue_not_found) {

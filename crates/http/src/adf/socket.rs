@@ -36,7 +36,7 @@ use trellis_service::{
     Caller, OpenSession, Overload, PING_INTERVAL, Permit, UNBUDGETED_BYTES, check_consumer,
     check_owner, command_problem, pull_until, read_body, recheck_consumer,
 };
-use trellis_types::{Seconds, TubeName, limits};
+use trellis_types::{Seconds, TubeName};
 use trellis_wire::adf::{Action, Encoding, Request, RequestError, Success};
 
 use super::{
@@ -563,17 +563,9 @@ fn can_batch(first: &Request, next: &Request) -> bool {
 }
 
 fn pull_command(caller: &Caller, queue: &TubeName) -> managed::PullCommand {
+    let worker = caller.as_worker(trellis_queue::Protocol::WebSocket);
     managed::PullCommand {
-        tube: queue.clone(),
-        messages_max: 1,
-        bytes_max: limits::PULLED_BYTES_MAX,
         timeout: Some(NO_TIMEOUT),
-        wait: None,
-        lease: false,
-        idempotency_key: None,
-        provisional_after: None,
-        only_message: None,
-        consecutive: false,
-        worker: Some(caller.as_worker(trellis_queue::Protocol::WebSocket)),
+        ..managed::PullCommand::new(queue.clone(), worker)
     }
 }

@@ -262,6 +262,26 @@ pub struct PullCommand {
     pub worker: Option<Arc<WorkerInfo>>,
 }
 
+impl PullCommand {
+    /// Returns a pull that waits indefinitely for the next message, which the session reserves.
+    /// Other pulls override the fields in which they differ.
+    pub fn new(tube: TubeName, worker: Arc<WorkerInfo>) -> Self {
+        Self {
+            tube,
+            messages_max: 1,
+            bytes_max: limits::PULLED_BYTES_MAX,
+            timeout: None,
+            wait: None,
+            lease: false,
+            provisional_after: None,
+            idempotency_key: None,
+            only_message: None,
+            consecutive: false,
+            worker: Some(worker),
+        }
+    }
+}
+
 /// Reports the outcome of deliveries. Any session can settle a message, but normally only with its
 /// latest attempt number.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -52,17 +52,13 @@ pub(crate) async fn pull(
     // of this text is stored, so its format must not change.
     let content = format!("{messages_max} {timeout:?}");
     let pull = managed::PullCommand {
-        tube: queue.clone(),
         messages_max,
         bytes_max: cx.local.pulled_bytes_max(),
         timeout: timeout.map(Seconds),
         wait: Some(Seconds(wait)),
         lease: true,
-        provisional_after: None,
-        only_message: None,
-        consecutive: false,
-        worker: Some(cx.caller.as_worker(Protocol::Http)),
         idempotency_key: request_id(cx, "pull", content.as_bytes())?,
+        ..managed::PullCommand::new(queue.clone(), cx.caller.as_worker(Protocol::Http))
     };
     let leased = pull_leases(cx.local, cx.caller, pull).await?;
     let max_retries = leased

@@ -58,17 +58,10 @@ pub(super) enum CollectError {
 impl Subscription {
     pub(super) fn pull_command(&self, messages_max: u32, wait: Option<Seconds>) -> PullCommand {
         PullCommand {
-            tube: self.queue.clone(),
             messages_max,
             bytes_max: BATCH_BYTES_MAX,
-            timeout: None,
             wait,
-            lease: false,
-            idempotency_key: None,
-            provisional_after: None,
-            only_message: None,
-            consecutive: false,
-            worker: Some(self.identity.clone()),
+            ..PullCommand::new(self.queue.clone(), self.identity.clone())
         }
     }
 }

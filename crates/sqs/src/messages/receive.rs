@@ -125,7 +125,6 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         .receive_request_attempt_id
         .filter(|_| queue.is_fifo());
     let pull = PullCommand {
-        tube: name,
         messages_max: max.unwrap_or(1),
         bytes_max: cx.local.pulled_bytes_max(),
         // Always set the timeout. Otherwise a job that was put over the beanstalkd protocol would
@@ -138,10 +137,8 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         wait: Some(Seconds(wait.unwrap_or(queue.sqs.wait_s))),
         lease: true,
         idempotency_key: attempt_id.map(|id| request_id(cx, &id)).transpose()?,
-        provisional_after: None,
-        only_message: None,
         consecutive: queue.is_fifo(),
-        worker: Some(cx.caller.as_worker(Protocol::Sqs)),
+        ..PullCommand::new(name, cx.caller.as_worker(Protocol::Sqs))
     };
     let ids = IdCodec::new(cx.local)?;
     let leased = pull_leases(cx.local, cx.caller, pull).await?;
