@@ -7,12 +7,28 @@ use crate::{error::Problem, patch::patch};
 
 /// The end of the name of a FIFO queue.
 pub const FIFO_SUFFIX: &str = ".fifo";
-/// The limit and default of `MaximumMessageSize`.
+/// The lower limit of `MaximumMessageSize`.
+pub const MESSAGE_BYTES_MIN: u32 = 1_024;
+/// The upper limit and default of `MaximumMessageSize`.
 pub const MESSAGE_BYTES_MAX: u32 = 1024 * 1024;
 /// The limit of `DelaySeconds`.
 pub const DELAY_SECONDS_MAX: u32 = 900;
 /// The limit of `ReceiveMessageWaitTimeSeconds`.
 pub const WAIT_SECONDS_MAX: u32 = 20;
+/// The limit of `VisibilityTimeout`.
+pub const VISIBILITY_SECONDS_MAX: u32 = 12 * 3_600;
+/// The lower limit of `MessageRetentionPeriod`.
+pub const RETENTION_SECONDS_MIN: u32 = 60;
+/// The upper limit of `MessageRetentionPeriod`.
+pub const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
+/// The default of `maxReceiveCount` in a `RedrivePolicy`.
+pub const RECEIVE_COUNT_DEFAULT: u32 = 10;
+/// The limit of `maxReceiveCount`.
+pub const RECEIVE_COUNT_MAX: u32 = 1_000;
+/// The values of `DeduplicationScope` for which `dedup_per_group` is false and true.
+pub const DEDUP_SCOPES: [&str; 2] = ["queue", "messageGroup"];
+/// The values of `FifoThroughputLimit` for which `throughput_per_group` is false and true.
+pub const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
 const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
 
 patch! {
@@ -24,7 +40,7 @@ patch! {
         /// `ReceiveMessageWaitTimeSeconds`. Default: 0.
         wait_s: u32 = 0..=WAIT_SECONDS_MAX.into(),
         /// `MaximumMessageSize`. Default: 1048576.
-        max_message_bytes: u32 = 1_024..=MESSAGE_BYTES_MAX.into(),
+        max_message_bytes: u32 = MESSAGE_BYTES_MIN.into()..=MESSAGE_BYTES_MAX.into(),
         /// Whether a `processing_timeout_s` of 1 stands for a `VisibilityTimeout` of 0.
         zero_visibility: bool,
         /// `ContentBasedDeduplication`, in a FIFO queue.

@@ -3,7 +3,11 @@
 use std::ops::RangeInclusive;
 
 use serde_json::{Map, Value, json};
-use trellis_api::sqs::{DELAY_SECONDS_MAX, FIFO_SUFFIX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
+use trellis_api::sqs::{
+    DEDUP_SCOPES, DELAY_SECONDS_MAX, FIFO_SUFFIX, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN,
+    RECEIVE_COUNT_DEFAULT, RECEIVE_COUNT_MAX, RETENTION_SECONDS_MAX, RETENTION_SECONDS_MIN,
+    THROUGHPUT_LIMITS, VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX,
+};
 
 /// The field of a queue's settings that holds the SQS-only settings.
 pub(crate) const SQS: &str = "sqs";
@@ -36,11 +40,13 @@ pub(crate) fn translate(
             json!({ SQS: { "wait_s": number(0..=WAIT_SECONDS_MAX)? } })
         }
         "MaximumMessageSize" => {
-            json!({ SQS: { "max_message_bytes": number(1_024..=MESSAGE_BYTES_MAX)? } })
+            json!({ SQS: { "max_message_bytes": number(MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX)? } })
         }
-        "MessageRetentionPeriod" => json!({ "retention_s": number(60..=1_209_600)? }),
+        "MessageRetentionPeriod" => {
+            json!({ "retention_s": number(RETENTION_SECONDS_MIN..=RETENTION_SECONDS_MAX)? })
+        }
         "VisibilityTimeout" => {
-            let seconds = number(0..=43_200)?;
+            let seconds = number(0..=VISIBILITY_SECONDS_MAX)?;
             json!({ "processing_timeout_s": seconds.max(1), SQS: { "zero_visibility": seconds == 0 } })
         }
         "RedrivePolicy" => {
@@ -54,10 +60,10 @@ pub(crate) fn translate(
         }
         "ContentBasedDeduplication" => json!({ SQS: { "content_dedup": flag()? } }),
         "DeduplicationScope" => {
-            json!({ SQS: { "dedup_per_group": is_second_choice(["queue", "messageGroup"])? } })
+            json!({ SQS: { "dedup_per_group": is_second_choice(DEDUP_SCOPES)? } })
         }
         "FifoThroughputLimit" => {
-            json!({ SQS: { "throughput_per_group": is_second_choice(["perQueue", "perMessageGroupId"])? } })
+            json!({ SQS: { "throughput_per_group": is_second_choice(THROUGHPUT_LIMITS)? } })
         }
         _ => {
             return Err(format!(
@@ -112,11 +118,13 @@ fn redrive_policy(source: &str, text: &str) -> Result<Value, String> {
         return Ok(json!({ "dead_letter_queue": null, "max_retries": null }));
     }
     let policy: RedrivePolicy = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let count = policy.max_receive_count.unwrap_or(json!(10));
+    let count = policy
+        .max_receive_count
+        .unwrap_or(json!(RECEIVE_COUNT_DEFAULT));
     let count = count
         .as_str()
         .map_or_else(|| count.to_string(), str::to_owned);
-    let count = parse_number("maxReceiveCount", &count, 1..=1_000)?;
+    let count = parse_number("maxReceiveCount", &count, 1..=RECEIVE_COUNT_MAX)?;
     let queue = policy.dead_letter_target_arn.rsplit(':').next();
     if queue.is_some_and(|queue| queue.ends_with(FIFO_SUFFIX) != source.ends_with(FIFO_SUFFIX)) {
         return Err(

@@ -10,7 +10,7 @@ use trellis_api::{
     attributes::{MessageAttribute, SqsMetadata},
     delivery::Lease,
     fields::LeaseId,
-    sqs::WAIT_SECONDS_MAX,
+    sqs::{VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX},
     tokens::Access,
 };
 use trellis_push::DeliveryKind as ConsumerKind;
@@ -33,11 +33,7 @@ use crate::{
     context::Context,
     error::Result,
     json::within,
-    queues::{
-        lookup,
-        read::NumberedNames,
-        settings::{Settings, VISIBILITY_SECONDS_MAX},
-    },
+    queues::{lookup, read::NumberedNames, settings::Settings},
     response,
 };
 

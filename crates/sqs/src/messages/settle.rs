@@ -1,7 +1,7 @@
 //! `DeleteMessage`, `ChangeMessageVisibility` and their batches.
 
 use serde::Deserialize;
-use trellis_api::{Problem, fields::LeaseId, tokens::Access};
+use trellis_api::{Problem, fields::LeaseId, sqs::VISIBILITY_SECONDS_MAX, tokens::Access};
 use trellis_queue::managed::{Disposition, SettleOutcome};
 use trellis_service::settle_receipt_handles;
 use trellis_types::Seconds;
@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     error::{Kind, Result, invalid, missing},
     json::{Empty, within},
-    queues::{lookup, settings::VISIBILITY_SECONDS_MAX},
+    queues::lookup,
 };
 
 #[derive(Deserialize)]

@@ -2,21 +2,23 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
-use trellis_api::sqs::{DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, WAIT_SECONDS_MAX};
+use trellis_api::sqs::{
+    DEDUP_SCOPES, DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX, MESSAGE_BYTES_MIN, RETENTION_SECONDS_MAX,
+    RETENTION_SECONDS_MIN, THROUGHPUT_LIMITS, VISIBILITY_SECONDS_MAX, WAIT_SECONDS_MAX,
+};
 use trellis_push::SqsEncryption;
 use trellis_queue::Feature;
 use trellis_types::Seconds;
 
 use super::{
     lookup, redrive,
-    settings::{Settings, SettingsDraft, VISIBILITY_SECONDS_MAX},
+    settings::{Settings, SettingsDraft},
 };
 use crate::{
     context::Context,
     error::{Error, Kind, Result},
 };
 
-const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
 /// The size limit of an attribute's value. Some values are JSON documents, which take many times
 /// their size in memory.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
@@ -29,8 +31,6 @@ pub(super) const OPTIONAL_ATTRIBUTES: [&str; 5] = [
     "KmsDataKeyReusePeriodSeconds",
 ];
 const KEY_REUSE_SECONDS_DEFAULT: u32 = 300;
-const DEDUP_SCOPES: [&str; 2] = ["queue", "messageGroup"];
-const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
 
 /// Returns the current values of the attributes that a client can set.
 pub(super) fn render(cx: &Context<'_>, settings: &Settings) -> BTreeMap<&'static str, String> {
@@ -152,9 +152,12 @@ fn set(cx: &Context<'_>, draft: &mut SettingsDraft, attribute: Attribute<'_>) ->
     };
     match attribute.name {
         "DelaySeconds" => sqs.delay_s = attribute.number(0..=DELAY_SECONDS_MAX)?,
-        "MaximumMessageSize" => sqs.bytes_max = Some(attribute.number(1_024..=MESSAGE_BYTES_MAX)?),
+        "MaximumMessageSize" => {
+            sqs.bytes_max = Some(attribute.number(MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX)?)
+        }
         "MessageRetentionPeriod" => {
-            policy.retention = Some(Seconds(attribute.number(60..=RETENTION_SECONDS_MAX)?))
+            let seconds = attribute.number(RETENTION_SECONDS_MIN..=RETENTION_SECONDS_MAX)?;
+            policy.retention = Some(Seconds(seconds));
         }
         "ReceiveMessageWaitTimeSeconds" => sqs.wait_s = attribute.number(0..=WAIT_SECONDS_MAX)?,
         "VisibilityTimeout" => {

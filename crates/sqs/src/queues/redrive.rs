@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use trellis_api::sqs::{RECEIVE_COUNT_DEFAULT, RECEIVE_COUNT_MAX};
 use trellis_queue::managed::ManagedView;
 use trellis_service::check_dead_letter_queue;
 use trellis_types::TubeName;
@@ -16,8 +17,6 @@ use crate::{
     error::{Error, Result, invalid},
 };
 
-const RECEIVE_COUNT_DEFAULT: u64 = 10;
-const RECEIVE_COUNT_MAX: u32 = 1_000;
 const SOURCES_MAX: usize = 10;
 
 #[derive(Deserialize)]
@@ -80,7 +79,7 @@ pub(super) fn set_policy(endpoint: &Endpoint, settings: &mut Settings, text: &st
     let parsed: RedrivePolicy =
         serde_json::from_str(text).map_err(|error| invalid_value(NAME, error))?;
     let count = match &parsed.max_receive_count {
-        None => Some(RECEIVE_COUNT_DEFAULT),
+        None => Some(u64::from(RECEIVE_COUNT_DEFAULT)),
         Some(Value::String(digits)) => digits.parse().ok(),
         Some(number) => number.as_u64(),
     };

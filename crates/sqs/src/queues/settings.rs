@@ -11,7 +11,6 @@ use trellis_types::{Seconds, TubeName};
 
 use crate::error::{Result, invalid};
 
-pub(crate) const VISIBILITY_SECONDS_MAX: u32 = 12 * 3_600;
 const TAGS_MAX: usize = 50;
 
 /// The settings of a queue that SQS actions use.
