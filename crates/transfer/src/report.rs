@@ -9,7 +9,13 @@ use trellis_types::TubeName;
 use crate::{progress_file::PossibleDuplicates, source::server::JobCounts};
 
 /// The names of the settings in `NewQueue::limits`.
-pub(crate) const LIMIT_SETTINGS: [&str; 4] = ["closed", "max_messages", "max_bytes", "ops_per_day"];
+pub(crate) const LIMIT_SETTINGS: [&str; 5] = [
+    "closed",
+    "max_messages",
+    "max_bytes",
+    "ops_per_day",
+    "from_body",
+];
 
 /// The most tubes that a dry run lists in its text output.
 const LISTED_TUBES_MAX: usize = 50;

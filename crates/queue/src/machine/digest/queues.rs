@@ -234,6 +234,22 @@ pub(super) fn time_series(row: &TimeSeriesRow) -> u64 {
 }
 
 fn hash_totals(totals: &Totals, hash: &mut RowHasher) {
-    // The length is part of the format, so a further total does not compile here. It needs a tag.
-    hash.write_words::<12>(totals.values());
+    let Totals {
+        sent,
+        moved_in,
+        delivered,
+        done,
+        failed,
+        died,
+        dropped,
+        expired,
+        deleted,
+        moved_out,
+        duplicates,
+        operations,
+    } = *totals;
+    hash.write_words([
+        sent, moved_in, delivered, done, failed, died, dropped, expired, deleted, moved_out,
+        duplicates, operations,
+    ]);
 }
