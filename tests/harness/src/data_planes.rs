@@ -11,16 +11,24 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    time::{Instant, sleep},
+};
 use trellis_consensus::{
-    Consensus, ConsensusSettings, Member, StateStore,
+    Consensus, Member, StateStore,
     testing::{LocalNetwork, MemoryLog, MemoryState},
 };
 use trellis_node::{DataPlane, DataPlaneParts, NodeSettings, ServingState};
 use trellis_queue::Machine;
 use trellis_types::{Epoch, NodeId};
 
-use crate::{WAIT_TIMEOUT, client::Client, fake_peers::FakePeers};
+use crate::{
+    Timers, WAIT_TIMEOUT,
+    client::Client,
+    fake_peers::FakePeers,
+    settings::{consensus_settings, node_settings},
+};
 
 /// Calls `check` until it succeeds. After [`WAIT_TIMEOUT`], panics with its last error.
 pub async fn eventually<T>(description: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
@@ -48,6 +56,7 @@ pub struct Cluster {
     pub raft: LocalNetwork,
     pub peers: FakePeers,
     pub nodes: BTreeMap<u64, TestNode>,
+    timers: Timers,
     settings: NodeSettings,
 }
 
@@ -60,12 +69,28 @@ pub fn member(id: u64) -> Member {
 }
 
 impl Cluster {
-    /// Starts a cluster of the nodes 1 to `count`, and waits until all of them serve clients.
+    /// Starts a cluster of the nodes 1 to `count`, and waits until all of them serve clients. It
+    /// has the production timers, so the test must pause tokio's clock.
     pub async fn new(count: u64) -> Self {
         Self::with_settings(count, NodeSettings::default()).await
     }
 
     pub async fn with_settings(count: u64, settings: NodeSettings) -> Self {
+        assert_eq!(
+            Handle::current().runtime_flavor(),
+            RuntimeFlavor::CurrentThread,
+            "use `#[tokio::test(start_paused = true)]` or `Cluster::on_threads`"
+        );
+        Self::start(count, Timers::Production, settings).await
+    }
+
+    /// Like [`Self::new`], for a test that looks for races between threads. Such a test runs on the
+    /// real clock, so the cluster has tolerant timers.
+    pub async fn on_threads(count: u64) -> Self {
+        Self::start(count, Timers::Tolerant, node_settings(Timers::Tolerant)).await
+    }
+
+    async fn start(count: u64, timers: Timers, settings: NodeSettings) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
@@ -74,6 +99,7 @@ impl Cluster {
             raft: LocalNetwork::new(),
             peers: FakePeers::default(),
             nodes: BTreeMap::new(),
+            timers,
             settings,
         };
         for id in 1..=count {
@@ -104,7 +130,7 @@ impl Cluster {
         let node_id = NodeId(id);
         let data_plane = DataPlane::new(node_id, self.settings.clone(), state.bodies());
         let consensus = Consensus::build(
-            ConsensusSettings::default(),
+            consensus_settings(self.timers),
             node_id,
             log.clone(),
             Arc::new(state.clone()),

@@ -18,10 +18,7 @@ use trellis_cluster::{
     DiskThreshold, MemberSettings, MemberStatus, Seed, Status,
     testing::{MemoryDisk, MemoryIdentity},
 };
-use trellis_consensus::{
-    ConsensusSettings,
-    testing::{MemoryLog, MemoryState},
-};
+use trellis_consensus::testing::{MemoryLog, MemoryState};
 use trellis_node::{
     BootError, BootParts, CloseReason, Node, NodeSettings, ReplySink, SessionReply, boot,
 };
@@ -29,7 +26,10 @@ use trellis_testkit::process::free_port;
 use trellis_types::{JobId, NodeId, Priority, Seconds, limits};
 use trellis_wire::beanstalk::Request;
 
-use crate::WAIT_TIMEOUT;
+use crate::{
+    Timers, WAIT_TIMEOUT,
+    settings::{consensus_settings, node_settings},
+};
 
 /// A node lease for tests that wait for an unreachable node to expire.
 pub const SHORT_LEASE: Duration = Duration::from_secs(3);
@@ -38,7 +38,11 @@ pub const SHORT_LEASE: Duration = Duration::from_secs(3);
 pub struct Cluster {
     hosts: BTreeMap<String, Host>,
     next_id: u64,
-    /// The node lease of nodes that are started from now on: the default, or [`SHORT_LEASE`].
+    timers: Timers,
+    /// Whether the test has chosen `timers`, and may therefore kill nodes.
+    allows_kills: bool,
+    /// The node lease of nodes that are started from now on: that of the timers, or
+    /// [`SHORT_LEASE`].
     pub lease: Duration,
     /// The limit per tube of nodes that are started from now on, or 0 for none.
     pub default_messages_max: u64,
@@ -86,8 +90,16 @@ impl DataDir {
 }
 
 impl Cluster {
-    /// Creates hosts that will bootstrap one cluster together, without starting them.
+    /// Creates hosts that will bootstrap one cluster together, without starting them. They have
+    /// tolerant timers, and the test cannot kill them.
     pub fn new(names: &[&str]) -> Self {
+        let mut cluster = Self::with_timers(names, Timers::Tolerant);
+        cluster.allows_kills = false;
+        cluster
+    }
+
+    /// Like [`Self::new`], for a test that injects a fault.
+    pub fn with_timers(names: &[&str], timers: Timers) -> Self {
         // Set RUST_LOG=trellis_cluster=info,trellis_node=info to see the nodes' logs.
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -96,7 +108,9 @@ impl Cluster {
         let mut cluster = Self {
             hosts: BTreeMap::new(),
             next_id: 1,
-            lease: NodeSettings::default().node_lease,
+            timers,
+            allows_kills: true,
+            lease: node_settings(timers).node_lease,
             default_messages_max: 0,
         };
         let initial_members: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
@@ -226,6 +240,7 @@ impl Cluster {
             })
             .collect();
         let (lease, default_messages_max) = (self.lease, self.default_messages_max);
+        let timers = self.timers;
         let host = self.host(name);
         assert!(host.process.is_none(), "{name} runs already");
         let parts = BootParts {
@@ -235,9 +250,9 @@ impl Cluster {
             disk: host.dir.disk.clone(),
             settings: NodeSettings {
                 node_lease: lease,
-                ..NodeSettings::default()
+                ..node_settings(timers)
             },
-            consensus: ConsensusSettings::default(),
+            consensus: consensus_settings(timers),
             members: MemberSettings {
                 name: host.copy_of.as_deref().unwrap_or(name).to_owned(),
                 listen: host
@@ -250,8 +265,7 @@ impl Cluster {
                 disk_threshold: DiskThreshold::default(),
                 jobs_max: limits::JOBS_MAX_DEFAULT,
                 default_messages_max,
-                // The tests share the machine, whose load must not make a node slow.
-                slow_node_delay: Duration::from_secs(2),
+                slow_node_delay: timers.slow_node_delay(),
             },
             version: "0.0.0-test".to_owned(),
         };
@@ -274,7 +288,16 @@ impl Cluster {
     }
 
     /// Stops the node like `kill -9`, without notifying its peers. Unsynced data is lost.
+    #[track_caller]
     pub fn kill(&mut self, name: &str) {
+        assert!(
+            self.allows_kills,
+            "a test that injects a fault must choose its timers: use `Cluster::with_timers`"
+        );
+        self.stop(name);
+    }
+
+    fn stop(&mut self, name: &str) {
         if let Some(RunningNode { runtime, node }) = self.host(name).process.take() {
             drop(node);
             // Wait until none of the node's tasks can write to its data directory.
@@ -443,7 +466,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.kill_all();
+        for name in self.running() {
+            self.stop(&name);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! A cluster on loopback, run by `trellis local`.
 
 use std::{
-    env, fs,
+    fs,
     io::{self, BufRead, BufReader},
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
@@ -14,7 +14,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use super::port::free_base_port_for;
+use super::{Timers, port::free_base_port_for, trellis_binary};
 use crate::poll_until;
 
 /// How long a cluster may take to become ready.
@@ -24,32 +24,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// ports of killed nodes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the path of the binary under test: `TRELLIS_BIN`, or the `trellis` in the running test's
-/// build directory.
-pub fn trellis_binary() -> io::Result<PathBuf> {
-    if let Some(path) = env::var_os("TRELLIS_BIN") {
-        return Ok(path.into());
-    }
-    // target/<profile>/deps/<test> → target/<profile>/trellis
-    let test_binary = env::current_exe()?;
-    let candidate = test_binary
-        .parent()
-        .and_then(Path::parent)
-        .map(|dir| dir.join("trellis"));
-    candidate.filter(|path| path.is_file()).ok_or_else(|| {
-        io::Error::other("no trellis binary: run `cargo build -p trellis` or set TRELLIS_BIN")
-    })
-}
-
-/// Returns the variable that keeps `binary` from taking a busy test machine for a slow node.
-/// Earlier releases do not know it, and the long suites test the default.
-pub(super) fn tolerance_for(binary: &Path) -> Option<(&'static str, &'static str)> {
-    let is_current = trellis_binary().is_ok_and(|current| current == binary);
-    (is_current && env::var_os("NEXTEST").is_some()).then_some(("TRELLIS_SLOW_NODE_MS", "2000"))
-}
-
 /// The options of a [`Cluster`]. The default is one node of the binary under test, which is not
-/// restarted if it exits.
+/// restarted if it exits, with [tolerant timers](Timers::Tolerant).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ClusterBuilder {
@@ -57,6 +33,8 @@ pub struct ClusterBuilder {
     nodes_per_group: u16,
     groups: u16,
     auto_restart: bool,
+    /// `None` unless the test has chosen.
+    timers: Option<Timers>,
     settings: Vec<(String, String)>,
 }
 
@@ -82,6 +60,13 @@ impl ClusterBuilder {
     /// Makes `trellis local` restart a node three seconds after it exits.
     pub fn auto_restart(mut self) -> Self {
         self.auto_restart = true;
+        self
+    }
+
+    /// Chooses the timers. A test must do so before it can kill or freeze a node, so that it does
+    /// not test failover with the tolerant ones by accident.
+    pub fn timers(mut self, timers: Timers) -> Self {
+        self.timers = Some(timers);
         self
     }
 
@@ -114,7 +99,7 @@ impl ClusterBuilder {
             .append(true)
             .open(dir.join("log"))?;
         let mut local = super::clean_command(&binary);
-        local.envs(tolerance_for(&binary));
+        local.envs(self.timers.unwrap_or(Timers::Tolerant).variables(&binary));
         local.envs(self.settings.iter().cloned());
         local.args(["local", "--nodes", &self.nodes_per_group.to_string()]);
         if self.groups > 1 {
@@ -152,6 +137,7 @@ impl Cluster {
             nodes_per_group: 1,
             groups: 1,
             auto_restart: false,
+            timers: None,
             settings: Vec::new(),
         }
     }
@@ -169,7 +155,7 @@ impl Cluster {
         self.local.wait()?;
         for node in 0..self.nodes() {
             // The node may be dead already.
-            let _ = self.kill(node);
+            let _ = self.signal(node, Signal::KILL);
         }
         // A port becomes free only when the last thread of its process has exited.
         let ports = (0..self.nodes()).flat_map(|node| [0, 1, 2, 3].map(|port| 10 * node + port));
@@ -246,20 +232,34 @@ impl Cluster {
         pid.ok_or_else(|| io::Error::other(format!("invalid PID {text:?}")))
     }
 
-    /// Sends SIGKILL to the node, without waiting for it to exit.
+    /// Sends SIGKILL to the node, without waiting for it to exit. Panics unless the test has chosen
+    /// its [timers](ClusterBuilder::timers).
+    #[track_caller]
     pub fn kill(&self, node: u16) -> io::Result<()> {
+        self.assert_timers_are_chosen();
         self.signal(node, Signal::KILL)
     }
 
     /// Sends SIGSTOP and waits until the node has stopped. Its sockets stay open, but it no longer
-    /// reads or writes them.
+    /// reads or writes them. Panics unless the test has chosen its
+    /// [timers](ClusterBuilder::timers).
+    #[track_caller]
     pub fn freeze(&self, node: u16) -> io::Result<()> {
+        self.assert_timers_are_chosen();
         super::freeze(self.pid(node)?)
     }
 
     /// Resumes a frozen node with SIGCONT.
     pub fn thaw(&self, node: u16) -> io::Result<()> {
         self.signal(node, Signal::CONT)
+    }
+
+    #[track_caller]
+    fn assert_timers_are_chosen(&self) {
+        assert!(
+            self.options.timers.is_some(),
+            "a test that injects a fault must choose its timers: add `.timers(Timers::Production)`"
+        );
     }
 
     fn signal(&self, node: u16, signal: Signal) -> io::Result<()> {

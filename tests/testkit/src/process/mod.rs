@@ -1,5 +1,6 @@
 //! Runs servers as child processes. Each handle stops its processes when it is dropped.
 
+mod binary;
 mod cluster;
 mod copy_dir;
 mod freeze;
@@ -10,8 +11,10 @@ mod port;
 mod proxy;
 mod server;
 mod small_machines;
+mod timers;
 
-pub use cluster::{Cluster, ClusterBuilder, trellis_binary};
+pub use binary::trellis_binary;
+pub use cluster::{Cluster, ClusterBuilder};
 use copy_dir::copy_dir;
 use freeze::freeze;
 pub use kill_on_drop::KillOnDrop;
@@ -21,6 +24,7 @@ pub use port::{free_base_port, free_port};
 pub use proxy::ProxyProcess;
 pub use server::{Server, ServerCommand};
 pub use small_machines::ResourceLimitedCluster;
+pub use timers::Timers;
 
 /// Returns a command that inherits no `TRELLIS_*` environment variables. The server reads those as
 /// settings, but some are meant for the tests.

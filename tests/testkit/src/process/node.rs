@@ -11,7 +11,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{clean_command, cluster::tolerance_for};
+use super::{Timers, clean_command};
 use crate::poll_until;
 
 /// How long a process may take to exit after SIGKILL.
@@ -40,6 +40,8 @@ pub struct LaunchConfig {
     /// `NAME=HOST:PORT` of each node, for `--initial-members`. The flag is omitted if this is
     /// empty.
     pub initial_members: Vec<String>,
+    /// The timers, unless `flags` or `variables` override them.
+    pub timers: Timers,
     /// Additional arguments for `trellis serve`.
     pub flags: Vec<String>,
     /// Additional environment variables.
@@ -53,13 +55,13 @@ impl LaunchConfig {
         let wrapper = self.wrapper.iter().map(Path::new);
         let mut argv = wrapper.chain([&*self.binary]);
         let mut command = clean_command(argv.next().unwrap_or(&self.binary));
-        command.envs(tolerance_for(&self.binary));
+        command.envs(self.timers.variables(&self.binary));
         command.args(argv).envs(self.variables.iter().cloned());
         command
     }
 
     /// Configures a node with clients on `port`, peers on `port + 1` and the admin port on
-    /// `port + 2`. Its log file is next to the data directory.
+    /// `port + 2`. Its log file is next to the data directory, and it has the production timers.
     pub fn at(ip: Ipv4Addr, port: u16, binary: &Path, name: String, data_dir: PathBuf) -> Self {
         let at = |port| SocketAddr::from((ip, port));
         Self {
@@ -72,6 +74,7 @@ impl LaunchConfig {
             log: data_dir.with_extension("log"),
             data_dir,
             initial_members: Vec::new(),
+            timers: Timers::Production,
             flags: Vec::new(),
             variables: Vec::new(),
         }

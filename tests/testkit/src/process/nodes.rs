@@ -11,12 +11,15 @@ use tempfile::TempDir;
 use trellis_types::TubeName;
 
 use super::{
-    LaunchConfig, NodeProcess, clean_command, copy_dir, port::free_base_port_for, temporary_dir,
-    trellis_binary,
+    LaunchConfig, NodeProcess, Timers, clean_command, copy_dir, port::free_base_port_for,
+    temporary_dir, trellis_binary,
 };
 use crate::{Client, admin::status, wait_until};
 
 /// The `trellis serve` processes of one cluster, each with its own configuration.
+///
+/// Most tests use this type to stop and start nodes, so it has the
+/// [production timers](Timers::Production) unless a test chooses others.
 ///
 /// Use [`super::Cluster`] if all nodes have the same configuration.
 #[derive(Debug)]
@@ -33,8 +36,14 @@ pub struct Nodes {
 impl Nodes {
     /// Starts `count` nodes and waits until they are ready. Panics after 30 s.
     pub fn start(count: u16) -> Self {
+        Self::start_with_timers(count, Timers::Production)
+    }
+
+    /// Like [`Self::start`], with a choice of timers.
+    pub fn start_with_timers(count: u16, timers: Timers) -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let mut nodes = Self::prepare(count, &binary);
+        nodes.set_timers(timers);
         nodes.start_all();
         nodes
     }
@@ -75,6 +84,13 @@ impl Nodes {
     /// Returns the configuration for the node's next start.
     pub fn launch(&mut self, node: usize) -> &mut LaunchConfig {
         &mut self.nodes[node].launch
+    }
+
+    /// Sets the timers for the next start of each node.
+    pub fn set_timers(&mut self, timers: Timers) {
+        for node in &mut self.nodes {
+            node.launch.timers = timers;
+        }
     }
 
     /// Starts all nodes and waits until they are ready. Panics after 30 s.

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::{
-    ProxyProcess,
+    ProxyProcess, Timers,
     port::{free_base_port, is_listening},
 };
 
@@ -170,6 +170,8 @@ fn spawn(command: &ServerCommand, port: u16, dir: &TempDir) -> io::Result<Child>
         .open(dir.path().join("log"))?;
     let data = dir.path().join("data");
     let mut process = super::clean_command(&command.program);
+    // A single server has no peer whose failure it must detect.
+    process.envs(Timers::Tolerant.variables(&command.program));
     process.args(&command.leading_args);
     process.args(["-l", "127.0.0.1", "-p", &port.to_string()]);
     let is_persistent = command.always_persistent || command.flags.iter().any(|flag| flag == "-b");

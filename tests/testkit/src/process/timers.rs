@@ -1,0 +1,65 @@
+//! The timers of a cluster under test.
+
+use std::{env, path::Path, time::Duration};
+
+use super::trellis_binary;
+
+/// How quickly the nodes of a cluster give up on each other.
+///
+/// A node cannot tell a peer that has failed from one that a busy machine does not schedule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timers {
+    /// The server's defaults, for tests that inject a fault or test failover. A leader that pauses
+    /// for a second or two loses its term.
+    Production,
+    /// Timers that outlast a pause of a few seconds in any process, for tests that need no failure
+    /// to be detected.
+    Tolerant,
+}
+
+impl Timers {
+    /// The minimum and maximum election timeout of [`Self::Tolerant`]. A follower campaigns after
+    /// their sum, at the earliest. Longer timeouts would delay the start of some clusters.
+    pub const TOLERANT_ELECTION: (Duration, Duration) =
+        (Duration::from_secs(2), Duration::from_secs(3));
+    /// The commit timeout of [`Self::Tolerant`]. It is below the 30 s for which tests wait, so that
+    /// a failed test shows the server's error.
+    pub const TOLERANT_COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
+    /// The node lease of [`Self::Tolerant`]. A node does not fence itself before a command times
+    /// out.
+    pub const TOLERANT_NODE_LEASE: Duration = Duration::from_secs(30);
+
+    /// Returns how late a follower may be before it counts as slow. The server's default would take
+    /// a busy machine for a slow node.
+    pub fn slow_node_delay(self) -> Duration {
+        match self {
+            Self::Production => Duration::from_secs(2),
+            Self::Tolerant => Self::TOLERANT_COMMIT_TIMEOUT,
+        }
+    }
+
+    /// Returns the environment variables that give `binary` these timers. An earlier release gets
+    /// none, because it refuses to start with a setting that it does not know.
+    pub(super) fn variables(self, binary: &Path) -> Vec<(&'static str, String)> {
+        if !trellis_binary().is_ok_and(|current| current == binary) {
+            return Vec::new();
+        }
+        let slow_node = ("TRELLIS_SLOW_NODE_MS", self.slow_node_delay());
+        let settings = match self {
+            // The long suites do not run under nextest, and test the default.
+            Self::Production if env::var_os("NEXTEST").is_none() => Vec::new(),
+            Self::Production => vec![slow_node],
+            Self::Tolerant => vec![
+                slow_node,
+                ("TRELLIS_ELECTION_MIN_MS", Self::TOLERANT_ELECTION.0),
+                ("TRELLIS_ELECTION_MAX_MS", Self::TOLERANT_ELECTION.1),
+                ("TRELLIS_COMMIT_TIMEOUT_MS", Self::TOLERANT_COMMIT_TIMEOUT),
+                ("TRELLIS_NODE_LEASE_MS", Self::TOLERANT_NODE_LEASE),
+            ],
+        };
+        settings
+            .into_iter()
+            .map(|(name, value)| (name, value.as_millis().to_string()))
+            .collect()
+    }
+}
