@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 use trellis_beanstalk::{FrontendSettings, ListenAddress};
+use trellis_testkit::assert_latency_below;
 
 use crate::fixture::{self, Client, Fixture, until_true};
 
@@ -43,11 +44,7 @@ async fn a_client_that_never_reads_blocks_only_itself() {
             let sent_at = std::time::Instant::now();
             quick.send_text("use a\r\n").await;
             quick.expect_text("USING a\r\n").await;
-            assert!(
-                sent_at.elapsed() < Duration::from_secs(1),
-                "took {:?}",
-                sent_at.elapsed()
-            );
+            assert_latency_below(sent_at.elapsed(), Duration::from_secs(1));
         }
 
         // Once the slow client starts reading, it gets every reply intact.

@@ -100,7 +100,7 @@ fn chunk(snapshot: &dyn Snapshot, offset: u64) -> SnapshotPart {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_transfer_resumes_at_its_last_offset() {
     let (snapshot, vote) = large_snapshot().await;
     let length = snapshot.files()[0].len;
@@ -227,7 +227,7 @@ async fn an_interrupted_transfer_resumes_at_its_last_offset() {
 /// openraft skips a snapshot whose entries it has already committed, and responds at once. The
 /// leader takes the reply as proof that those entries are on disk. If they are not, a crash would
 /// leave the node behind its reported progress, and it would be rejected as a stale copy of itself.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_acknowledges_a_snapshot_only_once_its_log_is_synced() {
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;

@@ -9,7 +9,7 @@ use trellis_consensus::{Role, set_fail_stop_hook};
 
 use crate::support::{Cluster, TEST_TIMEOUT, eventually, put_batch};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_failed_sync_or_write_stops_only_the_affected_node() {
     let reasons = Arc::new(Mutex::new(Vec::<String>::new()));
     let hook_reasons = reasons.clone();

@@ -1,6 +1,13 @@
 //! Tests of replication and snapshots over real gRPC connections on the loopback interface.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::{
     net::{TcpListener, TcpSocket},
@@ -8,8 +15,10 @@ use tokio::{
     task::JoinHandle,
 };
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::{Code, Status, body::Body, codegen::http::Response};
+use tower::util::MapResponseLayer;
 use trellis_consensus::{
-    GrpcTransport, Member, Payload, ProposeError,
+    ConsensusSettings, GrpcTransport, Member, Payload, ProposeError,
     testing::{MemoryLog, MemoryState},
 };
 use trellis_queue::LeaderCommand;
@@ -17,14 +26,16 @@ use trellis_rpc::{
     ClusterId, Identity, IdentityGuard, Peers, SharedIdentity, codec::encode_leader_command,
     server_builder,
 };
-use trellis_testkit::process::free_port;
+use trellis_testkit::process::{Timers, free_port};
 use trellis_types::{NodeId, Timestamp};
 
-use crate::support::{Node, build, eventually, incarnation, put_batch};
+use crate::support::{Node, build_with, eventually, incarnation, put_batch};
 
 struct GrpcNode {
     node: Node,
     member: Member,
+    /// The number of requests that were rejected because they were meant for another node.
+    rejections: Arc<AtomicUsize>,
     stop: oneshot::Sender<()>,
     server: JoinHandle<()>,
 }
@@ -52,9 +63,25 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
         node: NodeId(id),
     });
     let transport = Arc::new(GrpcTransport::new(Peers::new(identity.clone())));
-    let node = build(id, log, state, transport).await;
+    // Sockets need the real clock, and these tests stop only followers.
+    let settings = ConsensusSettings {
+        election_min: Timers::TOLERANT_ELECTION.0,
+        election_max: Timers::TOLERANT_ELECTION.1,
+        ..ConsensusSettings::default()
+    };
+    let node = build_with(settings, id, log, state, transport).await;
+    let rejections = Arc::new(AtomicUsize::new(0));
+    let counter = rejections.clone();
+    let count_rejections = MapResponseLayer::new(move |response: Response<Body>| {
+        let status = Status::from_header_map(response.headers());
+        if status.is_some_and(|status| status.code() == Code::NotFound) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        response
+    });
     let (stop, stopped) = oneshot::channel::<()>();
     let serving = server_builder()
+        .layer(count_rejections)
         .layer(IdentityGuard::new(identity, &[], &[], |_| false))
         .add_service(node.consensus.service())
         .serve_with_incoming_shutdown(TcpListenerStream::new(listener), async {
@@ -72,6 +99,7 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
     GrpcNode {
         node,
         member,
+        rejections,
         stop,
         server,
     }
@@ -268,6 +296,13 @@ async fn a_new_node_at_a_dead_nodes_address_rejects_its_messages() {
     for seq in 1..=20 {
         propose(&nodes, put_batch(seq, 1, b"not for you")).await;
     }
+    eventually("a rejection", || {
+        match replacement.rejections.load(Ordering::Relaxed) {
+            0 => Err("no request was rejected".into()),
+            _ => Ok(()),
+        }
+    })
+    .await;
     assert_eq!(replacement.node.log.index_range(), None);
     assert_eq!(replacement.node.consensus.metrics().term, 0);
     stop(replacement).await;

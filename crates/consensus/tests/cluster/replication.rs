@@ -11,6 +11,7 @@ use trellis_types::NodeId;
 
 use crate::support::{self, Cluster, TEST_TIMEOUT, eventually, put_batch};
 
+/// This runs on threads to find races. It needs no stable leader, so the real clock does no harm.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_elect_apply_in_order_and_agree() {
     let mut cluster = Cluster::with_nodes(3).await;
@@ -60,7 +61,7 @@ async fn three_nodes_elect_apply_in_order_and_agree() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_proposal_for_an_earlier_term_is_refused() {
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;
@@ -102,7 +103,7 @@ async fn a_proposal_for_an_earlier_term_is_refused() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_proposal_in_flight_at_shutdown_has_an_unknown_outcome() {
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;
@@ -130,7 +131,7 @@ async fn a_proposal_in_flight_at_shutdown_has_an_unknown_outcome() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_entries_survive_a_power_failure_of_all_nodes() {
     let mut cluster = Cluster::with_nodes(3).await;
     for node in cluster.nodes.values() {
@@ -159,7 +160,7 @@ async fn acknowledged_entries_survive_a_power_failure_of_all_nodes() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_stored_state_is_never_ahead_of_the_synced_log() {
     let mut cluster = Cluster::with_nodes(1).await;
     cluster.open_incarnation().await;
@@ -175,7 +176,7 @@ async fn the_stored_state_is_never_ahead_of_the_synced_log() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn before_run_a_node_rejects_messages_but_reports_its_recovered_state() {
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;
@@ -206,7 +207,7 @@ async fn before_run_a_node_rejects_messages_but_reports_its_recovered_state() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn all_nodes_skip_undecodable_batches_and_commands() {
     let mut cluster = Cluster::with_nodes(3).await;
     cluster.open_incarnation().await;
@@ -232,7 +233,7 @@ async fn all_nodes_skip_undecodable_batches_and_commands() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leader_commands_are_applied_before_the_batches_of_their_entry() {
     let mut cluster = Cluster::with_nodes(1).await;
     let mut payload = put_batch(1, 1, b"x");
@@ -250,7 +251,7 @@ async fn leader_commands_are_applied_before_the_batches_of_their_entry() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn apply_waits_until_the_state_store_has_capacity() {
     let mut cluster = Cluster::with_nodes(1).await;
     cluster.open_incarnation().await;

@@ -107,9 +107,19 @@ pub(crate) async fn build(
     state: MemoryState,
     transport: Arc<dyn Transport>,
 ) -> Node {
+    build_with(ConsensusSettings::default(), id, log, state, transport).await
+}
+
+pub(crate) async fn build_with(
+    settings: ConsensusSettings,
+    id: u64,
+    log: MemoryLog,
+    state: MemoryState,
+    transport: Arc<dyn Transport>,
+) -> Node {
     let observer = RecordingObserver::default();
     let consensus = Consensus::build(
-        ConsensusSettings::default(),
+        settings,
         NodeId(id),
         log.clone(),
         Arc::new(state.clone()),

@@ -1,7 +1,7 @@
 //! Tests of whole nodes that bootstrap a cluster. See design 12.3.
 
 use trellis_cluster::{FatalError, Identity as _, IdentityChange};
-use trellis_harness::nodes::Cluster;
+use trellis_harness::{Timers, nodes::Cluster};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_rpc::ClusterId;
 
@@ -17,7 +17,7 @@ fn the_default_limit_per_tube_applies_to_the_first_client() {
 
 #[test]
 fn a_single_node_bootstraps_at_once_and_keeps_its_data() {
-    let mut cluster = Cluster::new(&["n1"]);
+    let mut cluster = Cluster::with_timers(&["n1"], Timers::Production);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
     let before = cluster.status("n1");
@@ -104,7 +104,7 @@ fn a_new_cluster_accepts_no_client_before_it_has_its_feature_level() {
 #[test]
 fn a_node_bound_to_an_abandoned_cluster_bootstraps_after_unbind() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     // n2 is bound from an earlier bootstrap, whose initializer has since lost its data directory.
     let abandoned = ClusterId(7);
     let bound = cluster

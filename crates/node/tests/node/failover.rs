@@ -55,7 +55,7 @@ async fn put_rounds(client: &Client, rounds: usize) -> Vec<u64> {
     job_ids
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn clients_of_followers_see_no_error_or_duplicate_when_the_leader_dies() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
@@ -79,7 +79,36 @@ async fn clients_of_followers_see_no_error_or_duplicate_when_the_leader_dies() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// Bounds the pause of P4. On the paused clock it is the sum of the timers that a failover waits
+/// for, whatever the machine's speed. An isolated leader closes none of its streams.
+#[tokio::test(start_paused = true)]
+async fn clients_of_followers_pause_for_one_election_when_the_leader_dies_or_is_isolated() {
+    // The leader lease and an election timeout of up to 900 ms each, and then the backoffs of Raft
+    // and the forwarder.
+    const PAUSE_MAX: Duration = Duration::from_millis(2_500);
+    for is_killed in [true, false] {
+        let mut cluster = Cluster::new(3).await;
+        let leader = cluster.leader().await;
+        let followers = (1..=3).filter(|id| *id != leader);
+        let clients: Vec<_> = followers.map(|id| cluster.client(id)).collect();
+        for client in &clients {
+            put_rounds(client, 1).await;
+        }
+        let failed_at = Instant::now();
+        if is_killed {
+            cluster.kill(leader).await;
+        } else {
+            cluster.isolate(leader);
+        }
+        tokio::join!(put_rounds(&clients[0], 1), put_rounds(&clients[1], 1));
+        let pause = failed_at.elapsed();
+        println!("killed: {is_killed}, pause: {pause:?}");
+        assert!(pause < PAUSE_MAX, "{pause:?}");
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reservations_and_blocked_reserves_survive_a_failover() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
@@ -164,9 +193,10 @@ async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
     cluster.shutdown().await;
 }
 
+/// On the paused clock, the producers would finish during the first wait.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leadership_transfer_under_load_loses_and_duplicates_nothing() {
-    let mut cluster = Cluster::new(3).await;
+    let mut cluster = Cluster::on_threads(3).await;
     let clients: Vec<_> = (1..=3).map(|id| cluster.client(id)).collect();
     let producers: Vec<_> = clients
         .into_iter()
@@ -352,7 +382,7 @@ async fn a_dead_nodes_reservations_are_released_and_its_reserves_get_no_jobs() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restart_opens_a_new_incarnation_and_ends_the_old_one() {
     let mut cluster = Cluster::new(3).await;
     let follower = cluster.follower().await;
@@ -422,7 +452,7 @@ async fn a_node_that_waits_for_a_snapshot_opens_no_incarnation() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
     let mut cluster = Cluster::new(3).await;
     let (leader, lagging) = (cluster.leader().await, cluster.follower().await);
@@ -443,7 +473,7 @@ async fn installing_a_snapshot_closes_the_sessions_of_the_node() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn cluster_time_does_not_decrease_when_all_nodes_restart() {
     let mut cluster = Cluster::new(3).await;
     let producer = cluster.client(1);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio_stream::StreamExt as _;
 use trellis_harness::{
+    Timers, assert_latency_below,
     client::{Client, put},
     nodes::Cluster,
 };
@@ -48,7 +49,7 @@ fn leadership_is_transferred_on_request_and_by_drain() {
 #[test]
 fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let mut gaps = Vec::new();
@@ -59,13 +60,13 @@ fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
         cluster.kill(&leader);
         let start = std::time::Instant::now();
         cluster.put(others[0], "after");
-        gaps.push(start.elapsed().as_millis());
+        gaps.push(start.elapsed());
         cluster.start(&leader);
         cluster.wait_ready(&all);
     }
     gaps.sort_unstable();
-    println!("gaps in ms: {gaps:?}");
-    assert!(gaps[0] < 900, "the quickest of {gaps:?}");
+    println!("gaps: {gaps:?}");
+    assert_latency_below(gaps[0], Duration::from_millis(900));
     cluster.wait_equal(&all);
     assert_eq!(cluster.status("n1").jobs, 10);
 }
@@ -74,7 +75,7 @@ fn a_killed_leader_is_replaced_before_its_lease_runs_out() {
 #[test]
 fn a_leader_with_a_stalled_log_transfers_leadership() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let slow = cluster.wait_leader(&all);
@@ -93,7 +94,7 @@ fn a_leader_with_a_stalled_log_transfers_leadership() {
 #[test]
 fn a_stall_of_all_disks_is_reported_and_changes_nothing() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
@@ -119,7 +120,7 @@ fn a_stall_of_all_disks_is_reported_and_changes_nothing() {
 #[test]
 fn slow_disks_elect_a_leader() {
     let all = ["n1", "n2", "n3", "n4", "n5"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
@@ -139,7 +140,7 @@ fn slow_disks_elect_a_leader() {
 #[test]
 fn a_drained_node_with_the_longest_log_is_elected_and_then_transfers_leadership() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
@@ -161,7 +162,7 @@ fn a_drained_node_with_the_longest_log_is_elected_and_then_transfers_leadership(
 #[test]
 fn a_follower_whose_disk_hangs_is_slow_for_everyone() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);

@@ -1,12 +1,15 @@
 //! Tests of nodes that join, replace a member or are removed. See design 12.4.
 
 use trellis_cluster::{FatalError, Identity as _, IdentityChange};
-use trellis_harness::nodes::{Cluster, SHORT_LEASE};
+use trellis_harness::{
+    Timers,
+    nodes::{Cluster, SHORT_LEASE},
+};
 
 #[test]
 fn a_wiped_node_gets_a_new_id_and_replaces_the_dead_voter() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
@@ -78,7 +81,7 @@ fn member_add_invites_a_node_that_waits() {
 #[test]
 fn a_removed_node_stops() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
@@ -130,7 +133,7 @@ fn nodes_that_join_at_the_same_time_all_become_voters() {
 #[test]
 fn a_replacement_completes_after_the_leader_dies() {
     let all = ["n1", "n2", "n3", "n4", "n5"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
@@ -183,7 +186,7 @@ fn a_leader_is_removed_by_its_successor() {
 #[test]
 fn a_bound_node_that_found_no_cluster_at_first_still_joins() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);

@@ -18,9 +18,12 @@ use trellis_queue::{
 use trellis_types::{Priority, Seconds};
 use trellis_wire::beanstalk;
 
-/// Starts a cluster with a queue `mail` that retries a failed message once, without a delay.
 async fn cluster_with_queue() -> Cluster {
-    let cluster = Cluster::new(3).await;
+    with_queue(Cluster::new(3).await).await
+}
+
+/// Creates a queue `mail` that retries a failed message once, without a delay.
+async fn with_queue(cluster: Cluster) -> Cluster {
     let leader = cluster.leader().await;
     let level = LeaderCommand::Set(Setting::FeatureLevel(2));
     let raised = cluster.node(leader).data_plane.propose(vec![level]).await;
@@ -134,7 +137,7 @@ async fn settle_message(
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_is_sent_pulled_and_settled_on_three_different_nodes() {
     let mut cluster = cluster_with_queue().await;
     let data_plane = |id: u64| cluster.node(id).data_plane.clone();
@@ -156,7 +159,7 @@ async fn a_message_is_sent_pulled_and_settled_on_three_different_nodes() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_message_lease_outlives_its_node_and_a_repeated_pull_returns_it() {
     let mut cluster = cluster_with_queue().await;
     let dead_node = cluster.leader().await;
@@ -177,9 +180,10 @@ async fn a_message_lease_outlives_its_node_and_a_repeated_pull_returns_it() {
     cluster.shutdown().await;
 }
 
+/// On threads, the cancellation races with the send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_canceled_pull_takes_no_message() {
-    let mut cluster = cluster_with_queue().await;
+    let mut cluster = with_queue(Cluster::on_threads(3).await).await;
     let data_plane = cluster.node(2).data_plane.clone();
     for _ in 0..20 {
         let puller = data_plane.clone();
@@ -201,7 +205,7 @@ async fn a_canceled_pull_takes_no_message() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_stopping_node_answers_a_blocked_pull_and_hides_no_message() {
     let mut cluster = cluster_with_queue().await;
     let (first, second) = (
@@ -224,7 +228,7 @@ async fn a_stopping_node_answers_a_blocked_pull_and_hides_no_message() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_beanstalkd_worker_and_a_leasing_pull_share_a_queue() {
     let mut cluster = cluster_with_queue().await;
     let data_plane = cluster.node(1).data_plane.clone();
@@ -240,7 +244,7 @@ async fn a_beanstalkd_worker_and_a_leasing_pull_share_a_queue() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_a_command_fails_or_has_an_unknown_outcome() {
     let mut cluster = cluster_with_queue().await;
     let data_plane = cluster.node(1).data_plane.clone();

@@ -10,7 +10,7 @@ use trellis_node::{NodeSettings, ReadConsistency};
 use trellis_types::{JobId, Seconds};
 use trellis_wire::beanstalk::Request;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_waiting_worker_on_any_node_gets_the_next_job() {
     let mut cluster = Cluster::new(3).await;
     for (worker_node, producer_node) in [(1, 2), (2, 3), (3, 1)] {
@@ -34,7 +34,7 @@ async fn a_waiting_worker_on_any_node_gets_the_next_job() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_thousand_pipelined_puts_from_every_node_are_answered_in_order() {
     let mut cluster = Cluster::new(3).await;
     let clients: Vec<_> = (1..=3).map(|id| cluster.client(id)).collect();
@@ -61,9 +61,10 @@ async fn a_thousand_pipelined_puts_from_every_node_are_answered_in_order() {
     cluster.shutdown().await;
 }
 
+/// On threads, a read races with the apply of the put.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acknowledged_put_is_visible_on_every_node() {
-    let mut cluster = Cluster::new(3).await;
+    let mut cluster = Cluster::on_threads(3).await;
     let producer = cluster.client(1);
     for round in 1..=20 {
         producer.call(put("x")).await;
@@ -114,7 +115,7 @@ async fn empty_polls_write_nothing_to_the_log() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn local_reads_see_the_nodes_own_writes_and_need_no_leader() {
     let settings = NodeSettings {
         reads: ReadConsistency::Local,
@@ -129,7 +130,7 @@ async fn local_reads_see_the_nodes_own_writes_and_need_no_leader() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn local_reads_do_not_wait_behind_polls_that_need_a_leader() {
     let settings = NodeSettings {
         reads: ReadConsistency::Local,
@@ -153,7 +154,7 @@ async fn local_reads_do_not_wait_behind_polls_that_need_a_leader() {
     cluster.shutdown().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn stats_sum_all_nodes_and_list_the_unresponsive_ones() {
     let mut cluster = Cluster::new(3).await;
     let (producer, worker) = (cluster.client(1), cluster.client(2));

@@ -1,11 +1,11 @@
 //! Tests of the checks that a node makes at every start. See design 12.5.
 
-use trellis_harness::nodes::Cluster;
+use trellis_harness::{Timers, nodes::Cluster};
 
 #[test]
 fn a_cluster_survives_the_restart_of_any_and_of_all() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.put("n1", "first");
@@ -30,7 +30,7 @@ fn a_cluster_survives_the_restart_of_any_and_of_all() {
 #[test]
 fn a_node_does_not_participate_before_a_majority_has_responded() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.kill_all();
@@ -50,7 +50,7 @@ fn a_node_does_not_participate_before_a_majority_has_responded() {
 #[test]
 fn a_node_with_a_stale_directory_stops_at_every_start() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let copy = cluster.dir("n3").identity.copy();
@@ -83,7 +83,7 @@ fn a_node_with_a_stale_directory_stops_at_every_start() {
 #[test]
 fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.kill("n3");
@@ -113,7 +113,8 @@ fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
 #[test]
 fn a_duplicate_of_a_running_node_stops_without_an_election() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    // Only the copy may be the cause of an election.
+    let mut cluster = Cluster::with_timers(&all, Timers::Tolerant);
     cluster.start_all();
     cluster.wait_ready(&all);
     cluster.put("n1", "letter");
@@ -160,8 +161,8 @@ fn a_duplicate_of_a_running_node_stops_without_an_election() {
 #[test]
 fn a_directory_of_another_cluster_is_refused_with_both_ids() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
-    let mut other = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
+    let mut other = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     other.start_all();
     cluster.wait_ready(&all);
@@ -181,8 +182,8 @@ fn a_directory_of_another_cluster_is_refused_with_both_ids() {
 
 #[test]
 fn a_directory_cannot_be_used_under_another_name() {
-    let mut cluster = Cluster::new(&["n1"]);
-    let mut other = Cluster::new(&["n2"]);
+    let mut cluster = Cluster::with_timers(&["n1"], Timers::Production);
+    let mut other = Cluster::with_timers(&["n2"], Timers::Production);
     cluster.start("n1");
     cluster.wait_ready(&["n1"]);
     cluster.kill("n1");
@@ -195,7 +196,7 @@ fn a_directory_cannot_be_used_under_another_name() {
 #[test]
 fn a_node_that_was_down_during_a_snapshot_catches_up_from_the_log() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let down = cluster.wait_leader(&all);

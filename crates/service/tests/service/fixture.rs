@@ -16,7 +16,7 @@ use trellis_push::{Push, PushMetrics, PushSettings, UrlPolicy};
 use trellis_service::{AccessControl, Authenticator, Caller, Endpoints, QueueService, TokenPolicy};
 use trellis_types::{AllowList, GroupId, Network, TubeName};
 
-use trellis_harness::nodes::Cluster;
+use trellis_harness::{Timers, nodes::Cluster};
 
 const NODE: &str = "node";
 
@@ -27,7 +27,8 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn start() -> Self {
-        let mut cluster = Cluster::new(&[NODE]);
+        // Tests wait for provisional leases to end and for calls to a lost group to fail.
+        let mut cluster = Cluster::with_timers(&[NODE], Timers::Production);
         cluster.start(NODE);
         cluster.wait_ready(&[NODE]);
         let node = cluster.node(NODE);

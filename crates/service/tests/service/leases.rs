@@ -8,7 +8,9 @@ use trellis_api::{
     Code, Operation,
     routes::{PullMessages, PutQueue, SendMessages, SettleMessages},
 };
+use trellis_queue::managed::Phase;
 use trellis_service::Caller;
+use trellis_types::JobId;
 
 use crate::fixture::{Group, body, name};
 
@@ -25,17 +27,16 @@ fn a_pull_that_waits_for_memory_costs_no_attempt() {
         .expect("sent");
     let pull = PullMessages::request(queue.clone(), body(json!({"timeout_s": 1, "wait_s": 20})));
     let local = group.service.local();
-    let wait_for_in_flight = async |count| {
-        let read = async || local.queue(&queue).await.expect("a read").0;
-        while read().await.is_none_or(|view| view.in_flight != count) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    // The message is in flight for only a second, so wait for the state after that.
+    let has_expired = || {
+        let view = local.read_local(|replica| replica.machine.message(JobId(1)));
+        let view = view.expect("a read").expect("the message exists");
+        view.attempt == 1 && view.phase == Phase::Ready
     };
     group.run(async {
         let _whole_share = local.reserve_memory("q", usize::MAX).await.expect("a permit");
         let expired = async {
-            wait_for_in_flight(1).await;
-            wait_for_in_flight(0).await;
+            while !has_expired() { tokio::time::sleep(Duration::from_millis(10)).await; }
         };
         tokio::select! {
             biased;
