@@ -54,8 +54,8 @@ fn load_scripts() -> Vec<Script> {
     scripts
 }
 
-/// How late a reply may be: `TRELLIS_TALK_LATE_MS`, or three seconds. Timers are accurate to
-/// milliseconds on an idle machine, but the default allows for a busy one.
+/// How late a reply may be where latency is checked, as in `make soak`: `TRELLIS_TALK_LATE_MS`, or
+/// three seconds.
 fn late_tolerance() -> Duration {
     let ms = env::var("TRELLIS_TALK_LATE_MS")
         .ok()

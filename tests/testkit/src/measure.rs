@@ -25,12 +25,17 @@ pub fn print_summary(label: &str, times: &mut [Duration]) -> (Duration, Duration
     (median, longest)
 }
 
+/// Whether upper bounds on latency are checked. See [`assert_latency_below`].
+pub(crate) fn checks_latency() -> bool {
+    env::var_os("TRELLIS_LATENCY_BOUNDS").is_some()
+}
+
 /// Asserts that `measured` is below `bound`, but only if `TRELLIS_LATENCY_BOUNDS` is set.
 /// `make soak` sets it, because it runs an optimized server and one test at a time; elsewhere,
 /// latency reflects the machine's load.
 #[track_caller]
 pub fn assert_latency_below(measured: Duration, bound: Duration) {
-    if env::var_os("TRELLIS_LATENCY_BOUNDS").is_some() {
+    if checks_latency() {
         assert!(
             measured < bound,
             "took {measured:?}, but the bound is {bound:?}"

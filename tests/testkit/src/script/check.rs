@@ -1,5 +1,7 @@
 //! Assertions that a script makes on the YAML replies to statistics and list commands.
 
+use std::time::Duration;
+
 use super::template::{Bindings, SyntaxError};
 
 /// An assertion on the reply to a statistics command.
@@ -26,8 +28,8 @@ pub enum Check {
 pub enum ExpectedValue {
     /// Exactly this text.
     Word(String),
-    /// A number within these inclusive bounds.
-    Range(u64, u64),
+    /// A number within these inclusive bounds. The syntax is `LOW..HIGH`, or `LOW..`.
+    Range(Bound, Bound),
     /// A variable's value plus an offset. An unbound variable captures the value instead, and `$_`
     /// matches anything.
     Variable(String, i64),
@@ -35,6 +37,18 @@ pub enum ExpectedValue {
     Hex(usize),
     /// A number with exactly six decimal places. The syntax is `seconds`.
     Seconds,
+}
+
+/// One end of an [`ExpectedValue::Range`].
+#[derive(Clone, Copy, Debug)]
+pub enum Bound {
+    /// A constant.
+    Number(u64),
+    /// `elapsed`: the time since the latest `from here`, or else since the start of the script. It
+    /// is rounded up to whole seconds.
+    Elapsed,
+    /// `60-elapsed`: what remains of a timer of this many seconds.
+    Remaining(u64),
 }
 
 /// An assertion on a list of tubes.
@@ -76,9 +90,14 @@ impl Check {
             .collect()
     }
 
-    /// Checks the body of a reply, where `None` stands for `NOT_FOUND`. The error describes the
-    /// mismatch.
-    pub(crate) fn verify(&self, yaml: Option<&str>, bindings: &mut Bindings) -> Result<(), String> {
+    /// Checks the body of a reply, where `None` stands for `NOT_FOUND`. `elapsed` is the value of
+    /// [`Bound::Elapsed`]. The error describes the mismatch.
+    pub(crate) fn verify(
+        &self,
+        yaml: Option<&str>,
+        elapsed: Duration,
+        bindings: &mut Bindings,
+    ) -> Result<(), String> {
         let yaml = match (self, yaml) {
             (Self::NotFound, None) => return Ok(()),
             (_, None) => return Err("the reply is NOT_FOUND".into()),
@@ -93,7 +112,7 @@ impl Check {
                 let (_, found) = found.ok_or_else(|| format!("no key {key}"))?;
                 let found = found.trim_matches('"');
                 value
-                    .verify(found, bindings)
+                    .verify(found, elapsed, bindings)
                     .map_err(|expected| format!("{key} is {found}, not {expected}"))
             }
             Self::Keys(keys) => {
@@ -124,6 +143,27 @@ impl Check {
     }
 }
 
+impl Bound {
+    fn parse(source: &str) -> Option<Self> {
+        if source == "elapsed" {
+            return Some(Self::Elapsed);
+        }
+        match source.strip_suffix("-elapsed") {
+            Some(seconds) => seconds.parse().ok().map(Self::Remaining),
+            None => source.parse().ok().map(Self::Number),
+        }
+    }
+
+    fn value(self, elapsed: Duration) -> u64 {
+        let elapsed = elapsed.as_secs() + u64::from(elapsed.subsec_nanos() > 0);
+        match self {
+            Self::Number(number) => number,
+            Self::Elapsed => elapsed,
+            Self::Remaining(seconds) => seconds.saturating_sub(elapsed),
+        }
+    }
+}
+
 impl ExpectedValue {
     fn parse(source: &str) -> Result<Self, SyntaxError> {
         let invalid = || SyntaxError(format!("invalid value {source:?}"));
@@ -137,8 +177,13 @@ impl ExpectedValue {
             return digits.parse().map(Self::Hex).map_err(|_| invalid());
         }
         if let Some((low, high)) = source.split_once("..") {
-            let number = |text: &str| text.parse().map_err(|_| invalid());
-            return Ok(Self::Range(number(low)?, number(high)?));
+            let bound = |text: &str| Bound::parse(text).ok_or_else(invalid);
+            let high = if high.is_empty() {
+                Bound::Number(u64::MAX)
+            } else {
+                bound(high)?
+            };
+            return Ok(Self::Range(bound(low)?, high));
         }
         let Some(variable) = source.strip_prefix('$') else {
             return Ok(Self::Word(source.into()));
@@ -154,14 +199,20 @@ impl ExpectedValue {
     }
 
     /// Matches `found` against this pattern. The error describes the expected value.
-    fn verify(&self, found: &str, bindings: &mut Bindings) -> Result<(), String> {
+    fn verify(
+        &self,
+        found: &str,
+        elapsed: Duration,
+        bindings: &mut Bindings,
+    ) -> Result<(), String> {
         let require = |ok: bool, expected: String| if ok { Ok(()) } else { Err(expected) };
         match self {
             Self::Word(word) => require(found == word, word.clone()),
             Self::Range(low, high) => {
+                let (low, high) = (low.value(elapsed), high.value(elapsed));
                 let inside = found
                     .parse::<u64>()
-                    .is_ok_and(|n| (*low..=*high).contains(&n));
+                    .is_ok_and(|n| (low..=high).contains(&n));
                 require(inside, format!("{low}..{high}"))
             }
             Self::Hex(digits) => {
@@ -271,4 +322,32 @@ fn yaml_lines(yaml: &str) -> Result<impl Iterator<Item = &str>, String> {
         return Err("no LF at the end".into());
     }
     Ok(text.split_terminator('\n'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_follows_the_elapsed_time() {
+        for (range, elapsed_ms, inside, outside) in [
+            ("60-elapsed..60", 10, "59", "58"),
+            ("60-elapsed..60", 2_100, "57", "56"),
+            ("1-elapsed..1", 5_000, "0", "2"),
+            ("0..elapsed", 2_100, "3", "4"),
+            ("2..", 0, "100", "1"),
+        ] {
+            let expected = ExpectedValue::parse(range).expect(range);
+            let elapsed = Duration::from_millis(elapsed_ms);
+            let accepts = |found| {
+                expected
+                    .verify(found, elapsed, &mut Bindings::new())
+                    .is_ok()
+            };
+            assert!(
+                accepts(inside) && !accepts(outside),
+                "{range} after {elapsed:?}"
+            );
+        }
+    }
 }

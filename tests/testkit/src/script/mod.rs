@@ -12,7 +12,7 @@
 //! bob< WATCHING 2
 //! bob> reserve
 //! bob< RESERVED $b 1 | b
-//! ann stats-job $b: state=reserved pri=10 time-left=58..60
+//! ann stats-job $b: state=reserved pri=10 time-left=60-elapsed..60
 //! ```
 //!
 //! [`parse()`] reads the scripts of a file, and [`run_suite`] runs them. `tests/protocol/README.md`
@@ -25,7 +25,7 @@ mod run;
 mod suite;
 mod template;
 
-pub use check::{Check, ExpectedValue, ListCheck};
+pub use check::{Bound, Check, ExpectedValue, ListCheck};
 pub use fixture::{Backend, ServerKind};
 pub use parse::{ParseError, parse};
 pub use run::Failure;
@@ -129,7 +129,7 @@ pub enum Event {
     },
     /// `from here`: the lower bound of the next `(after …)` is measured from this moment. This is
     /// for a timer that the server starts at some point between this line and the client's last
-    /// command.
+    /// command. It also restarts [`Bound::Elapsed`].
     MarkTime,
     /// The clients must receive nothing for a period.
     ExpectSilence {

@@ -14,6 +14,7 @@ use super::{
     fixture::{EARLY_TOLERANCE, Fixture, ReadResult, ServerKind},
     template::Bindings,
 };
+use crate::measure::checks_latency;
 
 /// How long to wait for a reply that is expected at once, or for an `eventually` check to pass. It
 /// is generous because the machine may be busy.
@@ -61,6 +62,7 @@ pub(crate) fn run(
         clients: BTreeMap::new(),
         bindings: Bindings::from([("t".into(), script.tube.clone())]),
         marked_at: None,
+        elapsed_from: Duration::ZERO,
         transcript: VecDeque::new(),
     };
     let other_server = match server_kind {
@@ -122,6 +124,8 @@ struct Runner<'a> {
     bindings: Bindings,
     /// The time of the latest [`Event::MarkTime`]. The next timed reply consumes it.
     marked_at: Option<Duration>,
+    /// The time of the latest [`Event::MarkTime`], for the ranges of statistics.
+    elapsed_from: Duration,
     transcript: VecDeque<String>,
 }
 
@@ -142,7 +146,8 @@ impl Runner<'_> {
                 (0..*times).try_for_each(|_| self.expect_reply(client, line, body.as_ref(), *after))
             }
             Event::MarkTime => {
-                self.marked_at = Some(self.fixture.now());
+                self.elapsed_from = self.fixture.now();
+                self.marked_at = Some(self.elapsed_from);
                 Ok(())
             }
             Event::ExpectSilence {
@@ -173,17 +178,17 @@ impl Runner<'_> {
                 command,
                 eventually,
                 checks,
-            } => self.query(client, command, *eventually, |yaml, bindings| {
+            } => self.query(client, command, *eventually, |yaml, elapsed, bindings| {
                 checks
                     .iter()
-                    .try_for_each(|check| check.verify(yaml, bindings))
+                    .try_for_each(|check| check.verify(yaml, elapsed, bindings))
             }),
             Event::CheckList {
                 client,
                 command,
                 eventually,
                 check,
-            } => self.query(client, command, *eventually, |yaml, bindings| {
+            } => self.query(client, command, *eventually, |yaml, _, bindings| {
                 check.verify(yaml.unwrap_or_default(), bindings)
             }),
             Event::Drain => Ok(self.fixture.drain()?),
@@ -236,11 +241,10 @@ impl Runner<'_> {
         if let Some(announced) = announced_body_length(&found) {
             let mut bytes = self.read_exact(client, announced + 2, REPLY_TIMEOUT)?;
             let crlf = bytes.split_off(announced);
-            if let Some(body) = body {
-                let expected = body.render(&self.bindings)?;
-                if bytes != expected {
-                    return Err(StepError(format!("the body is {}", quote(&bytes))));
-                }
+            if let Some(body) = body
+                && !body.matches(&bytes, &mut self.bindings)?
+            {
+                return Err(StepError(format!("the body is {}", quote(&bytes))));
             }
             if crlf != b"\r\n" {
                 return Err(StepError(format!(
@@ -257,7 +261,8 @@ impl Runner<'_> {
             .take()
             .map_or(waited, |mark| now.saturating_sub(mark));
         let early = since + EARLY_TOLERANCE < after;
-        if early || waited > after + self.fixture.late_tolerance {
+        let late = checks_latency() && waited.min(since) > after + self.fixture.late_tolerance;
+        if early || late {
             let (waited, after) = (waited.as_secs_f64(), after.as_secs_f64());
             return Err(StepError(format!(
                 "the reply arrived after {waited:.3} s instead of {after:.3} s"
@@ -359,7 +364,7 @@ impl Runner<'_> {
         client: &str,
         command: &Template,
         eventually: bool,
-        verify: impl Fn(Option<&str>, &mut Bindings) -> Result<(), String>,
+        verify: impl Fn(Option<&str>, Duration, &mut Bindings) -> Result<(), String>,
     ) -> Result<(), StepError> {
         let mut command = command.render(&self.bindings)?;
         command.extend_from_slice(b"\r\n");
@@ -377,7 +382,9 @@ impl Runner<'_> {
             };
             // Work on a copy, so that a check that fails partway binds no variables.
             let mut bindings = self.bindings.clone();
-            let message = match verify(yaml.as_deref(), &mut bindings) {
+            // The server rounds to milliseconds, so it may count slightly more time.
+            let elapsed = self.fixture.now().saturating_sub(self.elapsed_from) + EARLY_TOLERANCE;
+            let message = match verify(yaml.as_deref(), elapsed, &mut bindings) {
                 Ok(()) => {
                     self.bindings = bindings;
                     return Ok(());
@@ -413,10 +420,10 @@ impl Runner<'_> {
             "usher",
             &Template::parse("stats")?,
             true,
-            |yaml, bindings| {
+            |yaml, elapsed, bindings| {
                 checks
                     .iter()
-                    .try_for_each(|check| check.verify(yaml, bindings))
+                    .try_for_each(|check| check.verify(yaml, elapsed, bindings))
             },
         )
     }

@@ -126,7 +126,10 @@ impl Template {
                 Piece::Variable { name, offset } => match lookup(bindings, name, *offset)? {
                     Some(value) if name != "_" => value.into_bytes(),
                     _ => {
-                        let end = rest.iter().position(|b| *b == b' ').unwrap_or(rest.len());
+                        let end = rest
+                            .iter()
+                            .position(u8::is_ascii_whitespace)
+                            .unwrap_or(rest.len());
                         let word = String::from_utf8_lossy(&rest[..end]).into_owned();
                         if word.is_empty() {
                             return Ok(false);
