@@ -20,7 +20,7 @@ use trellis_testkit::{
     Client, Load, Roles,
     admin::{get, status},
     assert_released_metrics,
-    process::{Cluster, trellis_binary},
+    process::{Cluster, Timers, trellis_binary},
     rounds, wait_until_within,
 };
 use trellis_types::{JobId, TubeName};
@@ -70,6 +70,7 @@ impl FilledCluster {
     fn new() -> Self {
         let binary = trellis_binary().expect("the binary was built");
         let cluster = Cluster::builder()
+            .timers(Timers::Production)
             .nodes(3)
             .auto_restart()
             .start()

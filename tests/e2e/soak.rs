@@ -14,7 +14,7 @@ use trellis_testkit::{
     Client, Roles,
     admin::status,
     network::NamespaceCluster,
-    process::{Cluster, trellis_binary},
+    process::{Cluster, Timers, trellis_binary},
     wait_until,
 };
 use trellis_types::{JobId, Priority, Seconds, TubeName};
@@ -28,7 +28,11 @@ fn tube(name: &str) -> TubeName {
 /// afterwards.
 #[test]
 fn two_of_three_freeze_for_twenty_seconds() {
-    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let roles = Roles::discover(&cluster);
     let address = cluster.address(roles.followers[0]);
     let frozen = [roles.leader, roles.followers[1]];
@@ -166,7 +170,11 @@ fn two_of_three_freeze_for_twenty_seconds() {
 fn an_idle_cluster_uses_little_cpu() {
     const SECONDS: u64 = 20;
 
-    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let cpu_used = || -> f64 {
         (0..3)
             .map(|node| cpu_seconds(&cluster, node).expect("the node is running"))
@@ -213,7 +221,11 @@ fn a_million_jobs_survive_a_restart() {
     const CLIENTS: usize = 8;
     const PIPELINE_DEPTH: usize = 1000;
 
-    let mut cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    let mut cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let memory = |cluster: &Cluster| -> Vec<u64> {
         (0..3)
             .map(|node| resident_bytes(cluster, node).expect("the node is running"))

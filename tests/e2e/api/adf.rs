@@ -13,7 +13,8 @@ use std::{
 use client::{FrameFormat, Reply};
 use rustix::process::Signal;
 use trellis_testkit::{
-    process::{Nodes, trellis_binary},
+    assert_latency_below,
+    process::{Nodes, Timers, trellis_binary},
     stats, wait_until,
 };
 use tungstenite::{
@@ -24,29 +25,27 @@ use tungstenite::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a cluster whose nodes have an Adf port.
-fn start_nodes(count: u16) -> Nodes {
-    let settings = [
-        ("TRELLIS_ADF_WAIT_S", "1"),
-        ("TRELLIS_ADF_TIMEOUT_S", "3"),
-        // A short node lease, so that the messages of a dead node's clients return quickly.
-        ("TRELLIS_NODE_LEASE_MS", "3000"),
-    ];
-    start_nodes_with(count, &settings)
+fn start_nodes(count: u16, timers: Timers) -> Nodes {
+    let mut nodes = prepare_nodes(count, timers);
+    nodes.start_all();
+    nodes
 }
 
-fn start_nodes_with(count: u16, settings: &[(&str, &str)]) -> Nodes {
+/// An HTTP pull at these nodes waits for a second, and keeps its message for the whole test.
+fn prepare_nodes(count: u16, timers: Timers) -> Nodes {
     let mut nodes = Nodes::prepare(count, &trellis_binary().expect("the binary was built"));
+    nodes.set_timers(timers);
     for node in 0..count.into() {
         let address = adf_address(&nodes, node).to_string();
-        let ports = [
+        let settings = [
             ("TRELLIS_API_LISTEN", "off"),
             ("TRELLIS_ADF_LISTEN", &address),
+            ("TRELLIS_ADF_WAIT_S", "1"),
+            ("TRELLIS_ADF_TIMEOUT_S", "3600"),
         ];
-        let settings = ports.iter().chain(settings);
-        let settings = settings.map(|&(name, value)| (name.to_owned(), value.to_owned()));
-        nodes.launch(node).variables = settings.collect();
+        let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        nodes.launch(node).variables = settings.into();
     }
-    nodes.start_all();
     nodes
 }
 
@@ -201,7 +200,7 @@ impl Client<'_> {
 
 #[test]
 fn each_action_works_in_both_encodings_and_over_both_transports() {
-    let nodes = start_nodes(3);
+    let nodes = start_nodes(3, Timers::Tolerant);
     let clients = [
         (
             "/json/socket",
@@ -264,7 +263,7 @@ fn each_action_works_in_both_encodings_and_over_both_transports() {
 /// The leader is killed at the same time as the connection is lost.
 #[test]
 fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
-    let mut nodes = start_nodes(3);
+    let mut nodes = start_nodes(3, Timers::Production);
     let leader = nodes.leader();
     let [one, other] = [1, 2].map(|next| (leader + next) % 3);
     let queue = "/order/new";
@@ -349,7 +348,7 @@ fn the_messages_of_a_lost_connection_return_to_the_front_in_order() {
 
 #[test]
 fn the_pulls_of_a_frozen_node_hide_no_message() {
-    let nodes = start_nodes_with(3, &[("TRELLIS_ADF_TIMEOUT_S", "3600")]);
+    let nodes = start_nodes(3, Timers::Production);
     let (leader, frozen) = (nodes.leader(), (nodes.leader() + 1) % 3);
     let mut healthy = Socket::open(adf_address(&nodes, leader), FrameFormat::Json);
     healthy.request("createqueue", "c", "q", "");
@@ -370,21 +369,29 @@ fn the_pulls_of_a_frozen_node_hide_no_message() {
         assert_eq!(healthy.request("rpush", "r", "q", body).result, "ok");
     }
     let mut bodies = ["1", "2"].map(|id| healthy.pull(id, "q").0);
-    let elapsed = frozen_at.elapsed();
-    assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
+    assert_latency_below(frozen_at.elapsed(), Duration::from_secs(15));
     bodies.sort();
     assert_eq!(bodies, ["a", "b"]);
 }
 
 #[test]
 fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
-    let nodes = start_nodes(1);
+    // Only the pull that must time out goes to node 1.
+    let mut nodes = prepare_nodes(2, Timers::Tolerant);
+    nodes
+        .launch(1)
+        .flags
+        .push("--set=adf_timeout_s=2".to_owned());
+    nodes.start_all();
     let address = adf_address(&nodes, 0);
-    let request = |method: &str, target: &str, form: FrameFormat, body: &[u8]| {
+    let request_at = |address, method: &str, target: &str, form: FrameFormat, body: &[u8]| {
         let path = format!("/queue/{target}");
         let (status, response) = http(address, method, &path, "", body);
         assert_eq!(status, 200);
         form.reply(&response).expect("a reply")
+    };
+    let request = |method: &str, target: &str, form, body: &[u8]| {
+        request_at(address, method, target, form, body)
     };
     let pushed = request(
         "POST",
@@ -414,14 +421,18 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
         "{refused:?}"
     );
 
-    let delivered = pull(FrameFormat::Binary, "b");
+    let delivered = request_at(
+        adf_address(&nodes, 1),
+        "GET",
+        "pull.bin?queue=q&requestid=b",
+        FrameFormat::Binary,
+        b"",
+    );
     assert_eq!(
         (delivered.body.as_deref(), delivered.duplications),
         (Some(&b"\xff\0"[..]), Some(2))
     );
-    let empty = pull(FrameFormat::Binary, "c");
-    assert_eq!(empty.result, "the queue q is empty");
-    // The earlier pull times out after three seconds (`adf_timeout_s`).
+
     let redelivered = wait_until("the message to be redelivered", || {
         let reply = pull(FrameFormat::Binary, "c");
         match reply.result.as_str() {
@@ -433,6 +444,8 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
         (redelivered.message, redelivered.duplications),
         (delivered.message, Some(3))
     );
+    let empty = pull(FrameFormat::Binary, "d");
+    assert_eq!(empty.result, "the queue q is empty");
     let stale_delete = request(
         "POST",
         "delete.json?queue=q&requestid=b",
@@ -454,7 +467,7 @@ fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
 
 #[test]
 fn protocol_violations_and_cross_origin_requests_are_rejected() {
-    let nodes = start_nodes(1);
+    let nodes = start_nodes(1, Timers::Tolerant);
     let address = adf_address(&nodes, 0);
     let mut socket = Socket::open(address, FrameFormat::Binary);
     let reply = socket.request("pull", "1", "no name", "");
@@ -496,7 +509,7 @@ fn protocol_violations_and_cross_origin_requests_are_rejected() {
 
 #[test]
 fn a_pull_that_is_repeated_while_it_waits_is_refused() {
-    let nodes = start_nodes(1);
+    let nodes = start_nodes(1, Timers::Tolerant);
     let client = || Client::Http(&nodes, FrameFormat::Json, 0);
     client().expect_ok("createqueue", "1", "q", "");
     let address = adf_address(&nodes, 0);
@@ -524,7 +537,7 @@ fn a_pull_that_is_repeated_while_it_waits_is_refused() {
 
 #[test]
 fn the_original_adf_client_works_and_head_and_cross_site_requests_change_nothing() {
-    let nodes = start_nodes(1);
+    let nodes = start_nodes(1, Timers::Tolerant);
     let address = adf_address(&nodes, 0);
     let mut stream = TcpStream::connect(address).expect("the server is listening");
     let handshake = "GET /queue/bin HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\

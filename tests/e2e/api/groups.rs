@@ -3,12 +3,20 @@
 //! A single test runs all checks in order on one cluster, and later checks rely on what earlier
 //! ones have created.
 
-use std::{fs, io::Write, net::TcpStream, process::Command, thread, time::Instant};
+use std::{
+    fs,
+    io::Write,
+    net::TcpStream,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 use trellis_testkit::{
     admin::http_request,
-    process::{Cluster, temporary_dir, trellis_binary},
+    assert_latency_below,
+    process::{Cluster, Timers, temporary_dir, trellis_binary},
     user::{User, text, user},
     wait_until,
 };
@@ -19,13 +27,14 @@ use tungstenite::Message;
 fn start_cluster() -> Cluster {
     let settings = [("TRELLIS_API_AUTH", "remote")];
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .groups(2)
         .nodes(3)
         .settings(&settings)
         .start()
         .expect("two groups");
     let rule = r#"{"pattern":"b.*","groups":[1]}"#;
-    let timeout = std::time::Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     let placed = http_request(
         cluster.admin_address(4),
         "POST",
@@ -362,7 +371,7 @@ fn check_merged_lists(cluster: &Cluster) {
     let client = user(cluster, 2);
     client.expect_ok("POST", "/queues/mail/messages", json!({"body": 1}));
     client.expect_ok("POST", "/queues/mail/pull", json!({"timeout_s": 60}));
-    let in_flight = client.expect_ok("GET", "/in-flight", Value::Null);
+    let in_flight = complete_list(client, "/in-flight");
     let queues = field_values(&in_flight["messages"], "queue");
     assert_eq!(
         queues.first().map(String::as_str),
@@ -374,7 +383,7 @@ fn check_merged_lists(cluster: &Cluster) {
         Some("mail"),
         "the oldest delivery comes first"
     );
-    let usage = client.expect_ok("GET", "/usage", Value::Null);
+    let usage = complete_list(client, "/usage");
     let queues = field_values(&usage["queues"], "name");
     assert!(
         queues.contains(&"b.mail".into()) && queues.contains(&"mail".into()),
@@ -491,11 +500,7 @@ fn check_tokens_and_schedules(cluster: &Cluster) {
         let found: Vec<_> = (0..6).map(|node| status_with_token(node, "mail")).collect();
         (found == [401; 6]).then_some(()).ok_or(found)
     });
-    assert!(
-        started_at.elapsed().as_secs() < 5,
-        "{:?}",
-        started_at.elapsed()
-    );
+    assert_latency_below(started_at.elapsed(), Duration::from_secs(5));
     let bad = user(cluster, 4).request_with_headers(
         "GET",
         "/queues/mail",
@@ -617,7 +622,7 @@ fn check_loss_of_a_group(cluster: &Cluster) {
         started_at.elapsed()
     );
     assert_eq!(status, 503, "{response}");
-    assert!(started_at.elapsed().as_secs() < 30);
+    assert_latency_below(started_at.elapsed(), Duration::from_secs(30));
     wait_until("a definite error", || {
         match client.request("GET", "/queues/b.mail", &Value::Null) {
             (503, response) if response["code"] == "no_majority" => Ok(()),
@@ -648,11 +653,7 @@ fn check_loss_of_a_group(cluster: &Cluster) {
     );
     let shown = client.expect_ok("GET", "/cluster", Value::Null);
     assert_eq!(shown["groups"][1]["group"], 1, "{shown}");
-    assert!(
-        started_at.elapsed().as_secs() < 8,
-        "{:?}",
-        started_at.elapsed()
-    );
+    assert_latency_below(started_at.elapsed(), Duration::from_secs(8));
 }
 
 /// Returns a list to which all groups contributed. A list omits a group that responds slowly, as on

@@ -19,7 +19,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 use trellis_testkit::{
     admin::{get, http_request_with_headers},
-    process::Cluster,
+    process::{Cluster, Timers},
     wait_until,
 };
 
@@ -233,6 +233,7 @@ fn each_message_is_done_once_while_nodes_die() {
     let seed = env_or("TRELLIS_SEED", 1) as u64;
     println!("TRELLIS_MESSAGES={messages} TRELLIS_SEED={seed}");
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .nodes(3)
         .auto_restart()
         .start()

@@ -10,8 +10,8 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    Client, Roles,
-    process::Cluster,
+    Client, Roles, assert_latency_below,
+    process::{Cluster, Timers},
     user::{text, user},
     wait_until,
 };
@@ -20,6 +20,14 @@ use trellis_wire::beanstalk::{Reply, Request};
 
 fn start_cluster(nodes: u16) -> Cluster {
     Cluster::builder().nodes(nodes).start().expect("a cluster")
+}
+
+fn start_cluster_for_faults() -> Cluster {
+    Cluster::builder()
+        .nodes(3)
+        .timers(Timers::Production)
+        .start()
+        .expect("a cluster")
 }
 
 #[test]
@@ -124,7 +132,7 @@ fn a_message_is_sent_to_one_node_pulled_from_another_and_settled_at_the_third() 
 /// key.
 #[test]
 fn a_retried_request_takes_effect_once_across_a_failover() {
-    let cluster = start_cluster(3);
+    let cluster = start_cluster_for_faults();
     let roles = Roles::discover(&cluster);
     let client = user(&cluster, roles.followers[0]);
     client.expect_ok("PUT", "/queues/orders", json!({}));
@@ -715,7 +723,7 @@ fn a_deletion_finishes_although_its_client_disconnects() {
 /// applied".
 #[test]
 fn without_a_majority_a_request_says_whether_it_may_have_been_done() {
-    let cluster = start_cluster(3);
+    let cluster = start_cluster_for_faults();
     let roles = Roles::discover(&cluster);
     let client = user(&cluster, roles.leader);
     client.expect_ok("PUT", "/queues/q", json!({}));
@@ -729,11 +737,7 @@ fn without_a_majority_a_request_says_whether_it_may_have_been_done() {
     // The leader appends this request to its log before it notices that the majority is lost.
     let code = client.expect_error("POST", "/queues/q/messages", json!({"body": 2}));
     assert_eq!(code, (503, "outcome_unknown".into()));
-    assert!(
-        started_at.elapsed() < Duration::from_secs(20),
-        "{:?}",
-        started_at.elapsed()
-    );
+    assert_latency_below(started_at.elapsed(), Duration::from_secs(20));
     for follower in &roles.followers {
         cluster.thaw(*follower).expect("it exists");
     }

@@ -23,7 +23,7 @@ use standardwebhooks::Webhook;
 use trellis_testkit::{
     Roles,
     admin::{get, http_request_with_headers},
-    process::{Cluster, Nodes, clean_command, temporary_dir, trellis_binary},
+    process::{Cluster, Nodes, Timers, clean_command, temporary_dir, trellis_binary},
     receiver::{Delivery, Reaction, Receiver},
     wait_until,
 };
@@ -94,6 +94,7 @@ fn each_message_arrives_although_the_receiver_fails_at_random_and_the_leader_die
     let (messages, seed) = (env_or("TRELLIS_MESSAGES", 300), env_or("TRELLIS_SEED", 1));
     println!("TRELLIS_MESSAGES={messages} TRELLIS_SEED={seed}");
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .nodes(3)
         .settings(ALLOW_LOOPBACK)
         .start()
@@ -465,7 +466,11 @@ fn after_an_outage_good_messages_are_delivered_despite_poison_messages() {
 /// Forty one-time schedules are due in the second in which the leader is killed.
 #[test]
 fn a_schedule_sends_once_although_the_leader_dies_when_it_is_due() {
-    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let roles = Roles::discover(&cluster);
     let (leader, follower) = (roles.leader, roles.followers[0]);
     expect_ok(&cluster, follower, "PUT", "/v1/queues/reports", &json!({}));
@@ -594,9 +599,23 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
             .filter(|body| body == b"\"happy new year\"")
             .ok_or(received)
     });
-    // The backup must begin before this message is delivered.
-    let later = json!({"body": 1, "delay_s": 10});
-    call("POST", "/v1/queues/schedule%2Fwishes/messages", &later);
+    wait_until("its acknowledgement", || {
+        let stats = call("GET", "/v1/queues/schedule%2Fwishes/stats", &Value::Null);
+        (stats["totals"]["done"] == 1).then_some(()).ok_or(stats)
+    });
+
+    // The pause keeps the next message from being delivered before the backup.
+    let queue_path = "/v1/queues/schedule%2Fwishes";
+    call(
+        "POST",
+        &format!("{queue_path}/pause"),
+        &json!({"for_s": 3600}),
+    );
+    call(
+        "POST",
+        &format!("{queue_path}/messages"),
+        &json!({"body": 1}),
+    );
 
     let dir = temporary_dir().expect("a directory");
     let file = dir.path().join("jobs.trellis").display().to_string();
@@ -633,10 +652,10 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
         call("GET", "/v1/outgoing", &Value::Null)["state"],
         "restored"
     );
-    wait_until("a ready message", || {
-        let queue = call("GET", "/v1/queues/schedule%2Fwishes", &Value::Null);
-        (queue["ready"] == 1).then_some(()).ok_or(queue)
-    });
+    call("POST", &format!("{queue_path}/resume"), &Value::Null);
+    // Give a sender that ignores the restore time to take the message.
+    thread::sleep(Duration::from_secs(1));
+    assert_eq!(call("GET", queue_path, &Value::Null)["ready"], 1);
     assert_eq!(receiver.deliveries().len(), before);
     assert_eq!(
         call("POST", "/v1/outgoing/resume", &json!({}))["state"],

@@ -11,7 +11,8 @@ use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 use trellis_testkit::{
     admin::{http_request_with_headers, status},
-    process::Cluster,
+    assert_latency_below,
+    process::{Cluster, Timers},
     wait_until,
 };
 use tungstenite::{
@@ -154,16 +155,12 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
         );
     }
     send(&cluster, "mail", 0..25);
-    let subscriptions = [
-        json!({"queue": "mail"}),
-        json!({"queue": "reports", "max_batch_size": 3, "max_batch_wait_ms": 10_000}),
-    ];
-    let mut worker = Worker::subscribe(&cluster, 0, &subscriptions);
+    send(&cluster, "reports", 0..2);
+    let mut worker = Worker::subscribe(&cluster, 0, &[json!({"queue": "mail"})]);
     let (batch, queue, first) = worker.next_batch();
     let bodies: Vec<_> = first.keys().copied().collect();
     assert_eq!((&*queue, bodies), ("mail", (0..10).collect()));
-    // These two messages do not fill a batch of three, so the node waits for more.
-    send(&cluster, "reports", 0..2);
+
     worker.send_frame(&json!({"batch": batch, "retry": [first[&3]], "ack": [first[&4]]}));
     let frame = worker.receive();
     assert_eq!(
@@ -178,13 +175,22 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
     let acked_lease = second.values().next().expect("ten");
     worker
         .send_frame(&json!({"batch": batch, "ack": [acked_lease], "error": "smtp", "delay_s": 1}));
+    // Two messages do not fill a batch of three, so the node waits for more.
+    let (batch_wait, subscribed_at) = (Duration::from_millis(500), Instant::now());
+    let wait_ms = batch_wait.as_millis();
+    worker.send_frame(
+        &json!({"queue": "reports", "max_batch_size": 3, "max_batch_wait_ms": wait_ms}),
+    );
     let mut remaining = 25 - 9 - 1;
     let mut reports = None;
     while remaining > 0 || reports.is_none() {
         let (batch, queue, messages) = worker.next_batch();
         match &*queue {
             "mail" => remaining -= messages.len(),
-            _ => reports = Some(messages.len()),
+            _ => {
+                assert!(subscribed_at.elapsed() >= batch_wait);
+                reports = Some(messages.len());
+            }
         }
         worker.send_frame(&json!({ "batch": batch }));
     }
@@ -216,6 +222,7 @@ fn a_worker_receives_batches_from_several_queues_and_settles_each_message() {
 #[test]
 fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not() {
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .nodes(3)
         .auto_restart()
         .start()
@@ -229,8 +236,8 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
     );
     send(&cluster, "q", 0..5);
     // Wait for the batch to fill. Otherwise a waiting worker could get the first returned message
-    // in a batch of its own.
-    let subscription = [json!({"queue": "q", "max_batch_size": 5, "max_batch_wait_ms": 2_000})];
+    // in a batch of its own. A full batch ends the wait.
+    let subscription = [json!({"queue": "q", "max_batch_size": 5, "max_batch_wait_ms": 20_000})];
     let all: Vec<u64> = (0..5).collect();
     let bodies = |worker: &mut Worker| worker.next_batch().2.into_keys().collect::<Vec<_>>();
 
@@ -317,7 +324,11 @@ fn a_worker_finishes_a_batch_of_another_group_while_its_node_stops() {
 /// The frozen node serves one subscription itself, and relays the other to the second group.
 #[test]
 fn the_workers_of_a_frozen_node_hide_no_message() {
-    let cluster = Cluster::builder().groups(2).nodes(3).start();
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .groups(2)
+        .nodes(3)
+        .start();
     let cluster = cluster.expect("two groups");
     let rule = r#"{"pattern":"far","groups":[1]}"#;
     let admin = cluster.admin_address(0);
@@ -342,8 +353,7 @@ fn the_workers_of_a_frozen_node_hide_no_message() {
     queues.iter().for_each(|queue| send(&cluster, queue, 0..1));
     let mut healthy = Worker::subscribe(&cluster, 0, &subscriptions);
     assert_ne!(healthy.next_batch().1, healthy.next_batch().1);
-    let elapsed = frozen_at.elapsed();
-    assert!(elapsed < Duration::from_secs(15), "{elapsed:?}");
+    assert_latency_below(frozen_at.elapsed(), Duration::from_secs(15));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use trellis_testkit::{
     Roles,
-    process::{Cluster, temporary_dir, trellis_binary},
+    process::{Cluster, Timers, temporary_dir, trellis_binary},
     wait_until,
 };
 
@@ -54,7 +54,11 @@ fn a_script_processes_each_message_once_although_the_leader_is_frozen() {
 
 fn check_processed_once_despite(inject_fault: impl Fn(&Cluster, u16) -> io::Result<()>) {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let roles = Roles::discover(&cluster);
     let leader = roles.leader;
     // List the leader first, so that the worker starts on the node that will fail.

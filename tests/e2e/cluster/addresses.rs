@@ -4,7 +4,7 @@
 use serde_json::Value;
 use trellis_testkit::{
     Client,
-    process::{Nodes, free_base_port},
+    process::{Nodes, Timers, free_base_port},
     wait_until,
 };
 use trellis_types::TubeName;
@@ -12,7 +12,8 @@ use trellis_types::TubeName;
 /// The leader must switch to the new address within its term, without an election.
 #[test]
 fn the_current_leader_learns_the_new_address_of_a_member() {
-    let mut nodes = Nodes::start(3);
+    // Only a follower is killed, and the term must not change for another reason.
+    let mut nodes = Nodes::start_with_timers(3, Timers::Tolerant);
     let (leader, new_base_port) = (nodes.leader(), free_base_port().expect("ports"));
     let (moved_node, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let term = nodes.status(leader)["term"].clone();

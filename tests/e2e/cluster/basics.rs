@@ -11,11 +11,12 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use trellis_testkit::{
     Client, Roles,
     admin::{get, status},
-    process::Cluster,
+    process::{Cluster, Timers},
     wait_until,
 };
 use trellis_types::TubeName;
@@ -150,6 +151,7 @@ fn an_idle_cluster_writes_nothing() {
 #[test]
 fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .nodes(3)
         .auto_restart()
         .start()
@@ -163,10 +165,12 @@ fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
         .collect();
     let before = member(&cluster, survivor, victim);
 
-    cluster.kill(victim).expect("the node was running");
-    // `trellis local` restarts the node after three seconds, now without its data.
+    // `trellis local` restarts a node three seconds after it exits, so the data must be gone first.
+    let pid = cluster.pid(victim).expect("a process");
+    cluster.freeze(victim).expect("the node was running");
     fs::remove_dir_all(cluster.data_dir().join(format!("node-{victim}")))
         .expect("the directory is removed");
+    kill_process(pid, Signal::KILL).expect("the node was frozen");
     let after = wait_until("a new voter with the old name", || {
         let current = member(&cluster, survivor, victim);
         let is_new = current["node"] != before["node"]

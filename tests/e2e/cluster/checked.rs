@@ -20,10 +20,14 @@ use trellis_checker::{
     history::{self, FaultStage, Header, NodeEvent, Requirements, TimeBounds},
 };
 use trellis_testkit::{
-    process::Cluster,
+    process::{Cluster, Timers},
     recording::{NodeAddress, Recording},
-    wait_until_within,
+    wait_until, wait_until_within,
 };
+
+/// A run lasts until it has this many replies. The checker requires 100 acknowledged operations,
+/// and not every reply acknowledges one.
+const REPLIES_MIN: u64 = 500;
 
 /// Parses an environment variable, or returns `default` if it is unset or invalid.
 fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
@@ -55,7 +59,13 @@ impl CheckedRun {
         println!(
             "replay: CHECKED_SEED={seed} CHECKED_PROFILE={profile} sh tests/scripts/cargo.sh test -p trellis-tests --test e2e cluster::checked::{name}"
         );
+        let timers = if faults == 0 {
+            Timers::Tolerant
+        } else {
+            Timers::Production
+        };
         let cluster = Cluster::builder()
+            .timers(timers)
             .nodes(3)
             .auto_restart()
             .start()
@@ -136,7 +146,10 @@ impl CheckedRun {
 
     /// Stops the workload and asserts that the history passes the checker.
     fn finish(mut self) -> io::Result<()> {
-        let reply_count = self.recording.reply_count();
+        let reply_count = wait_until("enough replies", || match self.recording.reply_count() {
+            few @ ..REPLIES_MIN => Err(few),
+            count => Ok(count),
+        });
         println!("seed {}: {reply_count} replies", self.seed);
         if let Err(error) = self.recording.drain_and_finish() {
             panic!("{error}\n{}", self.cluster.log());

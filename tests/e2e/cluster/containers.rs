@@ -14,7 +14,7 @@ use trellis_store::{Quarantine, QuarantineKind};
 use trellis_testkit::{
     Client,
     certificates::{CertificateAuthority, CertificateKind},
-    process::{KillOnDrop, Nodes, clean_command, temporary_dir, trellis_binary},
+    process::{KillOnDrop, Nodes, Timers, clean_command, temporary_dir, trellis_binary},
     wait_until,
 };
 use trellis_types::TubeName;
@@ -287,6 +287,7 @@ fn a_cluster_runs_on_ipv6_addresses_with_tls_between_nodes() {
     let written = authority.write_tls_dir(certificates.path(), &["::1"], CertificateKind::Server);
     written.expect("certificates");
     let mut nodes = Nodes::prepare(3, &trellis_binary().expect("the binary was built"));
+    nodes.set_timers(Timers::Tolerant);
     for node in 0..3 {
         let launch = nodes.launch(node);
         for address in [&mut launch.clients, &mut launch.peers, &mut launch.admin] {

@@ -6,7 +6,7 @@ use std::{fs, process::Command, thread, time::Duration};
 use rustix::process::Signal;
 use trellis_testkit::{
     Client,
-    process::{Nodes, clean_command, free_port, trellis_binary},
+    process::{Nodes, Timers, clean_command, free_port, trellis_binary},
     wait_until,
 };
 use trellis_types::TubeName;
@@ -56,7 +56,7 @@ fn wait_until_blocked_on(nodes: &Nodes, node: usize, expected: &str) -> String {
 
 #[test]
 fn a_copied_cluster_stops_and_the_original_keeps_serving() {
-    let originals = Nodes::start(3);
+    let originals = Nodes::start_with_timers(3, Timers::Tolerant);
     let terms = || [0, 1, 2].map(|node| originals.status(node)["term"].clone());
     let before = terms();
 

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use trellis_testkit::{
-    Client, Load, Roles, assert_latency_below, print_summary, process::Cluster, rounds,
+    Client, Load, Roles, assert_latency_below, print_summary,
+    process::{Cluster, Timers},
+    rounds,
 };
 use trellis_types::{JobId, Priority, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
@@ -69,7 +71,8 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
         );
     }
     let (_, longest) = print_summary("gap after kill -9 of the leader", &mut gaps);
-    // The target is one second. The bound is looser because it applies to the slowest round.
+    // The target is one second. The bound is looser because it applies to the slowest round. The
+    // tests of `node` bound the pause on tokio's paused clock, on any machine.
     assert_latency_below(longest, Duration::from_secs(5));
 }
 
@@ -176,5 +179,9 @@ fn all_nodes_die_at_once_and_nothing_acknowledged_is_missing() {
 }
 
 fn start_cluster() -> Cluster {
-    Cluster::builder().nodes(3).start().expect("a cluster")
+    Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster")
 }

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use trellis_testkit::{
     Client, Roles,
     admin::get,
-    process::{Cluster, ProxyProcess, trellis_binary},
+    process::{Cluster, ProxyProcess, Timers, trellis_binary},
     wait_until,
 };
 use trellis_types::{JobId, TubeName};
@@ -27,8 +27,12 @@ struct Cost {
 }
 
 impl Deployment {
-    fn start() -> Self {
-        let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    fn start(timers: Timers) -> Self {
+        let cluster = Cluster::builder()
+            .nodes(3)
+            .timers(timers)
+            .start()
+            .expect("a cluster");
         let block = |node| {
             let mut worker =
                 Client::for_tube(cluster.address(node), &tube("other")).expect("a client");
@@ -129,7 +133,7 @@ fn process_like_laravel(worker: &mut Client, job: JobId) {
 
 #[test]
 fn a_put_costs_one_entry_also_on_a_connection_of_its_own() {
-    let deployment = Deployment::start();
+    let deployment = Deployment::start(Timers::Tolerant);
     let mut producer =
         Client::for_tube(deployment.address(), &tube("long-lived")).expect("a client");
     deployment.assert_cost(0, (1, 0), || {
@@ -146,7 +150,7 @@ fn a_put_costs_one_entry_also_on_a_connection_of_its_own() {
 
 #[test]
 fn a_job_costs_its_worker_two_entries_and_no_read_index() {
-    let deployment = Deployment::start();
+    let deployment = Deployment::start(Timers::Tolerant);
     let mut plain = Client::for_tube(deployment.address(), &tube("low")).expect("a client");
     deployment.assert_cost(1, (2, 0), || {
         let (job, _) = plain.reserve(5).expect("a reply").expect("a job");
@@ -164,7 +168,7 @@ fn a_job_costs_its_worker_two_entries_and_no_read_index() {
 /// Only a read index can prove that a tube is empty.
 #[test]
 fn a_poll_of_an_empty_queue_costs_a_read_index_and_no_entry() {
-    let deployment = Deployment::start();
+    let deployment = Deployment::start(Timers::Tolerant);
     let (mut worker, mut watched) = (deployment.connect(), tube("default"));
     deployment.assert_cost(1, (2, 2), || {
         let job = ["high", "medium", "low"].map(|queue| poll(&mut worker, &mut watched, queue));
@@ -182,7 +186,7 @@ fn a_poll_of_an_empty_queue_costs_a_read_index_and_no_entry() {
 
 #[test]
 fn a_node_without_a_leader_stops_answering_stats_job_for_its_own_reservations() {
-    let deployment = Deployment::start();
+    let deployment = Deployment::start(Timers::Production);
     let mut worker = deployment.connect();
     let job = worker.put("job", 0).expect("a job");
     worker.reserve(5).expect("a reply").expect("the job");
@@ -203,7 +207,7 @@ fn a_node_without_a_leader_stops_answering_stats_job_for_its_own_reservations() 
 
 #[test]
 fn a_web_request_through_the_proxy_costs_one_entry() {
-    let deployment = Deployment::start();
+    let deployment = Deployment::start(Timers::Tolerant);
     let binary = trellis_binary().expect("a binary");
     let proxy = ProxyProcess::start(&binary, [deployment.address()], &[]).expect("a proxy");
     deployment.assert_cost(0, (1, 0), || {

@@ -9,7 +9,7 @@ use trellis_testkit::{
     Client, Roles,
     admin::{HttpResponse, http_request},
     assert_latency_below,
-    process::Cluster,
+    process::{Cluster, Timers},
     wait_until,
 };
 use trellis_types::TubeName;
@@ -64,6 +64,7 @@ fn watching_client(cluster: &Cluster, node: u16, tubes: &[&str]) -> Client {
 #[test]
 fn six_nodes_are_one_queue_and_one_group_survives_the_loss_of_the_other() {
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .groups(2)
         .nodes(3)
         .start()
@@ -198,6 +199,7 @@ fn watching_clients(cluster: &Cluster) -> Vec<Client> {
 #[test]
 fn a_placement_whose_leader_dies_is_completed_or_rolled_back() {
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .groups(2)
         .nodes(3)
         .start()
@@ -257,6 +259,7 @@ fn rules(cluster: &Cluster, node: u16) -> (u64, String) {
 #[test]
 fn a_worker_finishes_a_job_of_another_group_after_its_node_has_died() {
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .groups(2)
         .nodes(3)
         .start()

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use rustix::process::Signal;
 use trellis_testkit::{
     Client,
-    process::{KillOnDrop, Nodes, trellis_binary},
+    process::{KillOnDrop, Nodes, Timers, trellis_binary},
     wait_until,
 };
 use trellis_types::JobId;
@@ -115,7 +115,7 @@ fn a_dead_node_gets_no_more_jobs_and_its_counters_are_kept() {
 
 #[test]
 fn a_change_of_leader_suspends_no_node() {
-    let nodes = Nodes::start(3);
+    let nodes = Nodes::start_with_timers(3, Timers::Tolerant);
     for _ in 0..3 {
         nodes.admin(nodes.leader(), &["member", "transfer-leader"]);
         for node in 0..3 {

@@ -2,13 +2,20 @@
 
 use std::process::{Command, Stdio};
 
-use trellis_testkit::{process::Cluster, repository_path};
+use trellis_testkit::{
+    process::{Cluster, Timers},
+    repository_path,
+};
 
 #[test]
 fn the_browser_suite_passes() {
     // Allow webhook URLs on loopback.
     let settings = [("TRELLIS_PUSH_ALLOW", "127.0.0.0/8")];
-    let cluster = Cluster::builder().nodes(3).settings(&settings).start();
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .settings(&settings)
+        .start();
     let cluster = cluster.expect("a cluster");
     let join_nodes = |describe: &dyn Fn(u16) -> String| {
         let all: Vec<String> = (0..cluster.nodes()).map(describe).collect();

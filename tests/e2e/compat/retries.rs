@@ -15,7 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use trellis_testkit::{
     Roles,
-    process::{Cluster, temporary_dir, trellis_binary},
+    process::{Cluster, Timers, temporary_dir, trellis_binary},
     repository_path, wait_until,
 };
 
@@ -30,7 +30,11 @@ const WORKERS: [&str; 3] = [
 #[test]
 fn a_job_that_always_fails_is_dead_lettered_after_three_failures_and_can_be_redriven() {
     let binary = trellis_binary().expect("the binary was built");
-    let cluster = Cluster::builder().nodes(3).start().expect("a cluster");
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .nodes(3)
+        .start()
+        .expect("a cluster");
     let roles = Roles::discover(&cluster);
     let [api_node, worker_node] = roles.followers[..] else {
         panic!("expected two followers: {roles:?}");

@@ -1,12 +1,16 @@
 //! Nodes that are killed, frozen or drained under the proxy's clients.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use rustix::process::Signal;
 use trellis_testkit::{
     Release, Roles,
     admin::http_request,
-    process::{Cluster, Nodes},
+    assert_latency_below,
+    process::{Cluster, Nodes, Timers},
     stats, wait_until,
 };
 use trellis_wire::beanstalk::Reply;
@@ -199,29 +203,32 @@ fn the_jobs_of_a_dead_client_or_proxy_are_released() {
     let mut proxy = start_proxy([nodes.address(0)], &[]);
     let mut observer = client(nodes.address(0), "mail");
     let (worker, job) = busy_worker(proxy.address, "mail");
+    let closed_at = Instant::now();
     drop(worker);
-    assert_eq!(
-        observer.reserve(1).expect("a reply").map(|(job, _)| job),
-        Some(job),
-        "without the grace period"
-    );
-
-    let (_worker, job) = busy_worker(proxy.address, "mail");
-    proxy.process.0.kill().expect("a signal");
-    assert_eq!(
-        observer.reserve(1).expect("a reply"),
-        None,
-        "within the grace period"
-    );
     assert_eq!(
         observer.reserve(20).expect("a reply").map(|(job, _)| job),
         Some(job)
+    );
+    // No grace period applies.
+    assert_latency_below(closed_at.elapsed(), Duration::from_secs(1));
+
+    let (_worker, job) = busy_worker(proxy.address, "mail");
+    let killed_at = Instant::now();
+    proxy.process.0.kill().expect("a signal");
+    assert_eq!(
+        observer.reserve(20).expect("a reply").map(|(job, _)| job),
+        Some(job)
+    );
+    assert!(
+        killed_at.elapsed() > Duration::from_secs(1),
+        "the job was released within the grace period"
     );
 }
 
 #[test]
 fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
     let cluster = Cluster::builder()
+        .timers(Timers::Production)
         .groups(2)
         .nodes(3)
         .start()

@@ -9,7 +9,10 @@ use std::{
 };
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use trellis_testkit::{process::Nodes, stats};
+use trellis_testkit::{
+    process::{Nodes, Timers},
+    stats,
+};
 use trellis_wire::beanstalk::Reply;
 
 use super::*;
@@ -65,7 +68,7 @@ fn pipeline(
 fn every_pipelined_command_takes_effect_once_and_gets_its_reply() {
     let seed = env::var("SEED").map_or(1, |seed| seed.parse().expect("a number"));
     println!("set SEED={seed} to repeat the resets");
-    let nodes = Nodes::start(3);
+    let nodes = Nodes::start_with_timers(3, Timers::Tolerant);
     let balancer = start_balancer((0..3).map(|node| nodes.address(node)).collect(), seed);
     let proxy = start_proxy([balancer], &[]);
     let mut client = client(proxy.address, "mail");

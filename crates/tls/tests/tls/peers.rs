@@ -243,19 +243,18 @@ async fn a_renewed_certificate_and_another_ca_need_no_restart() {
     for dir in [&a, &b] {
         write(dir, "ca.crt", &both);
     }
-    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     // Ann's new key arrives some time after her new certificate. The old pair stays in use until
     // then.
     let renewed = new
         .issue(&["localhost"], CertificateKind::Server)
         .expect("a certificate");
     write(&a, "tls.crt", &renewed.certificate);
+    // The files are read every five seconds.
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(handshake(&bob, &ann, "localhost").await, (Ok(()), Ok(())));
     write(&a, "tls.key", &renewed.key);
     // Ann is switching to the new CA. Bob now switches too, and stops trusting the old one.
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    write(&b, "ca.crt", &both);
+
     let third = CertificateAuthority::new("third").expect("a CA");
     let issued = new
         .issue(&["localhost"], CertificateKind::Server)
@@ -263,6 +262,7 @@ async fn a_renewed_certificate_and_another_ca_need_no_restart() {
     write(&b, "tls.crt", &issued.certificate);
     write(&b, "tls.key", &issued.key);
     write(&b, "ca.crt", &format!("{}{}", new.pem(), third.pem()));
+    let deadline = std::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let (_c, old_ca_node) = node(&old, &["localhost"], CertificateKind::Server, &new);
         let old_ca_rejected = handshake(&old_ca_node, &bob, "localhost").await.1.is_err();

@@ -11,7 +11,10 @@ use std::{
 };
 
 use rustix::process::{Signal, kill_process, test_kill_process};
-use trellis_testkit::process::{free_base_port, temporary_dir};
+use trellis_testkit::{
+    assert_latency_below,
+    process::{free_base_port, temporary_dir},
+};
 
 use crate::process::{
     Process, TRELLIS, expect_reply, run, running_pid, send, serve_command, serve_until_exit,
@@ -330,11 +333,7 @@ fn sigterm_closes_connections_and_loses_no_jobs() {
     let started_at = Instant::now();
     node.send_signal(Signal::TERM);
     assert_eq!(node.wait().code(), Some(0));
-    assert!(
-        started_at.elapsed() < Duration::from_secs(15),
-        "took {:?}",
-        started_at.elapsed()
-    );
+    assert_latency_below(started_at.elapsed(), Duration::from_secs(15));
     let mut rest = Vec::new();
     worker.read_to_end(&mut rest).expect("a clean close");
     assert_eq!(

@@ -2,7 +2,7 @@
 
 use std::{any::Any, time::Duration};
 
-use trellis_testkit::{Client, admin::http_request};
+use trellis_testkit::{Client, admin::http_request, process::Timers};
 use trellis_types::TubeName;
 use tungstenite::Message;
 
@@ -37,7 +37,11 @@ fn take(cluster: &Cluster, name: &str) -> Box<dyn Any> {
 
 #[test]
 fn a_worker_crash_costs_an_attempt_but_a_node_crash_does_not() {
-    let cluster = Cluster::builder().groups(2).start().unwrap();
+    let cluster = Cluster::builder()
+        .timers(Timers::Production)
+        .groups(2)
+        .start()
+        .unwrap();
     // The request returns once both groups use the routing table.
     let rule = r#"{"pattern":"other","groups":[1]}"#;
     let placed = http_request(

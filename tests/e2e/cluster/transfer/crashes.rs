@@ -128,12 +128,12 @@ fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
         };
         if number % 4 == 2 {
             let priority = Priority(5);
-            client
-                .request(&Request::ReserveJob(job))
-                .expect("it exists");
-            client
-                .expect_reply(&Request::Bury { job, priority }, &Reply::Buried)
-                .expect("the test owns it");
+            // Pipelined, so that the TTR does not have to outlast a round trip.
+            for request in [Request::ReserveJob(job), Request::Bury { job, priority }] {
+                client.send(&request).expect("the server is listening");
+            }
+            client.receive().expect("it exists");
+            assert_eq!(client.receive().expect("a reply"), Reply::Buried);
         }
         ledger.puts.insert(body, Some(job));
     }
