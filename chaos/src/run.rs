@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Error, Result, anyhow};
 use rand::{SeedableRng as _, rngs::StdRng};
 use trellis_checker::{
     Invariant, Run, Verdict, check,
@@ -24,7 +24,7 @@ use trellis_checker::{
     },
     workload::Profile,
 };
-use trellis_testkit::recording::Recording;
+use trellis_testkit::{poll_until, recording::Recording};
 
 use crate::{
     cluster::{Cluster, Programs, READY_TIMEOUT, node_name},
@@ -64,6 +64,9 @@ pub struct Settings {
     /// The minimum number of acknowledged operations per second, averaged over the time without
     /// outages.
     pub rate_min: f64,
+    /// The warm-up and the time after each step last until the clients have had this many replies
+    /// in them. Unlike `rate_min`, this makes a slow machine run longer instead of failing.
+    pub replies_min: u64,
     /// Whether to check the time bounds of I22 and I23, which need an optimized server.
     pub checks_progress: bool,
     /// The Git commit of the source, which is stored in the results.
@@ -103,16 +106,19 @@ pub fn run_scenario(
         lasting: Vec::new(),
         outage_time: Duration::ZERO,
         outage_replies: 0,
+        replies_min: settings.replies_min,
         log,
     };
     let start = Instant::now();
     let mut failures = Failures::default();
-    thread::sleep(WARM_UP);
-    for step in &scenario.steps {
-        if let Err(error) = run.run_step(step) {
-            failures.add(error);
-            break;
-        }
+    let outcome = run.run_without_faults(WARM_UP).and_then(|()| {
+        scenario
+            .steps
+            .iter()
+            .try_for_each(|step| run.run_step(step))
+    });
+    if let Err(error) = outcome {
+        failures.add(error);
     }
     let duration = start.elapsed();
     run.finish(&mut failures);
@@ -209,6 +215,7 @@ struct ScenarioRun<'a> {
     lasting: Vec<(&'static str, Nanos, Nanos)>,
     outage_time: Duration,
     outage_replies: u64,
+    replies_min: u64,
     log: &'a mut dyn FnMut(&str),
 }
 
@@ -282,8 +289,23 @@ impl ScenarioRun<'_> {
             "    all ready {:.1} s after healing; {rate:.0} replies per second during the step{note}",
             ready_after.as_secs_f64()
         ));
-        thread::sleep(SETTLE_TIME);
-        Ok(())
+        self.run_without_faults(SETTLE_TIME)
+    }
+
+    /// Lets the workload run for `time`, and then until it has had [`Settings::replies_min`]
+    /// replies.
+    fn run_without_faults(&self, time: Duration) -> Result<(), StepError> {
+        let before = self.reply_count();
+        thread::sleep(time);
+        poll_until(READY_TIMEOUT, Duration::from_millis(50), || {
+            match self.reply_count() - before {
+                replies if replies >= self.replies_min => Ok(()),
+                replies => Err(anyhow!(
+                    "the clients had only {replies} replies without a fault"
+                )),
+            }
+        })
+        .map_err(StepError::Cluster)
     }
 
     fn inject_fault(

@@ -6,9 +6,8 @@ use std::env;
 use trellis_chaos::{Programs, Scenario, Settings, result::RunVerdict, run_scenario};
 use trellis_testkit::process::trellis_binary;
 
-/// The minimum number of acknowledged operations per second. It is low enough for a test build on a
-/// busy machine.
-const RATE_MIN: f64 = 50.0;
+/// The replies that the clients must get before the first fault and after each one.
+const REPLIES_MIN: u64 = 300;
 
 fn assert_passes(name: &str) {
     let seed = env::var("CHAOS_SEED").ok();
@@ -22,7 +21,8 @@ fn assert_passes(name: &str) {
             disk: env!("CARGO_BIN_EXE_trellis-chaos").into(),
         },
         profile: "busy".to_owned(),
-        rate_min: RATE_MIN,
+        rate_min: 0.0,
+        replies_min: REPLIES_MIN,
         checks_progress: false,
         commit: String::new(),
         keep_dir: env::temp_dir().join("trellis-chaos-kept"),
