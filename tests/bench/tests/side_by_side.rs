@@ -145,8 +145,7 @@ fn builds_and_runtimes_are_compared_in_one_table_each() {
             "--baseline",
             baseline,
             "--pair-seconds",
-            // On a busy machine, a shorter run may complete no operation.
-            "1",
+            "0.05",
         ];
         let tables = tables(&side_by_side(&args));
         assert_eq!(tables.len(), tables_option.split(',').count(), "{tables:?}");

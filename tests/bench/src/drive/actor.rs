@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use trellis_types::{Priority, Seconds, TubeName};
@@ -84,12 +85,18 @@ pub(super) struct ActorContext<'a> {
 
 impl ActorContext<'_> {
     fn is_measured(&self, operation_start: u64) -> bool {
-        let time = if self.open_loop {
-            operation_start
+        if self.open_loop {
+            (self.measure_start..self.measure_end).contains(&operation_start)
         } else {
-            self.now
-        };
-        (self.measure_start..self.measure_end).contains(&time)
+            self.is_in_period()
+        }
+    }
+
+    /// Whether the measured period is running. A closed loop extends it until the thread has
+    /// completed an operation, so that a short run on a slow machine still has a result.
+    fn is_in_period(&self) -> bool {
+        let is_extended = !self.open_loop && self.tally.operations == 0;
+        self.now >= self.measure_start && (self.now < self.measure_end || is_extended)
     }
 
     fn record(&mut self, step: Step, step_start: u64, operation_start: u64) {
@@ -99,8 +106,9 @@ impl ActorContext<'_> {
     }
 
     fn count_operation(&mut self) {
-        if (self.measure_start..self.measure_end).contains(&self.now) {
+        if self.is_in_period() {
             self.tally.operations += 1;
+            self.tally.overtime = Duration::from_nanos(self.now.saturating_sub(self.measure_end));
         }
     }
 }

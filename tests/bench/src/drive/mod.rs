@@ -112,6 +112,7 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
             .collect()
     });
     let operations = total.operations * load.batch as u64;
+    let seconds = load.seconds + total.overtime.as_secs_f64();
     Ok(RunResult {
         targets: plan.targets.iter().map(ToString::to_string).collect(),
         mix: load.mix,
@@ -125,9 +126,9 @@ pub(crate) fn run(plan: &Plan) -> anyhow::Result<RunResult> {
         },
         rate: load.rate,
         warm_up_seconds: load.warm_up,
-        seconds: load.seconds,
+        seconds,
         operations,
-        per_second: operations as f64 / load.seconds,
+        per_second: operations as f64 / seconds,
         failed: total.failed,
         failures: total.failures,
         latency: total

@@ -45,6 +45,8 @@ const FAILURE_MESSAGES_MAX: usize = 5;
 pub(super) struct Tally {
     /// The number of operations that completed in the measured period.
     pub(super) operations: u64,
+    /// How long the measured period was extended for its first operation.
+    pub(super) overtime: Duration,
     pub(super) failed: u64,
     pub(super) failures: Vec<String>,
     /// A histogram for each step, in nanoseconds.
@@ -57,6 +59,7 @@ impl Tally {
     pub(super) fn new() -> Self {
         Self {
             operations: 0,
+            overtime: Duration::ZERO,
             failed: 0,
             failures: Vec::new(),
             latencies: BTreeMap::new(),
@@ -80,6 +83,7 @@ impl Tally {
     /// Adds another thread's measurements, except for its CPU time.
     pub(super) fn merge(&mut self, other: &Self) {
         self.operations += other.operations;
+        self.overtime = self.overtime.max(other.overtime);
         self.failed += other.failed;
         let capacity = FAILURE_MESSAGES_MAX.saturating_sub(self.failures.len());
         self.failures
