@@ -172,6 +172,7 @@ fn describe_foreign(protocol: ForeignProtocol, address: Option<IpAddr>) -> Strin
     let client = address.map_or_else(|| "a local client".to_owned(), |ip| ip.to_string());
     match protocol {
         ForeignProtocol::Http => format!("{client} sent an HTTP request to the beanstalkd port"),
+        ForeignProtocol::Tls => format!("{client} started TLS on a beanstalkd port without TLS"),
         ForeignProtocol::Proxy => {
             format!("{client} sent an unexpected PROXY header; see proxy_protocol_from")
         }

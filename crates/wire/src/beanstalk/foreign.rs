@@ -8,7 +8,13 @@ pub enum ForeignProtocol {
     Http,
     /// A PROXY protocol header. Replying to it would shift every later reply by one command.
     Proxy,
+    /// A TLS handshake, as a web page or a webhook starts for an `https` URL. It can contain lines
+    /// that another server has chosen, in a session ticket.
+    Tls,
 }
+
+/// The start of a TLS record that has a handshake: its type, and the major version.
+const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 
 impl ForeignProtocol {
     /// Classifies a line, without its CRLF, that follows `empty_lines` consecutive empty lines.
@@ -16,6 +22,9 @@ impl ForeignProtocol {
         // The signature of PROXY version 2 starts with two empty lines and a line with one NUL.
         if line.starts_with(b"PROXY ") || (empty_lines >= 2 && line == b"\0") {
             return Some(Self::Proxy);
+        }
+        if line.starts_with(TLS_HANDSHAKE) {
+            return Some(Self::Tls);
         }
         let is_request_line = matches!(
             line,
@@ -42,6 +51,9 @@ impl ForeignProtocol {
     /// Classifies an overlong line by its start. The sender of an HTTP request chooses the URL, and
     /// so can make both the request line and the Host header too long for [`Self::detect`].
     pub(super) fn detect_overlong(start: &[u8]) -> Option<Self> {
+        if start.starts_with(TLS_HANDSHAKE) {
+            return Some(Self::Tls);
+        }
         let method_length = start.iter().position(|byte| !byte.is_ascii_uppercase())?;
         let is_request_line = method_length > 0 && start[method_length..].starts_with(b" /");
         is_request_line.then_some(Self::Http)

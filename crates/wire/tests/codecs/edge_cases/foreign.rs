@@ -1,4 +1,4 @@
-//! Tests the detection of connections that start with HTTP or a PROXY header.
+//! Tests the detection of connections that start with HTTP, TLS or a PROXY header.
 
 use trellis_wire::beanstalk::{DecodeStep, Decoder, ForeignProtocol};
 
@@ -9,12 +9,15 @@ fn another_protocol_is_recognized_before_any_command_however_it_is_split() {
     let long = "x".repeat(500);
     let long_url = format!("POST http://a/{long} HTTP/1.1\r\nhOST: a\r\n\r\n");
     let long_path_and_host = format!("POST /{long} HTTP/1.1\r\nhost: {long}\r\n\r\n");
+    let long_handshake = format!("\x16\x03\x01{long}\r\n");
     for (start, expected) in [
         (&b"POST / HTTP/1.1\r\n"[..], ForeignProtocol::Http),
         (b"use /a HTTP/1.0\r\n", ForeignProtocol::Http),
         (b"PRI * HTTP/2.0\r\n", ForeignProtocol::Http),
         (long_url.as_bytes(), ForeignProtocol::Http),
         (long_path_and_host.as_bytes(), ForeignProtocol::Http),
+        (b"\x16\x03\x01\x02\0\x01\r\n", ForeignProtocol::Tls),
+        (long_handshake.as_bytes(), ForeignProtocol::Tls),
         (
             b"PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n",
             ForeignProtocol::Proxy,
