@@ -251,8 +251,7 @@ impl Maintenance {
         } else {
             write_budget(threshold, &[budget(&own_report)]).max(1)
         };
-        let append_quota = grace.unwrap_or(own_budget);
-        consensus.set_append_quota(append_quota);
+        consensus.set_append_quota(grace.unwrap_or(own_budget));
 
         self.leader_since = context
             .leader_term()
@@ -282,7 +281,13 @@ impl Maintenance {
         if !all_could_report {
             // A follower keeps a quota too, so that it has one from the first entry of its term. It
             // cannot propose the refusal here, so it leaves one byte whose use triggers that.
-            let quota = majority_budget.min(append_quota);
+            // A node that is low on space must not refuse puts for a majority that has space. If it
+            // is elected, it transfers leadership at its next check.
+            let quota = if grace.is_some() {
+                majority_budget
+            } else {
+                majority_budget.min(own_budget)
+            };
             set_disk_quota(if current { 0 } else { quota.max(1) });
             return;
         }
