@@ -185,7 +185,7 @@ impl Totals {
         self.sent.saturating_add(self.moved_in)
     }
 
-    /// Returns all counters. The digest depends on their order, so it must never change.
+    /// Returns all counters, in the order of the fields.
     pub fn values(&self) -> [u64; 12] {
         [
             self.sent,
