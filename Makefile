@@ -22,8 +22,10 @@ PROFILE =
 server = . tests/scripts/target.sh; server=$$(sh tests/scripts/server.sh $(1)) || exit;
 # All long suites test the same build of the server.
 SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
-# $(call driver,NAME) builds a program that runs a long suite. Building it together with the server would change the server's features.
-driver = $(CARGO) build --profile fast --package $(1) --bin $(1)
+# $(call driver,NAME) likewise builds a program that runs a long suite. Building it together with the server would change the server's
+# features. A program is built and run by one command, because another checkout may take the target directory between two.
+driver = . tests/scripts/target.sh; $(CARGO) build --profile fast --package $(1) --bin $(1) || exit;
+BENCH_BINARIES = $(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench || exit;
 
 .PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
 
@@ -108,8 +110,7 @@ run:
 
 build:
 	@$(INSTALL) build
-	@$(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench && \
-		echo "the binaries are $$server and $$CARGO_TARGET_DIR/release/trellis-bench" >&2
+	@$(BENCH_BINARIES) echo "the binaries are $$server and $$CARGO_TARGET_DIR/release/trellis-bench" >&2
 
 install:
 	@d="$(DESTDIR)$(PREFIX)/bin"; until [ -e "$$d" ]; do d=$$(dirname "$$d"); done; [ -w "$$d" ] || \
@@ -233,13 +234,13 @@ kustomize:
 	@$(INSTALL) deploy
 	@. tests/scripts/cache.sh; "$$BUILD_CACHE/deploy/bin/python" deploy/tests/check.py --write
 
-bench: build
-	@$(INSTALL) test
-	@. tests/scripts/target.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
+bench:
+	@$(INSTALL) build test
+	@$(BENCH_BINARIES) "$$CARGO_TARGET_DIR/release/trellis-bench" side-by-side --trellis "$$CARGO_TARGET_DIR/release/trellis" $(BENCH)
 
-bench-history: build
-	@$(INSTALL) memory
-	@. tests/scripts/target.sh; python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
+bench-history:
+	@$(INSTALL) build memory
+	@$(BENCH_BINARIES) python3 -B tests/memory/history.py "$$CARGO_TARGET_DIR/release/trellis" "$$CARGO_TARGET_DIR/release/trellis-bench" $(BASELINE)
 
 # SECONDS and ROUNDS are forwarded only if the user set them, because the benchmark has its own defaults.
 asked = $(if $(filter command environment,$(firstword $(origin $(1)))),$($(1)))
@@ -247,29 +248,30 @@ PEERS_KNOBS = $(if $(PEERS),--peers "$(PEERS)") $(if $(LOADS),--loads "$(LOADS)"
 	$(if $(DEPTH),--depth $(DEPTH)) $(if $(BYTES),--body-bytes $(BYTES)) $(if $(FULL),--full) \
 	$(if $(call asked,SECONDS),--seconds $(SECONDS)) $(if $(call asked,ROUNDS),--rounds $(ROUNDS))
 
-bench-managed: build
-	@$(INSTALL) managed
-	@. tests/scripts/target.sh; ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH" \
+bench-managed:
+	@$(INSTALL) build managed
+	@$(BENCH_BINARIES) ulimit -n "$$(ulimit -H -n)"; PATH="$$BUILD_CACHE/peers:$$PATH" \
 		"$$CARGO_TARGET_DIR/release/trellis-bench" managed --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		--rounds $(or $(call asked,ROUNDS),5) $(if $(ONLY),--only "$(ONLY)") $(BENCH)
 
-bench-peers: build
-	@$(INSTALL) peers
-	@. tests/scripts/target.sh; PATH="$$BUILD_CACHE/peers:$$PATH" "$$CARGO_TARGET_DIR/release/trellis-bench" peers \
+bench-peers:
+	@$(INSTALL) build peers
+	@$(BENCH_BINARIES) PATH="$$BUILD_CACHE/peers:$$PATH" "$$CARGO_TARGET_DIR/release/trellis-bench" peers \
 		--trellis "$$CARGO_TARGET_DIR/release/trellis" $(PEERS_KNOBS) $(BENCH)
 
-bench-scale: build
-	@. tests/scripts/target.sh; "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
+bench-scale:
+	@$(INSTALL) build
+	@$(BENCH_BINARIES) "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		$(if $(ONLY),--only "$(ONLY)") $(if $(JOBS),--jobs $(JOBS)) $(if $(GONE),--gone $(GONE)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(BENCH)
 
 bench-partial:
 	@$(INSTALL) faults
-	@$(call driver,trellis-chaos)
-	@$(call server,$(or $(PROFILE),release)) "$$CARGO_TARGET_DIR/fast/trellis-chaos" bench $(ONLY) --binary "$$server" --keep "$$BUILD_CACHE/kept"
+	@$(call driver,trellis-chaos) $(call server,$(or $(PROFILE),release)) "$$CARGO_TARGET_DIR/fast/trellis-chaos" bench $(ONLY) --binary "$$server" --keep "$$BUILD_CACHE/kept"
 
-bench-sqs: build
-	@sh tests/scripts/bench_sqs.sh $(BENCH)
+bench-sqs:
+	@$(INSTALL) build
+	@$(BENCH_BINARIES) sh tests/scripts/bench_sqs.sh $(BENCH)
 
 bench-micro:
 	@$(INSTALL) build
@@ -289,29 +291,26 @@ SCENARIO ?= $(STORY)
 # A run must reach 500 acknowledged operations per second, which takes an optimized build.
 chaos:
 	@$(INSTALL) faults
-	@$(call driver,trellis-chaos)
-	@$(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" run --binary "$$server" \
+	@$(call driver,trellis-chaos) $(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" run --binary "$$server" \
 		--results "$$BUILD_CACHE/results/chaos.jsonl" --keep "$$BUILD_CACHE/kept" --seed $(SEED) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(if $(SCENARIO),--scenario '$(SCENARIO)') $(CHAOS)
 
 # All suites write their results to the same directory.
 fault-report:
-	@$(call driver,trellis-chaos)
-	@. tests/scripts/target.sh; mkdir -p "$(OUT)"; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" \
+	@$(INSTALL) build
+	@$(call driver,trellis-chaos) mkdir -p "$(OUT)"; "$$CARGO_TARGET_DIR/fast/trellis-chaos" report --results "$$BUILD_CACHE/results" \
 		--out "$(OUT)/fault-report.md" --page docs/internals/fault-report.md
 
 # Explores small configurations exhaustively and larger ones randomly, then removes each protocol rule in turn.
 model:
 	@$(INSTALL) build
-	@$(call driver,trellis-sim)
-	@. tests/scripts/target.sh; sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; $(if $(filter walk,$(MODEL)),,"$$sim" model exhaustive &&) \
+	@$(call driver,trellis-sim) sim="$$CARGO_TARGET_DIR/fast/trellis-sim"; $(if $(filter walk,$(MODEL)),,"$$sim" model exhaustive &&) \
 		"$$sim" model walk --seed $(SEED) --seconds $(SECONDS) $(if $(filter walk,$(MODEL)),,&& "$$sim" model mutations --seed $(SEED))
 
 # With SEED=n, the run's history is kept.
 sim:
 	@$(INSTALL) build
-	@$(call driver,trellis-sim)
-	@. tests/scripts/target.sh; mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" cluster \
+	@$(call driver,trellis-sim) mkdir -p "$$BUILD_CACHE/results"; "$$CARGO_TARGET_DIR/fast/trellis-sim" cluster \
 		$(if $(filter command,$(origin SEED)),--seed $(SEED),--seeds $(or $(SEEDS),1..50) --results "$$BUILD_CACHE/results/sim.jsonl") \
 		$(if $(filter command,$(origin SECONDS)),--seconds $(SECONDS)) --histories "$$BUILD_CACHE/kept/sim" $(SIM)
 
@@ -324,8 +323,7 @@ seeded-bugs:
 # The slow-follower scenario needs an idle machine.
 disks:
 	@$(INSTALL) faults
-	@$(call driver,trellis-chaos)
-	@$(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" disks $(DISKS) --binary "$$server" \
+	@$(call driver,trellis-chaos) $(SUITE_SERVER) "$$CARGO_TARGET_DIR/fast/trellis-chaos" disks $(DISKS) --binary "$$server" \
 		--seed $(SEED) --rounds $(or $(CUTS),10) --results "$$BUILD_CACHE/results/disks.jsonl"
 
 fuzz:

@@ -12,6 +12,9 @@ cd "$(dirname "$0")/../.."
 commit=${1:?which commit?}
 program=$BUILD_CACHE/old/$commit/trellis
 
+# Callers such as `cargo xtask test` already hold the target directory, so it must be locked first here too.
+[ -x "$program" ] || . tests/scripts/target.sh
+
 # Concurrent callers wait for the first one's build.
 mkdir -p "$BUILD_CACHE/old/$commit"
 exec 9>"$BUILD_CACHE/old/$commit/lock"
