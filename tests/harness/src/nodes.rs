@@ -340,7 +340,7 @@ impl Cluster {
         let bounded = async { tokio::time::timeout(WAIT_TIMEOUT, future).await };
         match self.process(name).runtime.block_on(bounded) {
             Ok(value) => value,
-            Err(_) => panic!("not done in time on {name}: {}", self.describe()),
+            Err(_) => panic!("timed out on {name}: {}", self.describe()),
         }
     }
 
@@ -354,7 +354,7 @@ impl Cluster {
             }
             assert!(
                 start.elapsed() < WAIT_TIMEOUT,
-                "{description}: not in time\n{}",
+                "timed out waiting for {description}\n{}",
                 self.describe()
             );
             std::thread::sleep(Duration::from_millis(20));

@@ -116,15 +116,7 @@ impl Check<'_> {
 
     /// Interprets a run's exit code, which is `None` after a signal, and its output.
     fn verdict(&self, code: Option<i32>, output: &str) -> anyhow::Result<Verdict> {
-        match *self {
-            Self::Test {
-                name,
-                may_hang: true,
-                ..
-            } if verdict::timed_out(code) => Ok(Verdict::Failed(Failure {
-                test: name.to_owned(),
-                message: "still running at its time limit".to_owned(),
-            })),
+        let verdict = match *self {
             Self::Test {
                 package: SIMULATION,
                 ..
@@ -138,7 +130,11 @@ impl Check<'_> {
                 target: Target::Program { name, args },
                 ..
             }) => Ok(verdict::of_program(name, args, code, output)),
-        }
+        }?;
+        Ok(match (verdict, self) {
+            (Verdict::TimedOut(hang), Self::Test { may_hang: true, .. }) => Verdict::Failed(hang),
+            (verdict, _) => verdict,
+        })
     }
 }
 
@@ -155,7 +151,7 @@ impl Outcome {
     pub(super) fn failure(&self) -> Option<&Failure> {
         match &self.verdict {
             Verdict::Failed(failure) => Some(failure),
-            Verdict::Passed | Verdict::Inconclusive(_) => None,
+            Verdict::Passed | Verdict::TimedOut(_) | Verdict::Inconclusive(_) => None,
         }
     }
 }
@@ -167,6 +163,9 @@ impl fmt::Display for Outcome {
             Verdict::Passed => write!(f, "passes in {seconds:.1} s"),
             Verdict::Failed(Failure { test, message }) => {
                 write!(f, "fails after {seconds:.1} s: {test}: {message}")
+            }
+            Verdict::TimedOut(Failure { message, .. }) => {
+                write!(f, "does not finish after {seconds:.1} s: {message}")
             }
             Verdict::Inconclusive(reason) => {
                 write!(f, "is inconclusive after {seconds:.1} s: {reason}")
@@ -239,7 +238,7 @@ mod tests {
             let suite = Check::Suite(Suite::parse_list(name)?[0]);
             assert!(matches!(
                 suite.verdict(Some(124), "")?,
-                Verdict::Inconclusive(_)
+                Verdict::TimedOut(_)
             ));
         }
         Ok(())

@@ -9,11 +9,15 @@ use anyhow::bail;
 const EXIT_TEST_FAILED: i32 = 100;
 /// The exit codes of `timeout(1)` if it had to send SIGTERM, or SIGKILL as well.
 const EXIT_TIMED_OUT: [i32; 2] = [124, 137];
+/// The start of the panic message of `wait_until`, and of the other waits of the test harnesses.
+const WAIT_TIMED_OUT: &str = "timed out";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Passed,
     Failed(Failure),
+    /// The run or one of its waits reached a time limit.
+    TimedOut(Failure),
     /// The run did not pass, for this reason, which says nothing about the bug.
     Inconclusive(&'static str),
 }
@@ -26,11 +30,17 @@ pub(super) struct Failure {
     pub(super) message: String,
 }
 
-const TIMED_OUT: Verdict = Verdict::Inconclusive("it timed out");
 const NO_VIOLATION: Verdict = Verdict::Inconclusive("it reported no violation");
 
-pub(super) fn timed_out(code: Option<i32>) -> bool {
+fn was_stopped(code: Option<i32>) -> bool {
     code.is_some_and(|code| EXIT_TIMED_OUT.contains(&code))
+}
+
+fn still_running(name: &str) -> Verdict {
+    Verdict::TimedOut(Failure {
+        test: name.to_owned(),
+        message: "still running at its time limit".to_owned(),
+    })
 }
 
 /// Interprets a run of nextest. It is an error if no test ran.
@@ -38,11 +48,12 @@ pub(super) fn of_tests(code: Option<i32>, output: &str) -> anyhow::Result<Verdic
     let lines: Vec<&str> = output.lines().map(str::trim).collect();
     Ok(match code {
         Some(0) => Verdict::Passed,
-        Some(EXIT_TEST_FAILED) => failed_assertion(&lines).map_or(
-            Verdict::Inconclusive("a test ended without a failed assertion"),
-            Verdict::Failed,
-        ),
-        _ if timed_out(code) => TIMED_OUT,
+        Some(EXIT_TEST_FAILED) => match failed_assertion(&lines) {
+            Some(wait) if wait.message.starts_with(WAIT_TIMED_OUT) => Verdict::TimedOut(wait),
+            Some(failure) => Verdict::Failed(failure),
+            None => Verdict::Inconclusive("a test ended without a failed assertion"),
+        },
+        _ if was_stopped(code) => still_running("the test"),
         _ => bail!("nextest ended without a result: {}", last_line(&lines)),
     })
 }
@@ -65,8 +76,8 @@ pub(super) fn of_program(name: &str, args: &[&str], code: Option<i32>, output: &
     if code == Some(0) {
         return Verdict::Passed;
     }
-    if timed_out(code) {
-        return TIMED_OUT;
+    if was_stopped(code) {
+        return still_running(name);
     }
     let lines: Vec<&str> = output.lines().map(str::trim).collect();
     let Some(message) = violation(&lines) else {
@@ -164,6 +175,13 @@ mod tests {
     fn a_failed_test_is_reported_with_its_panic_message() -> anyhow::Result<()> {
         let expected = failure("a::b", "assertion failed: the job is gone");
         assert_eq!(of_tests(FAILED, PANIC)?, expected);
+        Ok(())
+    }
+
+    #[test]
+    fn a_wait_that_ends_at_its_limit_is_a_timeout() -> anyhow::Result<()> {
+        let output = PANIC.replace("assertion failed:", "timed out after 30s waiting until");
+        assert!(matches!(of_tests(FAILED, &output)?, Verdict::TimedOut(_)));
         Ok(())
     }
 
