@@ -84,7 +84,7 @@ impl Client {
             let wakeup = self.inbox.wakeup.notified();
             if tokio::time::timeout_at(deadline, wakeup).await.is_err() {
                 panic!(
-                    "expected {count} replies; received: {:?}",
+                    "timed out waiting for {count} replies; received: {:?}",
                     self.inbox.replies.lock()
                 );
             }
