@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Value, json};
 use trellis_testkit::{
-    process::{Cluster, free_port},
+    process::{Cluster, Timers, free_port},
     user::{User, text, user, user_at},
     wait_until,
 };
@@ -28,6 +28,7 @@ fn start_cluster(groups: u16) -> Cluster {
     let cluster = Cluster::builder()
         .groups(groups)
         .settings(&SETTINGS)
+        .timers(Timers::Production)
         .start()
         .expect("a cluster");
     user(&cluster, 0).expect_ok("PUT", "/queues/q", json!({"max_retries": 0}));

@@ -37,7 +37,7 @@ pub async fn eventually<T>(description: &str, mut check: impl FnMut() -> Result<
         match check() {
             Ok(found) => return found,
             Err(last_state) if Instant::now() > deadline => {
-                panic!("no {description}; last seen: {last_state}")
+                panic!("timed out waiting for {description}; last seen: {last_state}")
             }
             Err(_) => sleep(Duration::from_millis(5)).await,
         }

@@ -1,7 +1,10 @@
 //! Tests of low disk space, readiness and the status.
 
 use trellis_cluster::DiskThreshold;
-use trellis_harness::nodes::{Cluster, SHORT_LEASE};
+use trellis_harness::{
+    Timers,
+    nodes::{Cluster, SHORT_LEASE},
+};
 use trellis_types::limits;
 
 #[test]
@@ -120,7 +123,7 @@ fn a_leader_forgets_how_little_space_it_had_in_an_earlier_term() {
 #[test]
 fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.lease = SHORT_LEASE;
     cluster.start_all();
     cluster.wait_ready(&all);
@@ -163,7 +166,7 @@ fn a_leader_without_a_majority_stops_being_ready_and_its_status_says_why() {
 #[test]
 fn status_and_errors_say_why_a_member_is_unreachable() {
     let all = ["n1", "n2", "n3"];
-    let mut cluster = Cluster::new(&all);
+    let mut cluster = Cluster::with_timers(&all, Timers::Production);
     cluster.start_all();
     cluster.wait_ready(&all);
     let leader = cluster.wait_leader(&all);
