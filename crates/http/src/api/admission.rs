@@ -98,7 +98,7 @@ impl Admission {
         };
         let detail = if let Some(header) = cross_site_header {
             format!(
-                "cross-origin requests ({header}) are not allowed; a reverse proxy must forward the Host header with its port"
+                "cross-origin requests ({header}) are not allowed; a program must omit this header, and a reverse proxy must forward Host with its port"
             )
         } else if let Some(name) = disallowed_host {
             format!(

@@ -52,7 +52,7 @@ async fn call(
     // A reverse proxy may have added a signature in a header, but a page must know one in the URL.
     let is_presigned = caller.has_token() && !parts.headers.contains_key(header::AUTHORIZATION);
     if !is_presigned && browser::is_browser_get(&parts.method, &parts.headers) {
-        let detail = "browsers can send SQS requests with GET only to a presigned URL, on a port that requires tokens";
+        let detail = "a browser must send SQS requests with POST, or to a presigned URL on a port that requires tokens";
         return Err(refuse(Problem::new(Code::NotAllowed, detail)));
     }
     let body = admission

@@ -322,7 +322,7 @@ impl fmt::Display for TokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Missing => "no token was provided",
-            Self::MissingInWebhook => "a webhook is never trusted without a token",
+            Self::MissingInWebhook => "webhooks are not trusted",
             Self::Invalid => "unknown token",
             Self::Expired => "the token has expired",
         })
