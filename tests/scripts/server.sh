@@ -31,5 +31,5 @@ built=$CARGO_TARGET_DIR/$directory/trellis
 server=$servers/$directory/trellis
 mkdir -p "$servers/$directory"
 ln --symbolic --force --no-dereference "$(pwd -P)" "$servers/source"
-[ "$built" -ef "$server" ] || ln --force "$built" "$server" 2>/dev/null || cp --remove-destination "$built" "$server"
+ln --force "$built" "$server" 2>/dev/null || cp --remove-destination "$built" "$server"
 realpath --no-symlinks "$server"
