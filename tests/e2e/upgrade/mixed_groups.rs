@@ -106,6 +106,10 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         if routes.contains("GET /queues/{queue}/search") {
             client.check_history();
         }
+        // These routes came with release 0.4.0.
+        if routes.contains("GET /queues/{queue}/names") {
+            client.check_named_job();
+        }
         client.check_tokens();
         client.check_deletion();
         // This check runs last, because release 0.1.0 keeps taking messages briefly after a webhook
@@ -474,6 +478,22 @@ impl CrossGroupClient {
             let found = statuses(json!({}));
             (found == [401; 2]).then_some(()).ok_or(found)
         });
+    }
+
+    fn check_named_job(&self) {
+        // The body is {"class":"Mail","args":[]}.
+        let job = json!({"body_base64": "eyJjbGFzcyI6Ik1haWwiLCJhcmdzIjpbXX0=", "priority": 0});
+        let id = text(&self.send("POST /queues/{queue}/put", job)["id"]);
+        let names = self.call("GET /queues/{queue}/names");
+        assert_lists(&names["names"], "name", "Mail");
+
+        let pulled = self.send("POST /queues/{queue}/pull", json!({"timeout_s": 3600}));
+        let report = "POST /queues/{queue}/messages/{id}/report";
+        self.call_with_id(report, &id, json!({"error": "bounced"}));
+        let message = self.call_with_id("GET /queues/{queue}/messages/{id}", &id, Value::Null);
+        assert_eq!(message["error"], "bounced", "{message}");
+        let ack = json!({"ack": [pulled["messages"][0]["lease_id"]]});
+        self.send("POST /queues/{queue}/settle", ack);
     }
 
     fn check_deletion(&self) {
