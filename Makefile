@@ -73,7 +73,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks; MODEL=walk runs only those)
-  sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run)
+  sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run; SIM=--schedule
+                   overlaps faults in every seed)
   soak             Kill and freeze nodes under load and count lost jobs; needs root (ROUNDS=$(ROUNDS))
   chaos            Inject faults into real clusters; 40 minutes, needs root (SEED=$(SEED); MINUTES=n for random pairs of
                    faults; SCENARIO=name for one scenario, SCENARIO=groups:name to run it with two groups)

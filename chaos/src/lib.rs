@@ -22,7 +22,7 @@ mod scenario;
 pub use cluster::{Cluster, Programs, Setup};
 pub use disks::{DISK_SCENARIOS, DiskScenario, DiskSettings};
 pub use figures::Figures;
-pub use nemesis::{InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind};
+pub use nemesis::{InjectedFault, NEMESIS_KINDS, Nemesis, NemesisKind, Plan};
 pub use result::RunResult;
 pub use run::{Settings, run_scenario};
 pub use scenario::{Scenario, Step};

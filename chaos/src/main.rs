@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use trellis_chaos::{
-    DISK_SCENARIOS, DiskScenario, DiskSettings, Figures, NEMESIS_KINDS, Programs, RunResult,
+    DISK_SCENARIOS, DiskScenario, DiskSettings, Figures, NEMESIS_KINDS, Plan, Programs, RunResult,
     Scenario, Settings, report, result::RunVerdict, run_scenario,
 };
 use trellis_chaos_disk::MountArgs;
@@ -70,7 +70,8 @@ enum CliCommand {
 
 #[derive(Debug, Args)]
 struct RunArgs {
-    /// Run only random pairs of faults, for this many minutes.
+    /// Run only random pairs of faults, for this many minutes. With --scenario, repeat that
+    /// scenario with the following seeds instead.
     #[arg(long)]
     minutes: Option<u64>,
     /// Seed that determines the faults.
@@ -148,6 +149,9 @@ fn run(command: CliCommand) -> Result<bool> {
                     scenario.steps.iter().map(|step| step.outer.name).collect();
                 println!("{:<14} {}", scenario.name, step_names.join(", "));
             }
+            for plan in Plan::ALL {
+                println!("{:<14} {}", plan.name(), plan.description());
+            }
             println!();
             for kind in NEMESIS_KINDS {
                 println!(
@@ -183,7 +187,7 @@ fn namespace_programs(server: &Path) -> Result<Programs> {
     })
 }
 
-/// Runs each lasting fault on a new cluster, with no clients but the paced writers.
+/// Runs each lasting fault and each sequence on a new cluster, with no clients but writers.
 fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<bool> {
     let settings = Settings {
         programs: namespace_programs(binary)?,
@@ -195,24 +199,29 @@ fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<boo
         keep_dir,
         keep_all: false,
     };
-    let mut kinds: Vec<_> = NEMESIS_KINDS.iter().filter(|kind| kind.lasting).collect();
+    let lasting = NEMESIS_KINDS.iter().filter(|kind| kind.lasting);
+    let sequences = Plan::ALL.into_iter().filter(|plan| *plan != Plan::Random);
+    let mut rows: Vec<_> = lasting
+        .map(|kind| (kind.name, kind.description))
+        .chain(sequences.map(|plan| (plan.name(), plan.description())))
+        .collect();
     if let Some(name) = nemeses
         .iter()
-        .find(|name| kinds.iter().all(|kind| kind.name != *name))
+        .find(|name| rows.iter().all(|(known, _)| known != name))
     {
-        bail!("{name:?} is not a lasting nemesis");
+        bail!("{name:?} is not a lasting nemesis or a sequence");
     }
-    kinds.retain(|kind| nemeses.is_empty() || nemeses.iter().any(|name| name == kind.name));
+    rows.retain(|(known, _)| nemeses.is_empty() || nemeses.iter().any(|name| name == known));
     println!("| Fault | Longest pause | Acknowledged in the last 15 s | p99 in the last 15 s |");
     println!("| --- | ---: | ---: | ---: |");
     let mut all_passed = true;
-    for kind in kinds {
-        let result = run_scenario(&Scenario::named(kind.name)?, 1, &settings, &mut |_| {})?;
-        if let Some(figures) = result.measurements.get(kind.name) {
+    for (name, description) in rows {
+        let result = run_scenario(&Scenario::named(name)?, 1, &settings, &mut |_| {})?;
+        if let Some(figures) = result.measurements.get(name) {
             let figures: Figures = serde_json::from_value(figures.clone())?;
             println!(
                 "| {} | {:.2} s | {}% | {} |",
-                kind.description,
+                description,
                 figures.longest_pause_ms as f64 / 1e3,
                 figures.acknowledged_percent,
                 figures
@@ -221,7 +230,7 @@ fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<boo
             );
         }
         for reason in &result.reasons {
-            eprintln!("{} {}: {reason}", kind.name, result.verdict);
+            eprintln!("{name} {}: {reason}", result.verdict);
             all_passed = false;
         }
     }
@@ -250,11 +259,22 @@ fn run_chaos(args: RunArgs) -> Result<bool> {
     println!("replay: make chaos SEED={seed}{replay_options}");
     let mut runner = Runner::new(args.results);
     match (scenario, args.minutes) {
-        (Some(scenario), _) => runner.run(&scenario, seed, &settings)?,
+        (Some(scenario), minutes) => {
+            let time_limit = Duration::from_secs(60 * minutes.unwrap_or(0));
+            for seed in seed.. {
+                runner.run(&scenario, seed, &settings)?;
+                if runner.started_at.elapsed() > time_limit {
+                    break;
+                }
+            }
+        }
         (None, Some(minutes)) => runner.run_random(seed, minutes, &settings)?,
         (None, None) => {
             for scenario in Scenario::fixed() {
                 runner.run(&scenario, seed, &settings)?;
+            }
+            for name in ["overlap", "groups:overlap"] {
+                runner.run(&Scenario::named(name)?, seed, &settings)?;
             }
             runner.run_random(seed, DEFAULT_MINUTES, &settings)?;
         }

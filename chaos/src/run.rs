@@ -29,7 +29,7 @@ use trellis_testkit::{poll_until, recording::Recording};
 use crate::{
     cluster::{Cluster, Programs, READY_TIMEOUT, node_name},
     figures::{Figures, LASTING_TIME},
-    nemesis::{Nemesis, NemesisKind, PACED_WRITERS},
+    nemesis::{Nemesis, NemesisKind, PACED_WRITERS, Plan},
     result::{AckTimes, FaultRecord, RunResult, RunVerdict, Suite},
     scenario::{Scenario, Step},
 };
@@ -50,6 +50,10 @@ const PACED_LEAD_TIME: Duration = Duration::from_secs(2);
 /// How long a write may take while a healthy majority serves. It allows for a machine that the
 /// workload saturates, and is half of the delay of a slow sync.
 const WRITE_LATENCY_MS: u64 = 150;
+
+/// How long a node needs after a fault of a schedule, to start its process or for TCP's next
+/// retransmission, and to receive what it has missed.
+const RECOVERY_MS: u64 = 1_000;
 
 /// How long the clients may take to consume the remaining jobs at the end. Each lasting fault
 /// leaves 5,400.
@@ -115,7 +119,10 @@ pub fn run_scenario(
         scenario
             .steps
             .iter()
-            .try_for_each(|step| run.run_step(step))
+            .try_for_each(|step| run.run_step(step))?;
+        scenario
+            .plan
+            .map_or(Ok(()), |plan| run.run_plan(plan, seed))
     });
     if let Err(error) = outcome {
         failures.add(error);
@@ -138,6 +145,9 @@ pub fn run_scenario(
         }
     }
     (run.log)(&format!("  {}", verdict.coverage.excused_shares()));
+    if scenario.plan.is_some() {
+        (run.log)(&format!("  {}", verdict.coverage.availability));
+    }
     let mut result = RunResult {
         balanced: scenario.load_balanced,
         groups: scenario.setup().sharded,
@@ -292,6 +302,24 @@ impl ScenarioRun<'_> {
         self.run_without_faults(SETTLE_TIME)
     }
 
+    /// Runs a schedule, and waits until all nodes are ready. No minimum rate applies meanwhile.
+    fn run_plan(&mut self, plan: Plan, seed: u64) -> Result<(), StepError> {
+        let (start, replies_before) = (Instant::now(), self.reply_count());
+        let faults = plan
+            .run(&mut self.cluster, seed, self.log)
+            .map_err(StepError::Nemesis)?;
+        if let Some(last) = faults.last().filter(|_| plan != Plan::Random) {
+            self.lasting.push((plan.name(), last.from, last.to));
+        }
+        self.faults.extend(faults);
+        self.outage_time += start.elapsed();
+        self.outage_replies += self.reply_count() - replies_before;
+        self.cluster
+            .wait_until_ready(READY_TIMEOUT + RELAPSE_TIME)
+            .map_err(StepError::Cluster)?;
+        self.run_without_faults(SETTLE_TIME)
+    }
+
     /// Lets the workload run for `time`, and then until it has had [`Settings::replies_min`]
     /// replies.
     fn run_without_faults(&self, time: Duration) -> Result<(), StepError> {
@@ -342,9 +370,8 @@ impl ScenarioRun<'_> {
         // A harmless nemesis is left out of the history, because the checker relaxes some checks
         // during recorded faults.
         let harmless = NemesisKind::named(&fault.kind).is_some_and(|kind| kind.harmless);
-        if let Some(workload) = self.cluster.workload().filter(|_| !harmless) {
-            let nodes: Vec<_> = fault.nodes.iter().map(String::as_str).collect();
-            workload.record_nemesis_at(time, fault.fault, &fault.kind, &nodes, stage, true);
+        if !harmless {
+            self.cluster.record_fault(fault, time, stage);
         }
     }
 
@@ -434,6 +461,7 @@ fn start_workload(
         progress: settings.checks_progress.then(|| Progress {
             members: cluster.all_members().into_iter().map(node_name).collect(),
             latency_ms: WRITE_LATENCY_MS,
+            recovery_ms: RECOVERY_MS,
         }),
         ..Header::for_processes("chaos", seed, &settings.profile, requirements)
     };

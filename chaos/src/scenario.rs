@@ -8,7 +8,7 @@ use rand::{RngExt, rngs::StdRng};
 
 use crate::{
     cluster::Setup,
-    nemesis::{NEMESIS_KINDS, NemesisKind},
+    nemesis::{NEMESIS_KINDS, NemesisKind, Plan},
 };
 
 /// One step of a scenario: a single fault, or a second fault nested within the first.
@@ -49,10 +49,24 @@ pub struct Scenario {
     /// The name that `--scenario` accepts.
     pub name: String,
     pub steps: Vec<Step>,
+    /// A schedule that runs instead of steps.
+    pub plan: Option<Plan>,
     /// Whether some clients connect through HAProxy.
     pub load_balanced: bool,
     /// Whether to use two groups even if no nemesis requires them.
     pub sharded: bool,
+}
+
+impl From<Plan> for Scenario {
+    fn from(plan: Plan) -> Self {
+        Self {
+            name: plan.name().to_owned(),
+            steps: Vec::new(),
+            plan: Some(plan),
+            load_balanced: false,
+            sharded: false,
+        }
+    }
 }
 
 /// The prefix of a scenario name that selects two groups.
@@ -142,7 +156,10 @@ impl Scenario {
     /// Fails if the name is unknown, with a message that lists the valid names, or if the steps
     /// need both small volumes and faulty disks.
     pub fn named(name: &str) -> Result<Self> {
-        let predefined = Self::fixed().into_iter().chain(Self::short());
+        let predefined = Self::fixed()
+            .into_iter()
+            .chain(Self::short())
+            .chain(Plan::ALL.map(Self::from));
         if let Some(scenario) = predefined
             .into_iter()
             .find(|scenario| scenario.name == name)
@@ -158,7 +175,11 @@ impl Scenario {
         }
         let steps_spec = name.trim_end_matches('*');
         let Some(steps) = steps_spec.split(',').map(parse_step).collect() else {
-            let scenarios: Vec<_> = Self::fixed().into_iter().map(|fixed| fixed.name).collect();
+            let scenarios: Vec<_> = Self::fixed()
+                .into_iter()
+                .chain(Plan::ALL.map(Self::from))
+                .map(|fixed| fixed.name)
+                .collect();
             let kinds: Vec<_> = NEMESIS_KINDS.iter().map(|kind| kind.name).collect();
             bail!(
                 "unknown scenario {name:?}; expected one of {}, or one of the nemeses {} (or a pair, A+B, or several steps, A+B,C+D; \
@@ -170,6 +191,7 @@ impl Scenario {
         let scenario = Self {
             name: name.to_owned(),
             steps,
+            plan: None,
             load_balanced: name.ends_with('*'),
             sharded: false,
         };
@@ -199,6 +221,7 @@ impl Scenario {
         let mut scenario = Self {
             name: String::new(),
             steps: Vec::new(),
+            plan: None,
             load_balanced: random.random_bool(0.3),
             sharded: random.random_bool(0.2),
         };
@@ -242,6 +265,7 @@ impl Scenario {
         let base = Setup {
             load_balanced: self.load_balanced,
             sharded: self.sharded,
+            faulty_disks: self.plan == Some(Plan::Random) && !self.sharded,
             ..Setup::default()
         };
         kinds.fold(base, |setup, kind| setup.union(kind.setup))
@@ -251,6 +275,7 @@ impl Scenario {
         Some(Self {
             name: name.trim_end_matches('*').to_owned(),
             steps: steps.split(' ').map(parse_step).collect::<Option<_>>()?,
+            plan: None,
             load_balanced: name.ends_with('*'),
             sharded: false,
         })

@@ -28,6 +28,10 @@ impl Cluster {
         self.members.concat()
     }
 
+    pub fn group_count(&self) -> usize {
+        self.members.len()
+    }
+
     /// Returns the members of all groups except the current one.
     pub fn other_group_members(&self) -> Vec<usize> {
         let mut others = self.all_members();

@@ -36,7 +36,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use trellis_chaos_disk::Mount;
-use trellis_checker::history::{BALANCER, NodeEvent};
+use trellis_checker::history::{BALANCER, FaultStage, Nanos, NodeEvent};
 use trellis_testkit::{
     network::Network,
     process::NodeProcess,
@@ -51,6 +51,7 @@ pub use setup::{Programs, Setup};
 pub(crate) use topology::{INITIAL_MEMBERS, host, node_name, peer_address};
 pub(crate) use wait::{poll_until, wait_until};
 
+use crate::result::FaultRecord;
 use balancer::Balancer;
 use fake_clock::FakeClock;
 use links::Links;
@@ -352,6 +353,14 @@ impl Cluster {
     /// Records that the node's files were corrupted, which it may detect at any later time.
     pub fn mark_damaged(&mut self, node: usize) {
         self.damaged.push(node);
+    }
+
+    /// Records the start or the end of a fault in the history, if a workload is attached.
+    pub(crate) fn record_fault(&self, fault: &FaultRecord, time: Nanos, stage: FaultStage) {
+        if let Some(workload) = self.workload() {
+            let nodes: Vec<_> = fault.nodes.iter().map(String::as_str).collect();
+            workload.record_nemesis_at(time, fault.fault, &fault.kind, &nodes, stage, true);
+        }
     }
 
     /// Records a node event in the history, if a workload is attached.

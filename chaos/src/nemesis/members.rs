@@ -17,7 +17,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Changes the node's command line so that its next start joins the current group instead of
 /// bootstrapping.
-fn configure_to_join(cluster: &mut Cluster, node: usize) {
+pub(super) fn configure_to_join(cluster: &mut Cluster, node: usize) {
     let seeds: Vec<_> = cluster
         .members()
         .iter()
@@ -34,7 +34,7 @@ fn configure_to_join(cluster: &mut Cluster, node: usize) {
 }
 
 /// Removes a member by name, retrying until the cluster accepts or [`CHANGE_TIMEOUT`] has passed.
-fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> {
+pub(super) fn remove_member(cluster: &mut Cluster, node: usize, force: bool) -> Result<()> {
     let path = format!("/v1/members/{}?force={force}", node_name(node));
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {

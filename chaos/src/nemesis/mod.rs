@@ -10,6 +10,7 @@ mod disks;
 mod files;
 mod freezes;
 mod groups;
+mod impairment;
 mod kills;
 mod kinds;
 mod lasting;
@@ -19,6 +20,8 @@ mod packet_loss;
 mod partitions;
 mod recovery;
 mod restarts;
+mod schedule;
+mod schedule_steps;
 mod snapshots;
 
 use std::time::Duration;
@@ -28,6 +31,7 @@ use rand::rngs::StdRng;
 
 pub use kinds::{NEMESIS_KINDS, NemesisKind};
 pub(crate) use lasting::PACED_WRITERS;
+pub use schedule::Plan;
 
 use crate::cluster::Cluster;
 

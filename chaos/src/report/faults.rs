@@ -110,6 +110,10 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(66, "a link that is narrow or lossy only for what one node sends", &[]),
     fault(67, "a transfer of leadership", &["a_change_of_leader_suspends_no_node"]),
     fault(68, "the removal of a member that has clients", &["a_removal_waits_for_running_jobs", "the_jobs_of_an_unreachable_member_outlast_its_removal"]),
+    fault(69, "a node that returns needs seconds to catch up", &["a_leader_stays_while_a_majority_is_prompt_or_catching_up"]),
+    fault(70, "all links carry less than is written", &["spikes_outages_overloads_and_catching_up_demote_nobody"]),
+    fault(71, "a schedule of overlapping faults and operations", &["seed_5_overlaps_faults"]),
+    fault(72, "a process keeps pausing for less than the leader lease", &["a_follower_that_loses_packets_or_keeps_pausing_is_slow"]),
 ];
 
 #[cfg(test)]
@@ -145,7 +149,7 @@ mod tests {
         // unused.
         let retired = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
-        let expected = (1..=68).filter(|number| !retired.contains(number));
+        let expected = (1..=72).filter(|number| !retired.contains(number));
         assert_eq!(numbers, expected.collect::<Vec<_>>());
         // Only the chaos, simulation or disk scenarios cover these faults.
         let without_named_test = [14, 17, 36, 54, 56, 57, 60, 61, 62, 63, 64, 65, 66];

@@ -41,4 +41,4 @@ pub use checks::check;
 pub use invariant::Invariant;
 pub use operation::{Connection, Operation, Outcome};
 pub use run::{HistoryError, Run};
-pub use verdict::{Coverage, Finding, Verdict};
+pub use verdict::{Availability, Coverage, Finding, Verdict};

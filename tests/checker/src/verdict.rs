@@ -51,6 +51,40 @@ pub struct Coverage {
     /// the number of all operations. A label that begins with "of" names another total.
     #[serde(default)]
     pub excused: BTreeMap<String, (u64, u64)>,
+    #[serde(default)]
+    pub availability: Availability,
+}
+
+/// How the cluster served during a [schedule](crate::workload::schedule). Times are sums over the
+/// groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Availability {
+    /// 0 if the run had no schedule.
+    pub scheduled_ms: u64,
+    /// The periods with a healthy majority that were long enough to show a violation.
+    pub judged_ms: u64,
+    /// The longest time in which a healthy majority acknowledged no write, except in an overload.
+    pub longest_pause_ms: u64,
+}
+
+impl Availability {
+    pub fn add(&mut self, other: Self) {
+        self.scheduled_ms += other.scheduled_ms;
+        self.judged_ms += other.judged_ms;
+        self.longest_pause_ms = self.longest_pause_ms.max(other.longest_pause_ms);
+    }
+}
+
+impl fmt::Display for Availability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "overlapping faults: {}% of {} s judged, longest pause {} ms",
+            self.judged_ms * 100 / self.scheduled_ms.max(1),
+            self.scheduled_ms / 1_000,
+            self.longest_pause_ms
+        )
+    }
 }
 
 impl Coverage {
@@ -174,6 +208,9 @@ impl fmt::Display for Verdict {
             writeln!(f, "managed queues: {}", counts.join(", "))?;
         }
         writeln!(f, "{}", coverage.excused_shares())?;
+        if coverage.availability.scheduled_ms > 0 {
+            writeln!(f, "{}", coverage.availability)?;
+        }
         let verdict = if self.passed() {
             "PASSED"
         } else if self.findings.is_empty() {

@@ -53,6 +53,9 @@ struct ClusterArgs {
     /// Commit to record in the history, instead of the checked-out one
     #[arg(long)]
     commit: Option<String>,
+    /// Run a schedule of overlapping faults for every seed, instead of for one in six
+    #[arg(long)]
+    schedule: bool,
     /// Continue after a seed has failed
     #[arg(long)]
     all: bool,
@@ -166,6 +169,7 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
             history_dir: args.histories,
             commit,
             keep_going: args.all,
+            forces_schedule: args.schedule,
             results: args.results,
         };
         return if run_series(&series) {
@@ -211,19 +215,16 @@ fn rerun_deterministically(seed: u64) -> ExitCode {
 
 fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
     let seconds = args.seconds;
-    println!("seed {seed} of commit {commit}; replay: make sim SEED={seed} SECONDS={seconds}");
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env()
-        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("off"));
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .without_time()
-        .init();
+    let options = if args.schedule { " SIM=--schedule" } else { "" };
+    println!(
+        "seed {seed} of commit {commit}; replay: make sim SEED={seed} SECONDS={seconds}{options}"
+    );
     let history = args.histories.join(format!("seed-{seed}.jsonl"));
     let config = RunConfig {
         seed,
         seconds,
         commit,
+        forces_schedule: args.schedule,
     };
     let outcome = match run_seed(&config, &history) {
         Ok(outcome) => outcome,

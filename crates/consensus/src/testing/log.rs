@@ -20,8 +20,8 @@ use tokio::{sync::Notify, time::Instant};
 use crate::raft::{Entry, LogId, RaftVote, TypeConfig};
 
 /// The maximum size of the entries in one read for replication. A single larger entry is still
-/// returned.
-const READ_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// returned. As in the real log, it is small, so that a follower's progress shows on a narrow link.
+const READ_BYTES_MAX: usize = 32 * 1024;
 
 /// A Raft log in memory that distinguishes appended entries from synced ones. Clones share the log.
 #[derive(Clone, Default)]

@@ -4,8 +4,10 @@
 //! Only the writes of a healthy node's own clients count. A client of a proxy or load balancer may
 //! be on any node.
 
+use std::ops::Range;
+
 use crate::{
-    Coverage, Finding, Invariant, Operation, Run, display,
+    Availability, Coverage, Finding, Invariant, Operation, Run, display,
     history::{Call, MILLI, Nanos, Reply, SECOND},
     run::Period,
 };
@@ -35,11 +37,19 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
     };
     let mut findings = Vec::new();
     for group in run.groups.all() {
-        for period in run.periods(*group, &progress.members) {
+        if let Some(schedule) = run.schedule() {
+            coverage.availability.scheduled_ms += (schedule.end - schedule.start) / MILLI;
+        }
+        for period in run.periods(*group, progress) {
             let writes = healthy_writes(run, &period);
             let latency_max = progress.latency_ms.saturating_mul(MILLI);
+            let pauses = if period.is_scheduled {
+                check_gaps(run, &period, &writes, &mut coverage.availability)
+            } else {
+                check_pauses(run, &period, &writes)
+            };
             for (label, judgment) in [
-                ("pauses", check_pauses(run, &period, &writes)),
+                ("pauses", pauses),
                 ("latency", check_latency(run, &period, &writes, latency_max)),
                 ("readiness", check_readiness(run, &period)),
             ] {
@@ -76,20 +86,81 @@ fn expects_prompt_reply((_, op): &&Write<'_>) -> bool {
     !matches!(op.call, Call::Reserve { .. })
 }
 
-/// Checks that each write is soon followed by an acknowledgement, of itself or of another write.
-fn check_pauses(run: &Run, period: &Period<'_>, writes: &[Write<'_>]) -> Judgment {
-    let pause_max = if period.has_shared_slowness {
+fn pause_max(period: &Period<'_>) -> Nanos {
+    if period.has_shared_slowness {
         SHARED_PAUSE_MAX
     } else {
         PAUSE_MAX
-    };
+    }
+}
+
+/// Returns the times of the acknowledgements, in order.
+fn acknowledgements(writes: &[Write<'_>]) -> Vec<Nanos> {
     let acknowledged = writes.iter().filter(|(_, op)| op.is_acknowledged());
-    let mut acks: Vec<Nanos> = acknowledged.map(|(_, op)| op.completed_at).collect();
-    acks.sort_unstable();
+    let mut times: Vec<Nanos> = acknowledged.map(|(_, op)| op.completed_at).collect();
+    times.sort_unstable();
+    times
+}
+
+fn pause_finding(
+    run: &Run,
+    period: &Period<'_>,
+    pause: Range<Nanos>,
+    excerpt: Vec<String>,
+) -> Finding {
+    let description = format!(
+        "the healthy nodes {} acknowledged no write from {} to {}",
+        period.healthy.join(", "),
+        display::format_time(run, pause.start),
+        display::format_time(run, pause.end)
+    );
+    Finding::new(
+        run,
+        Invariant::I22,
+        pause.start + pause_max(period),
+        description,
+        excerpt,
+    )
+}
+
+/// Checks the time between acknowledgements in a schedule. Unlike [`check_pauses`], this also finds
+/// an outage in which the nodes refuse connections, so that no write begins.
+fn check_gaps(
+    run: &Run,
+    period: &Period<'_>,
+    writes: &[Write<'_>],
+    availability: &mut Availability,
+) -> Judgment {
+    let mut times = vec![period.from];
+    times.extend(
+        acknowledgements(writes)
+            .into_iter()
+            .filter(|time| *time < period.to),
+    );
+    times.push(period.to);
+    let gaps = times.windows(2).map(|pair| pair[0]..pair[1]);
+    let longest = gaps.max_by_key(|gap| gap.end - gap.start)?;
+    let pause = longest.end - longest.start;
+    if !period.has_shared_slowness {
+        availability.longest_pause_ms = availability.longest_pause_ms.max(pause / MILLI);
+    }
+    if period.to - period.from <= pause_max(period) {
+        return None;
+    }
+    availability.judged_ms += (period.to - period.from) / MILLI;
+    if pause > pause_max(period) {
+        return Some(Err(pause_finding(run, period, longest, Vec::new())));
+    }
+    Some(Ok(()))
+}
+
+/// Checks that each write is soon followed by an acknowledgement, of itself or of another write.
+fn check_pauses(run: &Run, period: &Period<'_>, writes: &[Write<'_>]) -> Judgment {
+    let acks = acknowledgements(writes);
     let mut judgment = None;
     for (index, op) in writes.iter().filter(expects_prompt_reply) {
         let since = op.invoked_at.max(period.from);
-        let deadline = since + pause_max;
+        let deadline = since + pause_max(period);
         // A write that an earlier fault made fail, or that met a limit, does not show that a client
         // is waiting.
         let is_waiting = (op.invoked_at >= period.from || op.completed_at > deadline)
@@ -100,15 +171,8 @@ fn check_pauses(run: &Run, period: &Period<'_>, writes: &[Write<'_>]) -> Judgmen
         let next_ack = acks.get(acks.partition_point(|time| *time < since));
         let until = next_ack.map_or(period.to, |time| period.to.min(*time));
         if until > deadline {
-            let description = format!(
-                "the healthy nodes {} acknowledged no write from {} to {}",
-                period.healthy.join(", "),
-                display::format_time(run, since),
-                display::format_time(run, until)
-            );
             let excerpt = display::format_ops(run, [*index]);
-            let finding = Finding::new(run, Invariant::I22, deadline, description, excerpt);
-            return Some(Err(finding));
+            return Some(Err(pause_finding(run, period, since..until, excerpt)));
         }
         judgment = Some(Ok(()));
     }
@@ -157,9 +221,11 @@ fn check_readiness(run: &Run, period: &Period<'_>) -> Judgment {
             continue;
         };
         let node = sample.node.as_str();
+        let may_have_verdict =
+            || period.is_scheduled && sample.time < run.verdict_end(node, period.from) + PAUSE_MAX;
         let problem = if is_ready && period.slow.contains(&node) {
             "is slow, but ready"
-        } else if !is_ready && period.healthy.contains(&node) {
+        } else if !is_ready && period.healthy.contains(&node) && !may_have_verdict() {
             "is healthy, but not ready"
         } else {
             judgment = Some(Ok(()));

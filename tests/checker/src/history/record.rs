@@ -166,6 +166,10 @@ pub struct Progress {
     /// How long a write may take on a healthy cluster. It must be well below the delay that a
     /// lasting fault causes.
     pub latency_ms: u64,
+    /// In a schedule, a node is healthy this long after its fault. Its process, link and disk need
+    /// that time for what it has missed.
+    #[serde(default)]
+    pub recovery_ms: u64,
 }
 
 /// The tubes of the probe clients, each of which repeats one simple pattern to test a guarantee of

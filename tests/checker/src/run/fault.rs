@@ -46,13 +46,13 @@ impl Effect {
     /// any session.
     pub(super) fn of(number: u32) -> Option<Self> {
         match number {
-            // A clock step, a slow disk, frequent snapshots, a copied data directory, low memory
-            // and a transfer of leadership.
-            23 | 29 | 45 | 53 | 58 | 67 => None,
+            // A clock step, a slow disk, frequent snapshots, a copied data directory, low memory,
+            // a transfer of leadership, and the bounds of a schedule.
+            23 | 29 | 45 | 53 | 58 | 67 | 71 => None,
             16 | 19 => Some(Self::Disconnection),
             8 | 43 | 44 | 68 => Some(Self::Drain),
             6 | 7 | 12 | 14 | 15 => Some(Self::Silence),
-            13 | 17 | 18 | 60..=63 | 66 => Some(Self::BadLink),
+            13 | 17 | 18 | 60..=63 | 66 | 69 | 70 | 72 => Some(Self::BadLink),
             47 => Some(Self::Restore),
             54 => Some(Self::GroupPartition),
             _ => Some(Self::Failure),

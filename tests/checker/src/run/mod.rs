@@ -14,6 +14,7 @@ use crate::groups::GroupMap;
 use crate::history::{Call, FinalState, Header, MILLI, Nanos, NodeEvent, SECOND, managed::Event};
 use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
+use crate::workload::schedule::SCHEDULE;
 
 pub use assemble::HistoryError;
 use fault::{Exposure, Fault};
@@ -177,6 +178,7 @@ fn is_fault_free<'a>(
     // elected.
     let recovery_time = lease.saturating_add(5 * SECOND);
     faults.all(|fault| {
-        fault.number == CLOCK_STEP || !fault.overlaps(from.saturating_sub(recovery_time), to)
+        [CLOCK_STEP, SCHEDULE].contains(&fault.number)
+            || !fault.overlaps(from.saturating_sub(recovery_time), to)
     })
 }

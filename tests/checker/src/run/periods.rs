@@ -1,9 +1,17 @@
 //! Finds the periods in which a group has a fault, but also a healthy, connected majority.
+//!
+//! In a [schedule](crate::workload::schedule), health follows from the recorded faults alone, and
+//! the periods between faults count too.
+
+use std::ops::Range;
 
 use trellis_types::GroupId;
 
 use super::{Fault, Run};
-use crate::history::Nanos;
+use crate::{
+    history::{MILLI, Nanos, Progress, SECOND},
+    workload::schedule::{self, OVERLOAD, SCHEDULE},
+};
 
 /// The faults whose nodes still vote, although they may serve no clients: drains, transfers of
 /// leadership, and cuts of the clients' network.
@@ -15,8 +23,14 @@ const BRIDGE: u32 = 14;
 /// Loss and delay that may affect all links, whichever nodes the fault names.
 const DEGRADED_LINKS: u32 = 17;
 
-/// All disks are equally slow. That makes no node less healthy than another.
-const SHARED_SLOWNESS: u32 = 64;
+/// All disks or all links are equally slow. That makes no node less healthy than another.
+const SHARED_SLOWNESS: [u32; 2] = [64, OVERLOAD];
+
+/// A node may stay unready for this long after a fault. Each further fault within
+/// [`RELAPSE_WITHIN`] doubles that, up to [`RELAPSES_MAX`] times.
+const VERDICT_TIME: Nanos = 15 * SECOND;
+const RELAPSE_WITHIN: Nanos = 60 * SECOND;
+const RELAPSES_MAX: usize = 3;
 
 /// The faults that make their node clearly slower than its peers. A slow disk (29) does not,
 /// because a node applies entries before its own sync. Nor does a bad outgoing link (66), which a
@@ -33,26 +47,47 @@ pub(crate) struct Period<'a> {
     /// The members that one of the [`SLOWING_FAULTS`] affects.
     pub(crate) slow: Vec<&'a str>,
     pub(crate) has_shared_slowness: bool,
+    /// Whether the period is part of a schedule, in which every node always has a writer.
+    pub(crate) is_scheduled: bool,
 }
 
 impl Run {
-    /// Returns the periods of `group`, whose initial voters are among `members`.
-    pub(crate) fn periods<'a>(&self, group: GroupId, members: &'a [String]) -> Vec<Period<'a>> {
-        let members = members.iter().map(String::as_str);
+    /// Returns the start and the end of the run's schedule, if it has one.
+    pub(crate) fn schedule(&self) -> Option<Range<Nanos>> {
+        let schedule = self.faults.iter().find(|fault| fault.number == SCHEDULE)?;
+        Some(schedule.from..schedule.to)
+    }
+
+    /// Returns the periods of `group`.
+    pub(crate) fn periods<'a>(&self, group: GroupId, progress: &'a Progress) -> Vec<Period<'a>> {
+        let schedule = self.schedule().unwrap_or_default();
+        let members = progress.members.iter().map(String::as_str);
         let members: Vec<_> = members
             .filter(|node| self.groups.group_of(node) == Some(group))
             .collect();
-        // A node may have to catch up after its fault, so it counts only once it is ready again.
+        // Outside a schedule, the test does not know how long a repair takes.
+        let healthy_at = |node, fault: &Fault| {
+            if schedule.contains(&fault.from) {
+                fault.to.saturating_add(progress.recovery_ms * MILLI)
+            } else {
+                self.next_ready(node, fault.to)
+            }
+        };
         let mut impairments = Vec::new();
         for fault in &self.faults {
             let affected = |node: &&&str| fault.nodes.iter().any(|other| other == **node);
             for node in members.iter().filter(affected) {
-                if fault.number != SHARED_SLOWNESS {
-                    impairments.push((*node, fault, self.next_ready(node, fault.to)));
+                if !SHARED_SLOWNESS.contains(&fault.number) {
+                    impairments.push((*node, fault, healthy_at(node, fault)));
                 }
             }
         }
         let mut changes: Vec<Nanos> = (self.faults.iter())
+            .filter(|fault| {
+                !schedule.contains(&fault.from)
+                    || fault.groups.is_empty()
+                    || fault.groups.contains(&group)
+            })
             .flat_map(|fault| [fault.from, fault.to])
             .chain(impairments.iter().map(|(.., until)| *until))
             .collect();
@@ -60,6 +95,7 @@ impl Run {
         changes.dedup();
 
         let period = |from: Nanos, to: Nanos| {
+            let is_scheduled = schedule.contains(&from);
             let is_active = |fault: &Fault| (fault.from..fault.to).contains(&from);
             let has_fault = |number| {
                 let mut faults = self.faults.iter();
@@ -77,23 +113,58 @@ impl Run {
                 if !still_votes {
                     voters.retain(|other| other != node);
                 }
-                if SLOWING_FAULTS.contains(&fault.number) && is_active(fault) {
+                // A schedule's load may be too light for a fault of the link to cause any delay.
+                let is_slowing = if is_scheduled {
+                    fault.number == schedule::Fault::Pauses.number()
+                } else {
+                    SLOWING_FAULTS.contains(&fault.number)
+                };
+                if is_slowing && is_active(fault) {
                     slow.push(*node);
                 }
             }
-            let has_shared_slowness = has_fault(SHARED_SLOWNESS);
+            let has_shared_slowness = SHARED_SLOWNESS.into_iter().any(has_fault);
             let is_faulty = healthy.len() < members.len() || has_shared_slowness;
             let has_majority = voters.len() > members.len() / 2 && !has_fault(DEGRADED_LINKS);
-            (is_faulty && has_majority).then_some(Period {
+            ((is_faulty || is_scheduled) && has_majority).then_some(Period {
                 from,
                 to,
                 healthy,
                 slow,
                 has_shared_slowness,
+                is_scheduled,
             })
         };
         let bounds = changes.windows(2);
         bounds.filter_map(|pair| period(pair[0], pair[1])).collect()
+    }
+
+    /// Returns until when the guarantees let `node` stay unready because of the faults that it had
+    /// before `time`.
+    pub(crate) fn verdict_end(&self, node: &str, time: Nanos) -> Nanos {
+        // A partition may cut only one direction.
+        let others = [
+            schedule::Fault::ShortPauses,
+            schedule::Fault::CatchUp,
+            schedule::Fault::Partition,
+        ]
+        .map(schedule::Fault::number);
+        let causes = (self.faults.iter())
+            .filter(|fault| {
+                SLOWING_FAULTS.contains(&fault.number) || others.contains(&fault.number)
+            })
+            .filter(|fault| fault.to <= time && fault.nodes.iter().any(|other| other == node));
+        let (mut end, mut relapses) = (None, 0);
+        for fault in causes {
+            let may_relapse = end.is_some_and(|end| fault.from < end + RELAPSE_WITHIN);
+            relapses = if may_relapse {
+                RELAPSES_MAX.min(relapses + 1)
+            } else {
+                0
+            };
+            end = Some(fault.to + (VERDICT_TIME << relapses));
+        }
+        end.unwrap_or(0)
     }
 
     /// Returns when `node` first reported being ready after `time`, or `Nanos::MAX`.

@@ -6,6 +6,7 @@
 mod probe_client;
 mod profile;
 pub mod scenario;
+pub mod schedule;
 mod script;
 mod step;
 

@@ -116,11 +116,17 @@ impl Profile {
         TubeName::parse(b"paced").unwrap_or_else(|_| TubeName::default_tube())
     }
 
-    /// Returns the shared tubes, the probe tubes and the tube of the paced writers.
+    /// Returns the tubes of the pinned writers. With two groups, each owns one.
+    pub fn pinned_tubes() -> [TubeName; 2] {
+        let second = TubeName::parse(b"pinned").unwrap_or_else(|_| TubeName::default_tube());
+        [Self::paced_tube(), second]
+    }
+
+    /// Returns the shared tubes, the probe tubes and the tubes of the paced and pinned writers.
     pub fn all_tubes(&self) -> Vec<TubeName> {
         let numbered = (0..self.tubes.max(1)).map(|n| self.tube(n));
         let probe_tubes = self.probe_tubes.iter().flat_map(ProbeTubes::tubes);
-        let others = probe_tubes.cloned().chain([Self::paced_tube()]);
+        let others = probe_tubes.cloned().chain(Self::pinned_tubes());
         numbered.chain(others).collect()
     }
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use trellis_checker::{
     Invariant::*,
     history::{NodeEvent, Progress, Reply},
+    workload::schedule::SCHEDULE,
 };
 
 use crate::fixture::*;
@@ -22,6 +23,7 @@ fn during(size: u32, fault: u32, nodes: &[&str]) -> Fixture {
     fixture.header().progress = Some(Progress {
         members: (1..=size).map(|node| format!("n{node}")).collect(),
         latency_ms: 100,
+        recovery_ms: 0,
     });
     fixture.fault_of(fault, nodes, 1_000, 21_000);
     fixture
@@ -156,4 +158,44 @@ fn after_twelve_seconds_only_the_slow_node_is_unready() {
     narrow().readiness("n2", 13_100, false).assert_violates(I23);
     let mut slow_disk = during(3, SLOW_DISK, &["n1"]);
     slow_disk.readiness("n1", 13_100, true).assert_passes();
+}
+
+/// Returns a schedule in which n2 has a narrow link until 1 s, and n1 from then until 21 s.
+fn after_a_moving_fault() -> Fixture {
+    let mut fixture = during(3, NARROW_LINK, &["n1"]);
+    fixture
+        .fault_of(SCHEDULE, &[], 100, 40_000)
+        .fault_of(NARROW_LINK, &["n2"], 200, 1_000);
+    fixture
+}
+
+#[test]
+fn in_a_schedule_neither_an_unready_node_nor_a_lack_of_writes_excuses_a_pause() {
+    let served = |times| {
+        let mut fixture = after_a_moving_fault();
+        fixture.readiness("n2", 2_000, false).writes(times, 10);
+        fixture
+    };
+    served(5_900..40_000).assert_passes();
+    served(6_100..40_000).assert_violates(I22);
+    served(1_000..34_000).assert_violates(I22);
+    let availability = served(5_900..40_000).verdict().coverage.availability;
+    assert_eq!(
+        (availability.judged_ms, availability.longest_pause_ms),
+        (39_000, 4_910)
+    );
+}
+
+#[test]
+fn in_a_schedule_only_a_node_that_has_just_recovered_may_be_unready() {
+    let unready = |node, time| {
+        let mut fixture = after_a_moving_fault();
+        fixture
+            .writes(1_000..40_000, 10)
+            .readiness(node, time, false);
+        fixture
+    };
+    unready("n2", 15_000).assert_passes();
+    unready("n3", 15_000).assert_violates(I23);
+    unready("n2", 34_000).assert_violates(I23);
 }

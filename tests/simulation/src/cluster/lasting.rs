@@ -161,7 +161,7 @@ impl LastingFault {
                     packet_bytes_max: usize::MAX,
                 };
                 for direction in directions {
-                    world.net.add_bottleneck(id, *direction, capacity);
+                    world.net.set_bottleneck(id, *direction, Some(capacity));
                 }
             }
             Kind::LargePacketsLost => {
@@ -169,8 +169,8 @@ impl LastingFault {
                     bytes_per_ms: usize::MAX,
                     packet_bytes_max: 1_400,
                 };
-                world.net.add_bottleneck(id, In, capacity);
-                world.net.add_bottleneck(id, Out, capacity);
+                world.net.set_bottleneck(id, In, Some(capacity));
+                world.net.set_bottleneck(id, Out, Some(capacity));
             }
             Kind::LossyLink(directions) => {
                 let quality = LinkQuality {
@@ -202,7 +202,11 @@ impl LastingFault {
 
 /// Undoes any lasting fault.
 fn repair(world: &mut World, victim: usize) {
-    world.net.remove_bottlenecks();
+    for direction in [In, Out] {
+        world
+            .net
+            .set_bottleneck(world.hosts[victim].id, direction, None);
+    }
     for host in &world.hosts {
         host.dir.log.delay_syncs(Duration::ZERO);
         for peer in &world.hosts {

@@ -207,25 +207,27 @@ impl NetState {
         self.in_flight.insert((arrival_ms, self.seq), packet);
     }
 
-    /// Queues a packet between peers at the bottleneck on its path. Returns it if there is none.
-    fn enqueue(&mut self, packet: Packet) -> Option<Packet> {
+    /// Queues a packet between peers at the first bottleneck in the rest of its `path`. If there is
+    /// none, the packet arrives.
+    fn forward(&mut self, packet: Packet, path: &[Direction], notifications: &mut Notifications) {
         let connection = self.connections.get(&packet.connection);
         let is_peer_data = matches!(packet.kind, PacketKind::Data(..) | PacketKind::Fin(_))
             && connection.is_some_and(|connection| connection.port == Port::Peers);
-        let path = [(packet.from, Direction::Out), (packet.to, Direction::In)];
-        let mut bottlenecks = self.bottlenecks.iter_mut();
-        match bottlenecks.find(|(place, _)| is_peer_data && path.contains(place)) {
-            Some((_, bottleneck)) => {
+        for direction in path.iter().filter(|_| is_peer_data) {
+            let host = match direction {
+                Direction::Out => packet.from,
+                Direction::In => packet.to,
+            };
+            if let Some(bottleneck) = self.bottlenecks.get_mut(&(host, *direction)) {
                 self.blocked_packets += u64::from(bottleneck.is_congested(self.now));
-                bottleneck.push(self.now, packet);
-                None
+                return bottleneck.push(self.now, packet);
             }
-            None => Some(packet),
         }
+        self.arrive(packet, notifications);
     }
 
-    /// Returns the packets that leave the bottlenecks in this millisecond.
-    fn dequeue(&mut self) -> Vec<Packet> {
+    /// Forwards the packets that leave the bottlenecks in this millisecond.
+    fn transmit(&mut self, notifications: &mut Notifications) {
         let connections = &self.connections;
         // The kernel discards what it has queued for a connection that was reset.
         let is_reset = |id| {
@@ -233,10 +235,14 @@ impl NetState {
             connection
                 .is_none_or(|connection| connection.sides.iter().any(|side| side.reset_received))
         };
-        let bottlenecks = self.bottlenecks.values_mut();
-        bottlenecks
-            .flat_map(|bottleneck| bottleneck.transmit(is_reset))
-            .collect()
+        let passed: Vec<_> = (self.bottlenecks.iter_mut())
+            .map(|((_, direction), bottleneck)| (*direction, bottleneck.transmit(is_reset)))
+            .collect();
+        for (direction, packets) in passed {
+            for packet in packets {
+                self.forward(packet, direction.rest_of_path(), notifications);
+            }
+        }
     }
 
     fn arrive(&mut self, packet: Packet, notifications: &mut Notifications) {
@@ -368,13 +374,9 @@ impl Net {
                     break;
                 }
                 let packet = first.remove();
-                if let Some(packet) = state.enqueue(packet) {
-                    state.arrive(packet, &mut notifications);
-                }
+                state.forward(packet, &[Direction::Out, Direction::In], &mut notifications);
             }
-            for packet in state.dequeue() {
-                state.arrive(packet, &mut notifications);
-            }
+            state.transmit(&mut notifications);
             if now.is_multiple_of(1_000) {
                 state.remove_closed_connections();
             }
@@ -468,23 +470,24 @@ impl Net {
         self.0.lock().link(from, to).quality = quality;
     }
 
-    /// Limits all of the host's peer connections together, in one direction.
-    pub(super) fn add_bottleneck(&self, host: HostId, direction: Direction, capacity: Capacity) {
-        let bottleneck = Bottleneck::new(capacity);
-        self.0
-            .lock()
-            .bottlenecks
-            .insert((host, direction), bottleneck);
-    }
-
-    /// Removes all bottlenecks. The packets that they held arrive at once.
-    pub(super) fn remove_bottlenecks(&self) {
+    /// Limits all of the host's peer connections together, in one direction. Without a `capacity`,
+    /// the packets that were waiting continue at once.
+    pub(super) fn set_bottleneck(
+        &self,
+        host: HostId,
+        direction: Direction,
+        capacity: Option<Capacity>,
+    ) {
         let mut notifications = Notifications::default();
         {
             let mut state = self.0.lock();
-            let bottlenecks = std::mem::take(&mut state.bottlenecks).into_values();
-            for packet in bottlenecks.flat_map(Bottleneck::into_packets) {
-                state.arrive(packet, &mut notifications);
+            if let Some(capacity) = capacity {
+                let entry = state.bottlenecks.entry((host, direction));
+                entry.or_insert_with(|| Bottleneck::new(capacity)).capacity = capacity;
+            } else if let Some(bottleneck) = state.bottlenecks.remove(&(host, direction)) {
+                for packet in bottleneck.into_packets() {
+                    state.forward(packet, direction.rest_of_path(), &mut notifications);
+                }
             }
         }
         notifications.deliver(self);

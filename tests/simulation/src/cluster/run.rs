@@ -34,9 +34,11 @@ use super::{
     clients::{client_context, node_names},
     deposed_leader, duplication,
     lasting::LastingFault,
+    logging,
     nemesis::Nemesis,
     net::Net,
     proxy,
+    schedule::{self, Injected},
     variant::Variant,
     world::World,
 };
@@ -65,6 +67,10 @@ const NODE_LEASE: Duration = Duration::from_secs(4);
 /// its planned duration.
 const FAULT_PHASE_FACTOR_MAX: u64 = 3;
 
+/// A schedule lasts this many times as long as random faults do, because its events are further
+/// apart.
+const SCHEDULE_TIME_FACTOR: u64 = 3;
+
 /// In some seeds, the managed load continues for up to this long after recovery. A consumer's
 /// timeouts and crashes must then count as failures again.
 const HEALTHY_PHASE_MS: u64 = 20_000;
@@ -78,6 +84,14 @@ pub struct RunConfig {
     pub seconds: u64,
     /// The commit under test, which is recorded in the history.
     pub commit: String,
+    /// Whether to run a schedule of overlapping faults, even if the seed selects other faults.
+    pub forces_schedule: bool,
+}
+
+impl RunConfig {
+    fn has_schedule(&self) -> bool {
+        self.forces_schedule || Variant::of(self.seed).has_schedule
+    }
 }
 
 /// The result of one run.
@@ -100,6 +114,8 @@ pub struct Outcome {
     pub batched_webhooks: u64,
     /// How often the proxy moved a session to another node.
     pub moved_sessions: u64,
+    /// How often the decisions on elections went from one state to another.
+    pub transitions: BTreeMap<String, u64>,
 }
 
 impl Outcome {
@@ -136,6 +152,7 @@ impl fmt::Display for Outcome {
 /// the same random numbers.
 pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, String> {
     let describe_error = |error: std::io::Error| format!("{}: {error}", history_path.display());
+    logging::init();
     trellis_consensus::run_blocking_inline();
     let seed = config.seed;
     let variant = Variant::of(seed);
@@ -171,6 +188,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         progress: Some(Progress {
             members: node_names(node_count),
             latency_ms: 100,
+            // A healthy link has no limit here, and a process starts at once.
+            recovery_ms: 0,
         }),
     };
     let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
@@ -185,13 +204,13 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         world.install_at_level(level).map_err(describe_error)?;
     }
     let proxy = proxy::start(&world);
-    let mut nemesis = None;
-    let complete = run_phases(config, &mut world, &load, &mut nemesis);
+    let mut injected = Injected::default();
+    let complete = run_phases(config, &mut world, &load, &mut injected);
     clients.recorder.finish().map_err(describe_error)?;
     let verdict = if complete {
         let records = history::read_file(history_path).map_err(describe_error)?;
         let mut verdict = check(records).map_err(|error| error.to_string())?;
-        let lasting = LastingFault::for_seed(seed);
+        let lasting = LastingFault::for_seed(seed).filter(|_| !config.has_schedule());
         let unjudged = lasting.and_then(|fault| fault.missing_judgment(&verdict.coverage));
         verdict.unmet_requirements.extend(unjudged);
         Some(verdict)
@@ -204,9 +223,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         verdict,
         simulated_ms: world.now,
         nodes: world.hosts.len(),
-        faults: nemesis
-            .map(|nemesis| nemesis.fault_counts)
-            .unwrap_or_default(),
+        faults: injected.fault_counts,
+        transitions: logging::take_transitions(),
         batched_webhooks: clients.environment.receivers.batched(),
         moved_sessions: proxy.metrics().moved_sessions(),
     })
@@ -227,13 +245,13 @@ fn workload_profile(name: &str) -> Result<Profile, String> {
     })
 }
 
-/// Runs the phases in order: bootstrap, a lasting fault and random faults under load, recovery,
-/// draining, and reading the final states. Returns false if the run was aborted.
+/// Runs the phases in order: bootstrap, faults under load, recovery, draining, and reading the
+/// final states. Returns false if the run was aborted.
 fn run_phases(
     config: &RunConfig,
     world: &mut World,
     load: &Arc<Load>,
-    nemesis: &mut Option<Nemesis>,
+    injected: &mut Injected,
 ) -> bool {
     for index in 0..world.hosts.len() {
         world.start(index);
@@ -266,40 +284,16 @@ fn run_phases(
         config.seed,
         if variant.duplicates_messages { 10 } else { 0 },
     );
-    let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
-    let injector = nemesis.insert(Nemesis::new(
-        config.seed,
-        variant.has_single_faults,
-        world.now,
-    ));
-    injector
-        .fault_counts
-        .extend(lasting.map(|number| (number, 1)));
-    if variant.has_single_faults {
-        // These always have a put in flight when the proxy leaves a paused node.
-        let writers = 2 * clients.nodes.len() as u32;
-        let time = Duration::from_secs(config.seconds);
-        world.spawn_client(recording::run_paced_writers(clients.clone(), writers, time));
-    }
-    let start = world.now;
-    let end = start + config.seconds * 1_000;
-    // A run that had no majority for most of the time would be inconclusive, so the fault phase is
-    // extended while there are too few replies.
-    let end_max = start + config.seconds * 1_000 * FAULT_PHASE_FACTOR_MAX;
-    let too_few_replies =
-        || clients.reply_count.load(Ordering::Relaxed) < 2 * acknowledged_min(config);
-    while (world.now < end || (world.now < end_max && too_few_replies()))
-        && world.violations.is_empty()
-    {
-        injector.tick(world);
-        if world.now.is_multiple_of(1_000) && world.now > start.midpoint(end) {
-            finish_upgrade(world, load);
-        }
-        report_dead_letter_incidents(world);
-        world.tick();
-    }
-    injector.heal_all(world);
-    let extra_host = injector.extra_host();
+    *injected = if config.has_schedule() {
+        let end = world.now + config.seconds * 1_000 * SCHEDULE_TIME_FACTOR;
+        let upgrade_at = world.now.midpoint(end);
+        schedule::run(world, config.seed, end, &|world| {
+            run_background_events(world, load, upgrade_at)
+        })
+    } else {
+        run_nemesis(config, world, load)
+    };
+    let extra_host = injected.extra_host;
     duplication::set_duplication_rate(config.seed, 0);
     if !world.run_until(RECOVERY_TIMEOUT_MS, |world| {
         (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
@@ -342,6 +336,49 @@ fn run_phases(
         return abort_run(world, "the nodes do not converge");
     }
     record_final_states(world)
+}
+
+/// Runs the seed's lasting fault and its random faults, and repairs them.
+fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
+    let (variant, clients) = (Variant::of(config.seed), world.clients.clone());
+    let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
+    let mut injector = Nemesis::new(config.seed, variant.has_single_faults, world.now);
+    injector
+        .fault_counts
+        .extend(lasting.map(|number| (number, 1)));
+    if variant.has_single_faults {
+        // These always have a put in flight when the proxy leaves a paused node.
+        let writers = 2 * clients.nodes.len() as u32;
+        let time = Duration::from_secs(config.seconds);
+        world.spawn_client(recording::run_paced_writers(clients.clone(), writers, time));
+    }
+    let start = world.now;
+    let end = start + config.seconds * 1_000;
+    // A run that had no majority for most of the time would be inconclusive, so the fault phase is
+    // extended while there are too few replies.
+    let end_max = start + config.seconds * 1_000 * FAULT_PHASE_FACTOR_MAX;
+    let too_few_replies =
+        || clients.reply_count.load(Ordering::Relaxed) < 2 * acknowledged_min(config);
+    while (world.now < end || (world.now < end_max && too_few_replies()))
+        && world.violations.is_empty()
+    {
+        injector.tick(world);
+        run_background_events(world, load, start.midpoint(end));
+        world.tick();
+    }
+    injector.heal_all(world);
+    Injected {
+        extra_host: injector.extra_host(),
+        fault_counts: injector.fault_counts,
+    }
+}
+
+/// Runs what accompanies the faults in this millisecond.
+fn run_background_events(world: &World, load: &Load, upgrade_at: u64) {
+    if world.now.is_multiple_of(1_000) && world.now > upgrade_at {
+        finish_upgrade(world, load);
+    }
+    report_dead_letter_incidents(world);
 }
 
 /// Every 500 ms, makes one node report an incident of a dead-letter queue, as a slow reader would.

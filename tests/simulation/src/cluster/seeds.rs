@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    fmt::Display,
     fs::OpenOptions,
     io::{self, Write},
     ops::RangeInclusive,
@@ -15,7 +16,7 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use trellis_checker::Coverage;
 
-use super::Outcome;
+use super::{Outcome, logging::ELECTION_STATES};
 
 /// The CPU time after which a seed is considered to be in an endless loop. Elapsed time would also
 /// count waiting on a busy machine.
@@ -27,6 +28,9 @@ const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
 /// About one seed in three sends a batch of webhooks. If none of this many does, the workload no
 /// longer tests batches.
 const SEEDS_TO_EXPECT_A_BATCH: u64 = 30;
+
+/// This many seeds must reach every state of the decisions on elections.
+const SEEDS_TO_EXPECT_ALL_STATES: u64 = 50;
 
 /// The parameters for running a range of seeds.
 #[derive(Clone, Debug)]
@@ -44,6 +48,8 @@ pub struct SeedSeries {
     pub results: Option<PathBuf>,
     /// Whether to start further seeds after one has not passed.
     pub keep_going: bool,
+    /// See [`RunConfig::forces_schedule`](super::RunConfig::forces_schedule).
+    pub forces_schedule: bool,
 }
 
 /// The combined results of the seeds that have finished.
@@ -52,13 +58,14 @@ struct Totals {
     passed: u64,
     inconclusive: Vec<u64>,
     failed: Vec<u64>,
-    /// The counts of operations. The other fields are unused.
+    /// The counts of operations and the availability. The other fields are unused.
     coverage: Coverage,
     simulated_ms: u64,
     /// The sum over all runs of the simulated time multiplied by the number of hosts.
     node_ms: u64,
     faults: BTreeMap<u32, u64>,
     batched_webhooks: u64,
+    transitions: BTreeMap<String, u64>,
 }
 
 /// Runs the seeds, prints the failures and the totals, and returns whether all passed.
@@ -94,7 +101,22 @@ pub fn run_series(series: &SeedSeries) -> bool {
     if lacks_batches {
         println!("INCONCLUSIVE: no seed sent webhooks in a batch");
     }
-    totals.failed.is_empty() && totals.inconclusive.is_empty() && !lacks_batches
+    let is_reached = |state| {
+        totals
+            .transitions
+            .keys()
+            .any(|transition| transition.ends_with(state))
+    };
+    let missing_state = ELECTION_STATES
+        .into_iter()
+        .find(|state| totals.passed >= SEEDS_TO_EXPECT_ALL_STATES && !is_reached(*state));
+    if let Some(state) = missing_state {
+        println!("INCONCLUSIVE: no election reached the state {state}");
+    }
+    totals.failed.is_empty()
+        && totals.inconclusive.is_empty()
+        && !lacks_batches
+        && missing_state.is_none()
 }
 
 fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start: Instant) -> bool {
@@ -116,6 +138,7 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
         let (total, run) = (&mut totals.coverage, &verdict.coverage);
         total.acknowledged += run.acknowledged;
         total.unknown += run.unknown;
+        total.availability.add(run.availability);
         for (label, (count, of)) in &run.excused {
             let share = total.excused.entry(label.clone()).or_default();
             *share = (share.0 + count, share.1 + of);
@@ -126,6 +149,9 @@ fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start:
     totals.node_ms += outcome.simulated_ms * outcome.nodes as u64;
     for (fault, times) in &outcome.faults {
         *totals.faults.entry(*fault).or_default() += times;
+    }
+    for (transition, times) in &outcome.transitions {
+        *totals.transitions.entry(transition.clone()).or_default() += times;
     }
     if let Some(file) = &series.results
         && let Err(error) = append_result(series, file, &outcome)
@@ -183,6 +209,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
         .args(["cluster", "--seed", &seed.to_string()])
         .args(["--seconds", &series.seconds.to_string()])
         .args(["--commit", &series.commit])
+        .args(series.forces_schedule.then_some("--schedule"))
         .arg("--histories")
         .arg(&series.history_dir)
         .arg("--outcome")
@@ -260,10 +287,15 @@ fn print_totals(totals: &Totals, elapsed: Duration) {
         totals.simulated_ms as f64 / 1e3 / real_seconds,
         totals.node_ms as f64 / 1e3 / real_seconds,
     );
-    let faults: Vec<_> = totals
-        .faults
+    println!("faults by number: {}", format_counts(&totals.faults));
+    println!("elections: {}", format_counts(&totals.transitions));
+    println!("{}", totals.coverage.availability);
+}
+
+fn format_counts(counts: &BTreeMap<impl Display, u64>) -> String {
+    let counts: Vec<_> = counts
         .iter()
-        .map(|(fault, times)| format!("{fault}: {times}"))
+        .map(|(key, times)| format!("{key}: {times}"))
         .collect();
-    println!("faults by number: {}", faults.join(", "));
+    counts.join(", ")
 }

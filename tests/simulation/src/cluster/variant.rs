@@ -18,15 +18,19 @@ pub(super) struct Variant {
     pub(super) has_deposed_leader: bool,
     /// Whether one node at a time has a fault, so that the checker excuses little.
     pub(super) has_single_faults: bool,
+    /// Whether a [schedule](super::schedule) replaces the lasting and the random faults.
+    pub(super) has_schedule: bool,
     pub(super) duplicates_messages: bool,
 }
 
 impl Variant {
     pub(super) fn of(seed: u64) -> Self {
         let (has_single_faults, has_deposed_leader) = (seed % 6 == 1, seed % 6 == 3);
+        let has_schedule = seed % 6 == 5;
         let is_every_third_of_its_kind = seed / 6 % 3 == 2;
         let has_five_nodes = seed.is_multiple_of(6)
-            || ((has_single_faults || has_deposed_leader) && is_every_third_of_its_kind);
+            || ((has_single_faults || has_deposed_leader || has_schedule)
+                && is_every_third_of_its_kind);
         // Level 1 is excluded, because it has no managed queues.
         let earlier_levels = 2..FEATURE_LEVEL;
         let turn = seed / 5 % earlier_levels.len() as u64;
@@ -43,6 +47,7 @@ impl Variant {
             has_healthy_phase: seed % 4 == 3,
             has_deposed_leader,
             has_single_faults,
+            has_schedule,
             duplicates_messages: seed.is_multiple_of(2),
         }
     }
@@ -55,7 +60,8 @@ mod tests {
     #[test]
     fn the_default_seeds_run_each_variant_with_three_and_with_five_nodes() {
         let variants: Vec<_> = (1..=50).map(Variant::of).collect();
-        let kinds: [fn(&Variant) -> bool; 5] = [
+        let kinds: [fn(&Variant) -> bool; 6] = [
+            |variant| variant.has_schedule,
             |variant| variant.has_single_faults,
             |variant| variant.has_deposed_leader,
             |variant| variant.has_healthy_phase,

@@ -26,6 +26,7 @@ use trellis_types::Timestamp;
 use super::{
     clients::ClientContext,
     host::{self, DataDir, Host},
+    logging,
     net::{CLIENT_HOST, CLIENT_HOST_NAME, HostId, Net},
 };
 
@@ -234,6 +235,7 @@ impl World {
         self.now += 1;
         self.net.advance(self.now);
         for index in 0..self.hosts.len() {
+            logging::set_position(self.now, index);
             self.hosts[index].step(self.now);
             self.kill_fail_stopped();
         }

@@ -76,6 +76,19 @@ impl Run {
         );
     }
 
+    fn assert_judged_a_schedule(&self) {
+        let availability = self
+            .outcome()
+            .verdict
+            .expect("a verdict")
+            .coverage
+            .availability;
+        assert!(
+            availability.judged_ms > availability.scheduled_ms / 3,
+            "{availability}"
+        );
+    }
+
     fn assert_had_five_nodes(&self) {
         let history = history::read_file(&self.history_path()).expect("a history");
         let Some(Record::Header(header)) = history.first() else {
@@ -131,6 +144,11 @@ fn seed_4_narrows_a_followers_link_and_repeats_its_history_byte_for_byte() {
 }
 
 #[test]
+fn seed_5_overlaps_faults() {
+    Run::passing(5).assert_judged_a_schedule();
+}
+
+#[test]
 fn seed_6_has_five_nodes_and_a_lossy_link() {
     let run = Run::passing(6);
     run.assert_had_five_nodes();
@@ -164,6 +182,13 @@ fn seed_12_has_five_nodes_and_loses_large_packets() {
 #[test]
 fn seed_14_slows_one_disk() {
     Run::passing(14).assert_had(SLOW_DISK);
+}
+
+#[test]
+fn seed_17_overlaps_faults_on_five_nodes() {
+    let run = Run::passing(17);
+    run.assert_had_five_nodes();
+    run.assert_judged_a_schedule();
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod final_state;
 pub mod managed;
 mod no_reply;
 mod paced;
+mod pinned;
 mod real_environment;
 mod rivals;
 mod tubes;
@@ -31,6 +32,7 @@ pub use drain::drain;
 pub use environment::{ConnectFuture, Environment, RunContext};
 pub use final_state::final_state;
 pub use paced::{PACED_BODY_BYTES, PACED_PUTS_PER_SECOND, run_paced_writers};
+pub use pinned::{PINNED_BYTES_PER_SECOND, run_pinned_writer};
 pub use real_environment::{ApiConfig, NodeAddress};
 pub use rivals::run_rivals;
 
@@ -48,11 +50,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::{runtime::Runtime, task::JoinSet};
+use tokio::{runtime::Runtime, sync::watch, task::JoinSet};
 use trellis_checker::{
     history::{FaultStage, Header, Nanos, NodeEvent, Record},
-    workload::{Profile, Workload},
+    workload::{Profile, Workload, schedule::Load},
 };
+use trellis_types::TubeName;
 
 /// A workload that runs against real nodes while its history is written to a file.
 pub struct Recording {
@@ -126,6 +129,17 @@ impl Recording {
     pub fn start_paced_writers(&mut self, count: u32, duration: Duration) {
         let writers = run_paced_writers(self.shared.clone(), count, duration);
         self.clients.spawn_on(writers, self.runtime.handle());
+    }
+
+    /// Adds a writer on `node`. See [`run_pinned_writer`].
+    pub fn start_pinned_writer(
+        &mut self,
+        node: usize,
+        tube: TubeName,
+        load: watch::Receiver<Load>,
+    ) {
+        let writer = run_pinned_writer(self.shared.clone(), node, tube, load);
+        self.clients.spawn_on(writer, self.runtime.handle());
     }
 
     /// Returns the managed load.

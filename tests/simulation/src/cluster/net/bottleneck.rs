@@ -14,6 +14,16 @@ pub(in crate::cluster) enum Direction {
     Out,
 }
 
+impl Direction {
+    /// Returns the bottlenecks that a packet can meet after one of this direction.
+    pub(super) fn rest_of_path(self) -> &'static [Self] {
+        match self {
+            Self::Out => &[Self::In],
+            Self::In => &[],
+        }
+    }
+}
+
 /// What a bottleneck lets through.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::cluster) struct Capacity {
@@ -25,7 +35,7 @@ pub(in crate::cluster) struct Capacity {
 /// The packets that wait at a bottleneck. Connections share its bandwidth equally, as they do with
 /// TCP. In a single queue, heartbeats would wait behind entries, and the link would look cut.
 pub(super) struct Bottleneck {
-    capacity: Capacity,
+    pub(super) capacity: Capacity,
     queues: BTreeMap<TcpConnectionId, VecDeque<Waiting>>,
 }
 

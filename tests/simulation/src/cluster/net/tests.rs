@@ -46,7 +46,7 @@ fn a_bottleneck_limits_the_rate_and_a_large_packet_blocks_its_connection() {
         bytes_per_ms: 1,
         packet_bytes_max: 20,
     };
-    net.add_bottleneck(B, Direction::In, capacity);
+    net.set_bottleneck(B, Direction::In, Some(capacity));
     let (small, large) = ("s".repeat(20), "l".repeat(21));
     for text in [&small, &large, &small] {
         assert!(net.write(1, 0, text.as_bytes()).is_ok());
@@ -55,7 +55,7 @@ fn a_bottleneck_limits_the_rate_and_a_large_packet_blocks_its_connection() {
     assert_eq!(read_text(&net, 1), Err(io::ErrorKind::WouldBlock));
     advance(&net, 1_000);
     assert_eq!(read_text(&net, 1), Ok(small.clone()));
-    net.remove_bottlenecks();
+    net.set_bottleneck(B, Direction::In, None);
     assert_eq!(read_text(&net, 1), Ok(large + &small));
 }
 

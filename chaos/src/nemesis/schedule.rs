@@ -1,0 +1,213 @@
+//! Runs a [schedule](trellis_checker::workload::schedule) of overlapping faults in each group.
+
+use std::{
+    collections::VecDeque,
+    thread,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result};
+use trellis_checker::{
+    history::FaultStage,
+    workload::schedule::{Fault, SCHEDULE, Schedule, Step},
+};
+
+use super::{PACED_WRITERS, schedule_steps::GroupFaults};
+use crate::{cluster::Cluster, figures::LASTING_TIME, result::FaultRecord};
+
+/// How long a random schedule begins new faults.
+const RANDOM_TIME: Duration = Duration::from_secs(150);
+
+/// How long the first fault of a sequence lasts: until the follower is slow, or until the leader
+/// has just been replaced.
+const FOLLOWER_FAULT_TIME: Duration = Duration::from_secs(10);
+const LEADER_FAULT_TIME: Duration = Duration::from_secs(5);
+
+/// The time before and between the faults of a sequence.
+const SEQUENCE_GAP: Duration = Duration::from_secs(1);
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A random schedule, or a *sequence* of two faults whose second is measured like a lasting fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Plan {
+    Random,
+    FollowerThenLeader,
+    LeaderThenSuccessor,
+}
+
+impl Plan {
+    pub const ALL: [Self; 3] = [
+        Self::Random,
+        Self::FollowerThenLeader,
+        Self::LeaderThenSuccessor,
+    ];
+
+    /// The name that `--scenario` accepts.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Random => "overlap",
+            Self::FollowerThenLeader => "follower-then-leader",
+            Self::LeaderThenSuccessor => "leader-then-successor",
+        }
+    }
+
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::Random => "a random schedule of overlapping faults and operations",
+            Self::FollowerThenLeader => {
+                "a slow follower recovers, and then the link of the leader drops large packets"
+            }
+            Self::LeaderThenSuccessor => {
+                "a slow leader is replaced, and then the link of its successor drops large packets"
+            }
+        }
+    }
+
+    /// Returns the faults in the order in which they ended, for one group after the other.
+    pub(crate) fn run(
+        self,
+        cluster: &mut Cluster,
+        seed: u64,
+        log: &mut dyn FnMut(&str),
+    ) -> Result<Vec<FaultRecord>> {
+        let mut groups = Vec::new();
+        for group in 0..cluster.group_count() {
+            cluster.select_group(group);
+            let group_seed = seed.wrapping_add((group as u64) << 32);
+            groups.push(GroupRun {
+                source: match self {
+                    Self::Random => {
+                        Source::Random(Box::new(Schedule::new(group_seed, cluster.members().len())))
+                    }
+                    Self::FollowerThenLeader => Source::FirstFault { on_leader: false },
+                    Self::LeaderThenSuccessor => Source::FirstFault { on_leader: true },
+                },
+                faults: GroupFaults::start(cluster, group)?,
+                steps: VecDeque::new(),
+                resumes_at: Instant::now() + SEQUENCE_GAP,
+            });
+        }
+        if self != Self::Random {
+            let workload = cluster.workload_mut().context("no workload is attached")?;
+            workload.start_paced_writers(
+                PACED_WRITERS,
+                FOLLOWER_FAULT_TIME + 5 * SEQUENCE_GAP + LASTING_TIME,
+            );
+        }
+        record_schedule(cluster, FaultStage::Begin);
+        let start = Instant::now();
+        while !groups.iter().all(GroupRun::is_finished) {
+            for (group, run) in groups.iter_mut().enumerate() {
+                cluster.select_group(group);
+                run.advance(cluster, start, &mut |step| {
+                    log(&format!(
+                        "  {:.1} s, group {group}: {step:?}",
+                        start.elapsed().as_secs_f64()
+                    ));
+                })?;
+            }
+            thread::sleep(CHECK_INTERVAL);
+        }
+        record_schedule(cluster, FaultStage::End);
+        let mut records = Vec::new();
+        for (group, run) in groups.into_iter().enumerate() {
+            cluster.select_group(group);
+            records.extend(run.faults.finish(cluster, log)?);
+        }
+        Ok(records)
+    }
+}
+
+fn record_schedule(cluster: &Cluster, stage: FaultStage) {
+    if let Some(workload) = cluster.workload() {
+        workload.record_nemesis_at(workload.now(), SCHEDULE, "schedule", &[], stage, false);
+    }
+}
+
+/// Where the next steps of a group come from.
+enum Source {
+    Random(Box<Schedule>),
+    FirstFault { on_leader: bool },
+    SecondFault,
+    Exhausted,
+}
+
+struct GroupRun {
+    source: Source,
+    faults: GroupFaults,
+    steps: VecDeque<Step>,
+    resumes_at: Instant,
+}
+
+impl GroupRun {
+    fn is_finished(&self) -> bool {
+        matches!(self.source, Source::Exhausted)
+            && self.steps.is_empty()
+            && Instant::now() >= self.resumes_at
+    }
+
+    /// Executes the steps that are due.
+    fn advance(
+        &mut self,
+        cluster: &mut Cluster,
+        start: Instant,
+        log: &mut dyn FnMut(Step),
+    ) -> Result<()> {
+        self.faults.record_exits(cluster);
+        while Instant::now() >= self.resumes_at && !self.is_finished() {
+            match self.steps.pop_front() {
+                None => self.steps = self.next_steps(cluster, start)?.into(),
+                Some(Step::Wait(time)) => self.resumes_at = Instant::now() + time,
+                Some(step) => {
+                    log(step);
+                    self.faults
+                        .execute(cluster, step)
+                        .with_context(|| format!("{step:?}"))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn next_steps(&mut self, cluster: &mut Cluster, start: Instant) -> Result<Vec<Step>> {
+        let leader = self.faults.healthy_leader(cluster);
+        let lasting = |node, fault, time| {
+            vec![
+                Step::Begin(node, fault),
+                Step::Wait(time),
+                Step::End(node, fault),
+                Step::Wait(SEQUENCE_GAP),
+            ]
+        };
+        Ok(
+            match std::mem::replace(&mut self.source, Source::Exhausted) {
+                Source::Random(mut schedule) if start.elapsed() < RANDOM_TIME => {
+                    let steps = schedule.next_steps(leader);
+                    self.source = Source::Random(schedule);
+                    steps
+                }
+                Source::Random(schedule) => schedule.final_steps(),
+                Source::FirstFault { on_leader } => {
+                    self.source = Source::SecondFault;
+                    let leader = leader.context("no node leads")?;
+                    if on_leader {
+                        lasting(leader, Fault::ShortPauses, LEADER_FAULT_TIME)
+                    } else {
+                        lasting(
+                            (leader + 1) % cluster.members().len(),
+                            Fault::Pauses,
+                            FOLLOWER_FAULT_TIME,
+                        )
+                    }
+                }
+                Source::SecondFault => lasting(
+                    leader.context("no node leads")?,
+                    Fault::LargePacketsLost,
+                    LASTING_TIME,
+                ),
+                Source::Exhausted => Vec::new(),
+            },
+        )
+    }
+}
