@@ -15,6 +15,10 @@ use trellis_wire::beanstalk::{
 use super::outbox::Outbox;
 use crate::node_handle::{NodeHandle, SessionHandle};
 
+/// A check for jobs asks other groups, but only the next check has their answers. A session with
+/// jobs is therefore also checked this long before a heartbeat.
+const JOB_CHECK_LEAD: Duration = Duration::from_millis(250);
+
 /// A connection whose hello the node has accepted.
 pub(super) struct Proxied {
     key: SessionKey,
@@ -170,9 +174,17 @@ async fn send_notices(
         outbox.send_notice(&Notice::Leave);
     };
     let heartbeats = async {
+        let mut has_jobs = false;
         loop {
-            sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)).await;
-            let has_jobs = jobs.any().await;
+            let interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
+            if has_jobs {
+                sleep(interval - JOB_CHECK_LEAD).await;
+                jobs.any().await;
+                sleep(JOB_CHECK_LEAD).await;
+            } else {
+                sleep(interval).await;
+            }
+            has_jobs = jobs.any().await;
             let read_bytes = *waiting_at.lock();
             // This comes last, because the report of a node that has fenced itself is wrong.
             if let Some(heartbeat) = node.heartbeat() {

@@ -14,7 +14,8 @@ use crate::{
     drain_policy::{ClientDrain, ConnectionActivity, DrainAction},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter than the time between two heartbeats to a proxy, so that a poll precedes each.
+const POLL_INTERVAL: Duration = Duration::from_millis(700);
 
 impl Router {
     /// Takes the next step of a drain. The first call ends the blocked reserves.
@@ -82,11 +83,14 @@ impl Router {
         false
     }
 
-    /// Polls the groups in which an idle client has jobs, to learn whether those reservations have
-    /// expired. Otherwise only a reserve would reveal that.
+    /// Polls the groups in which an idle or waiting client has jobs, to learn whether those
+    /// reservations have expired. A reserve that spans several groups polls them itself.
     pub(crate) fn poll_reservations(&mut self, now: Instant) {
         let is_idle = self.slots.len() == usize::from(self.refused_reserve().is_some());
-        if !is_idle
+        let waits_in_one_group = self.slots.len() == 1
+            && matches!(self.slots[0].state, RouteState::Sent(_))
+            && self.slots[0].request.properties().is_reserve;
+        if !(is_idle || waits_in_one_group)
             || self
                 .reservations_poll
                 .is_some_and(|(_, at)| now < at + POLL_INTERVAL)

@@ -157,6 +157,10 @@ impl Router {
 
     /// Updates the set of jobs that the client has reserved.
     pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
+        if matches!(reply, SessionReply::Reserved { .. } | SessionReply::Touched) {
+            // The result of a running poll may be older than this reservation.
+            self.reservations_poll = None;
+        }
         if let SessionReply::Resumed(resumed) = reply {
             self.reserved_jobs.extend(&resumed.jobs);
         }

@@ -108,3 +108,22 @@ fn a_draining_router_ends_its_wait_and_closes_after_two_seconds() {
         assert_eq!(fixture.jobs(), (1, 0), "{tubes:?}");
     }
 }
+
+#[test]
+fn a_poll_finds_the_expired_reservation_of_a_client_that_waits_for_its_next_job() {
+    let mut fixture = ShardedFixture::new();
+    let (producer, worker) = (fixture.connect(), fixture.connect());
+    fixture.send(producer, [Request::Use(tube("away")), put("a")]);
+    fixture.send(worker, watch_only(&["away"]));
+    fixture.send(worker, [Request::Reserve]);
+    let job = fixture.clients[worker].reserved_jobs[0];
+    fixture.advance(600_000);
+    fixture.send(producer, [Request::Delete(job)]);
+    fixture.send(worker, [Request::Reserve]);
+    assert!(fixture.clients[worker].router.has_remote_jobs());
+
+    let now = fixture.groups[&HOME].now;
+    fixture.clients[worker].router.poll_reservations(now);
+    fixture.run_until_idle();
+    assert!(!fixture.clients[worker].router.has_remote_jobs());
+}
