@@ -389,7 +389,7 @@ pub enum LeaderCommand {
     /// See [`MetaRow::record_replaced`](crate::MetaRow::record_replaced). Requires feature level 4.
     RecordReplaced(ReplacedCluster),
     /// Records that the node applies entries late, and offers its blocked reserves the jobs that
-    /// nobody else has taken. They receive no other jobs (design 6.5). Requires feature level 5.
+    /// nobody else has taken (design 6.5). Requires feature level 5.
     SetLag {
         incarnation: IncarnationId,
         /// How late the node is. 0 means that it has caught up.

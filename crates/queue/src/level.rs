@@ -153,6 +153,10 @@ features! {
     KeyIsolation = 5,
     /// A message can replace the pending one with the same deduplication ID.
     LatestMessage = 5,
+
+    /// The state records a node's lag, and its waiters get the jobs for which no other worker waits
+    /// without an entry of the leader.
+    RecordedLag = 6,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -276,6 +276,8 @@ pub struct IncarnationRow {
     pub suspended: bool,
     /// Whether the node applies entries late. Always false below feature level 5.
     pub lagging: bool,
+    /// How late it is, rounded up. 0 unless it is lagging, and always below feature level 6.
+    pub lag_ms: u64,
 }
 
 /// The stored form of a blocked reserve or pull.

@@ -102,6 +102,8 @@ pub struct IncarnationView {
     pub open: Option<IncarnationId>,
     /// The sequence number of the open incarnation's last applied batch.
     pub last_seq: u64,
+    /// Whether the node applies entries late, so that others should not wait for it.
+    pub lagging: bool,
     /// Whether the incarnation is suspended, so that its blocked reserves receive no jobs.
     pub suspended: bool,
 }

@@ -245,6 +245,7 @@ mod tests {
                 highest_epoch: Epoch(3),
                 open: Some(incarnation()),
                 last_seq: 0,
+                lagging: false,
                 suspended: self.suspended,
             };
             self.liveness

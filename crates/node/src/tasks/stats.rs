@@ -90,7 +90,7 @@ pub(crate) async fn restore_totals(context: Arc<NodeContext>, running: RunningPa
 }
 
 /// Returns the reply of each other member, or its name if there is no reply. Members that the
-/// leader has suspended or expired are not queried.
+/// leader has suspended, expired or found lagging are not queried.
 async fn query_members(
     context: &NodeContext,
     running: &RunningParts,
@@ -105,9 +105,9 @@ async fn query_members(
         let incarnation = running
             .consensus
             .with_machine(|machine| machine.incarnation(member.id));
-        if incarnation
-            .is_some_and(|incarnation| incarnation.suspended || incarnation.open.is_none())
-        {
+        if incarnation.is_some_and(|incarnation| {
+            incarnation.suspended || incarnation.lagging || incarnation.open.is_none()
+        }) {
             return Err(member.name);
         }
         let reply = running.peers.fetch_counters(member.id, request.clone());

@@ -88,8 +88,8 @@ async fn catch_up(context: &NodeContext, running: &RunningParts) -> bool {
     }
 }
 
-/// Returns the incarnations whose references keep `tube`, or any tube. Suspended ones are omitted,
-/// because they are unlikely to respond.
+/// Returns the incarnations whose references keep `tube`, or any tube. Suspended and lagging ones
+/// are omitted, because they are unlikely to respond in time.
 fn owners_to_ask(machine: &Machine, tube: Option<&TubeName>) -> Vec<IncarnationId> {
     let mut owners = match tube {
         _ if !machine.has(Feature::DeferredCleanup) => Vec::new(),
@@ -98,7 +98,7 @@ fn owners_to_ask(machine: &Machine, tube: Option<&TubeName>) -> Vec<IncarnationI
     };
     owners.retain(|owner| {
         let view = machine.incarnation(owner.node);
-        view.is_some_and(|view| view.open == Some(*owner) && !view.suspended)
+        view.is_some_and(|view| view.open == Some(*owner) && !view.suspended && !view.lagging)
     });
     owners
 }

@@ -97,6 +97,7 @@ impl Machine {
             last_seq: state.map_or(0, |state| state.last_seq),
             suspended: state.is_some_and(|state| state.suspended),
             lagging: state.is_some_and(|state| state.lagging),
+            lag_ms: state.map_or(0, |state| state.lag_ms),
         })
     }
 

@@ -3,7 +3,7 @@
 use trellis_queue::{CommandReply, Feature, LeaderCommand};
 use trellis_types::{IncarnationId, SessionId};
 
-use crate::fixture::{Fixture, incarnation};
+use crate::fixture::{Fixture, incarnation, reserve};
 
 fn lagging_node() -> IncarnationId {
     incarnation(2, 1)
@@ -43,22 +43,42 @@ fn lagging_waiter(fixture: &mut Fixture) -> (SessionId, SessionId) {
 
 #[test]
 fn a_lagging_waiter_gets_only_the_jobs_that_nobody_else_takes() {
+    let level = Feature::RecordedLag.level();
+    for (level, delay_ms) in [(level - 1, 1_000), (level, 200)] {
+        let mut fixture = Fixture::at_level(level);
+        let (healthy, waiter) = lagging_waiter(&mut fixture);
+        let other = fixture.new_session();
+        fixture.reserve_blocking(other, &["mail"]);
+        let first = fixture.put(healthy, "mail");
+        assert_eq!(fixture.take_received_job(other), Some(first));
+
+        let second = fixture.put(healthy, "mail");
+        set_lag(fixture.at_ms(delay_ms - 1), 2_000);
+        assert_eq!(
+            fixture.state(second),
+            "ready",
+            "a worker may still poll for it"
+        );
+        set_lag(fixture.at_ms(delay_ms), 2_000);
+        assert_eq!(fixture.take_received_job(waiter), Some(second));
+    }
+}
+
+#[test]
+fn the_workers_of_a_slightly_lagging_node_come_last_but_wait_for_no_offer() {
     let mut fixture = Fixture::new();
     let (healthy, waiter) = lagging_waiter(&mut fixture);
+    set_lag(&mut fixture, 250);
     let other = fixture.new_session();
     fixture.reserve_blocking(other, &["mail"]);
-    let first = fixture.put(healthy, "mail");
-    assert_eq!(fixture.take_received_job(other), Some(first));
-
-    let second = fixture.put(healthy, "mail");
-    set_lag(fixture.at_ms(999), 2_000);
-    assert_eq!(
-        fixture.state(second),
-        "ready",
-        "a worker may still poll for it"
+    let jobs = [(); 3].map(|()| fixture.put(healthy, "mail"));
+    assert_eq!(fixture.take_received_job(other), Some(jobs[0]));
+    assert_eq!(fixture.take_received_job(waiter), Some(jobs[1]));
+    let reply = fixture.request(waiter, reserve(&["mail"]));
+    assert!(
+        matches!(reply, CommandReply::Reserved { job, .. } if job == jobs[2]),
+        "{reply:?}"
     );
-    set_lag(fixture.at_ms(1_000), 2_000);
-    assert_eq!(fixture.take_received_job(waiter), Some(second));
 }
 
 #[test]
@@ -83,11 +103,11 @@ fn the_most_urgent_job_of_all_watched_tubes_is_offered_first() {
         fixture.new_session(),
         fixture.new_session_on(lagging_node()),
     );
-    set_lag(&mut fixture, 1);
+    set_lag(&mut fixture, 2_000);
     fixture.put_with(healthy, "a", 9, 0, 60);
     let urgent = fixture.put_with(healthy, "b", 0, 0, 60);
     fixture.reserve_blocking(waiter, &["a", "b"]);
-    set_lag(fixture.at(1), 1);
+    set_lag(fixture.at(1), 2_000);
     assert_eq!(fixture.take_received_job(waiter), Some(urgent));
 }
 

@@ -37,6 +37,7 @@ fn to_proto(row: &Row) -> pb::Row {
             last_seq: row.last_seq,
             suspended: row.suspended,
             lagging: row.lagging,
+            lag_ms: row.lag_ms,
         }),
         Row::BlockedReserve(row) => Proto::BlockedReserve(pb::BlockedReserveRow {
             session: Some(row.session.into()),
@@ -117,6 +118,7 @@ pub fn decode_row(raw: &[u8]) -> Result<Row, RowError> {
             last_seq: row.last_seq,
             suspended: row.suspended,
             lagging: row.lagging,
+            lag_ms: row.lag_ms,
         }),
         Proto::BlockedReserve(row) => Row::BlockedReserve(BlockedReserveRow {
             session: decode_session(row.session)?,
@@ -433,6 +435,7 @@ mod tests {
                 last_seq: 3,
                 suspended: true,
                 lagging: true,
+                lag_ms: 500,
             }),
             Row::BlockedReserve(BlockedReserveRow {
                 session: sample_session(),

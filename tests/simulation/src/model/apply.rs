@@ -109,6 +109,7 @@ impl Applier {
             last_seq,
             suspended,
             lagging: false,
+            lag_ms: 0,
         })
     }
 
@@ -297,6 +298,7 @@ impl Applier {
                         last_seq: view.last_seq,
                         suspended: false,
                         lagging: false,
+                        lag_ms: 0,
                     })?;
                 }
                 return Ok(());
@@ -330,6 +332,7 @@ impl Applier {
                     last_seq: 0,
                     suspended: false,
                     lagging: false,
+                    lag_ms: 0,
                 })?;
             }
         }

@@ -2,21 +2,35 @@
 //!
 //! A job that is assigned to such a waiter reaches its worker late, perhaps after its TTR. These
 //! waiters are therefore skipped like those of a suspended node. Their workers may be the only
-//! ones, so the leader *offers* them the jobs that nobody else has taken. Unlike a suspension, a
-//! lag has no effect on the reservations that the node's clients already have.
+//! ones, so they are *offered* the jobs that nobody else takes. Unlike a suspension, a lag has no
+//! effect on the reservations that the node's clients already have.
+//!
+//! The leader's `SetLag` makes all offers that are due. With [`Feature::RecordedLag`], so does a
+//! reserve, and a command that makes a job ready.
 
 use std::collections::BTreeSet;
 
-use trellis_types::{IncarnationId, SessionId, Timestamp, TubeName};
+use trellis_types::{IncarnationId, JobId, Seconds, SessionId, Timestamp, TubeName};
 
 use crate::{
     Feature, Key, Outcome, TubeId,
     machine::{Machine, state::ReadyKey},
 };
 
-/// A job is offered once it has been ready for this many milliseconds. Until then, a worker of
-/// another node that is polling, or finishing a short job, can take it.
-const OFFER_AFTER_MS: u64 = 1_000;
+/// A job is offered at the latest when it has been ready for this many milliseconds. Until then, a
+/// worker of another node that is polling, or finishing a short job, can take it.
+const OFFER_AFTER_MS_MAX: u64 = 1_000;
+
+/// Up to this lag, a job is offered at once. The leader makes delayed offers only ten times a
+/// second, which would cost more than such a lag does.
+const IMMEDIATE_OFFER_LAG_MS_MAX: u64 = 1_000;
+
+/// A delayed offer adds at most a tenth to the time that a job takes to reach its worker.
+const OFFER_DELAY_DIVISOR: u64 = 10;
+
+/// A recorded lag is a multiple of this, so that few entries update it. A TTR is whole seconds, so
+/// the rounding does not change whether the lag exceeds half of it.
+const LAG_STEP_MS: u64 = 500;
 
 impl Machine {
     /// See [`LeaderCommand::SetLag`](crate::LeaderCommand::SetLag).
@@ -25,10 +39,12 @@ impl Machine {
             return;
         }
         self.mark_dirty(Key::Incarnation(incarnation.node));
+        let recorded_lag_ms = self.lag_to_record(lag_ms);
         let Some(state) = self.incarnations.get_mut(&incarnation) else {
             return;
         };
         state.lagging = lag_ms > 0;
+        state.lag_ms = recorded_lag_ms;
         if lag_ms == 0 {
             return self.dispatch_to_incarnation(incarnation, out);
         }
@@ -57,11 +73,47 @@ impl Machine {
             return false;
         };
         let has_offer = |name| self.offer(incarnation, name, lag_ms, now).is_some();
-        state.lagging != (lag_ms > 0) || (state.lagging && state.wait_queues.names().any(has_offer))
+        state.lagging != (lag_ms > 0)
+            || state.lag_ms != self.lag_to_record(lag_ms)
+            || (state.lagging && state.wait_queues.names().any(has_offer))
     }
 
-    /// Returns the tube's next job and the incarnation's first waiter for it, if that job has
-    /// waited long enough and would arrive with at least half of its TTR left.
+    fn lag_to_record(&self, lag_ms: u64) -> u64 {
+        if self.has(Feature::RecordedLag) {
+            lag_ms.div_ceil(LAG_STEP_MS).saturating_mul(LAG_STEP_MS)
+        } else {
+            0
+        }
+    }
+
+    /// Whether a reserve or pull of `session` takes the ready `job` instead of blocking. `ttr`
+    /// replaces the job's own.
+    pub(super) fn may_take(&self, session: SessionId, job: JobId, ttr: Option<Seconds>) -> bool {
+        match self.incarnations.get(&session.incarnation) {
+            Some(state) if state.suspended => false,
+            Some(state) if state.lagging => {
+                state.lag_ms > 0 && self.is_offered(job, ttr, state.lag_ms, self.meta.now)
+            }
+            Some(_) => true,
+            None => false,
+        }
+    }
+
+    /// Returns the waiter of the least lagging node to which the tube's next job is offered.
+    pub(super) fn first_lagging_waiter(&self, name: &TubeName) -> Option<SessionId> {
+        self.incarnations
+            .iter()
+            .filter(|(_, state)| state.lag_ms > 0)
+            .filter_map(|(incarnation, state)| {
+                let (.., session) = self.offer(*incarnation, name, state.lag_ms, self.meta.now)?;
+                Some((state.lag_ms, session))
+            })
+            .min()
+            .map(|(_, session)| session)
+    }
+
+    /// Returns the tube's next job and the incarnation's first waiter for it, if that job is
+    /// offered.
     fn offer(
         &self,
         incarnation: IncarnationId,
@@ -78,10 +130,30 @@ impl Machine {
         let waiter = self.session(session)?.blocked_reserve.as_ref()?;
         let tube = *self.tube_ids.get(name)?;
         let key = self.next_to_deliver(self.tubes.get(tube)?)?;
-        let job = self.jobs.get(key.job)?;
         let ttr = waiter.pull.as_ref().and_then(|pull| pull.timeout);
+        (!state.suspended && self.is_offered(key.job, ttr, lag_ms, now))
+            .then_some((key, tube, session))
+    }
+
+    /// Whether a ready job has waited long enough, and would arrive with half of its TTR left.
+    fn is_offered(&self, job: JobId, ttr: Option<Seconds>, lag_ms: u64, now: Timestamp) -> bool {
+        let Some(job) = self.jobs.get(job) else {
+            return false;
+        };
         let ttr_ms = u64::from(ttr.unwrap_or_else(|| self.ttr_of(job)).0) * 1_000;
-        let is_due = now.ms_since(job.ready_since()?) >= OFFER_AFTER_MS;
-        (is_due && lag_ms <= ttr_ms / 2 && !state.suspended).then_some((key, tube, session))
+        let is_due = job
+            .ready_since()
+            .is_some_and(|since| now.ms_since(since) >= self.offer_delay_ms(lag_ms));
+        is_due && lag_ms <= ttr_ms / 2
+    }
+
+    fn offer_delay_ms(&self, lag_ms: u64) -> u64 {
+        if !self.has(Feature::RecordedLag) {
+            OFFER_AFTER_MS_MAX
+        } else if lag_ms <= IMMEDIATE_OFFER_LAG_MS_MAX {
+            0
+        } else {
+            OFFER_AFTER_MS_MAX.min(lag_ms / OFFER_DELAY_DIVISOR)
+        }
     }
 }

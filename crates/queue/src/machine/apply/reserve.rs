@@ -26,12 +26,8 @@ impl Machine {
             return CommandStatus::Reply(CommandReply::OutOfMemory);
         }
         let is_poll = timeout == Some(Seconds(0));
-        let is_skipped = self
-            .incarnations
-            .get(&session.incarnation)
-            .is_none_or(|state| state.is_skipped());
-        if (is_poll || !is_skipped)
-            && let Some(job) = self.best_job(tubes)
+        if let Some(job) = self.best_job(tubes)
+            && (is_poll || self.may_take(session, job, None))
             && let Some(reply) = self.start_reservation(job, session)
         {
             return CommandStatus::Reply(reply);

@@ -239,7 +239,11 @@ impl Machine {
     /// Returns the tube's next deliverable job and its first waiter, if it has both.
     fn next_match(&self, tube: TubeId) -> Option<(ReadyKey, SessionId)> {
         let tube = self.tubes.get(tube)?;
-        Some((self.next_to_deliver(tube)?, self.first_waiter(&tube.name)?))
+        let key = self.next_to_deliver(tube)?;
+        let waiter = self
+            .first_waiter(&tube.name)
+            .or_else(|| self.first_lagging_waiter(&tube.name))?;
+        Some((key, waiter))
     }
 
     /// Returns the session that has waited longest for the tube. Waiters of suspended and lagging

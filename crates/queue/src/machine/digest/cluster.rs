@@ -72,6 +72,7 @@ pub(super) fn incarnation(row: &IncarnationRow) -> u64 {
         last_seq,
         suspended,
         lagging,
+        lag_ms,
     } = *row;
     let mut hash = RowHasher::new(4);
     hash.write_u64(node.0);
@@ -80,6 +81,7 @@ pub(super) fn incarnation(row: &IncarnationRow) -> u64 {
     hash.write_u64(last_seq);
     hash.write_u64(suspended.into());
     hash.write_tagged(1, lagging.into());
+    hash.write_tagged(2, lag_ms);
     hash.finish()
 }
 

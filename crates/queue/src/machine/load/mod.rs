@@ -142,13 +142,15 @@ impl Loader {
                 last_seq: row.last_seq,
                 suspended: row.suspended,
                 lagging: row.lagging,
+                lag_ms: row.lag_ms,
                 ..IncarnationState::default()
             };
             self.machine.incarnations.insert(incarnation, state);
         } else {
-            ensure(row.last_seq == 0 && !row.suspended && !row.lagging, || {
-                format!("incarnation {incarnation} has expired but still has active state")
-            })?;
+            ensure(
+                row.last_seq == 0 && !row.suspended && !row.lagging && row.lag_ms == 0,
+                || format!("incarnation {incarnation} has expired but still has active state"),
+            )?;
         }
         Ok(self
             .machine

@@ -261,6 +261,7 @@ impl Machine {
                 epoch: row.highest_epoch,
             }),
             last_seq: row.last_seq,
+            lagging: row.lagging,
             suspended: row.suspended,
         })
     }

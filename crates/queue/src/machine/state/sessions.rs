@@ -18,8 +18,10 @@ pub(crate) struct IncarnationState {
     pub(crate) last_seq: u64,
     /// While this is set, its blocked reserves receive no jobs.
     pub(crate) suspended: bool,
-    /// While this is set, its blocked reserves receive only the jobs that the leader offers.
+    /// While this is set, its blocked reserves receive only the jobs that are offered to them.
     pub(crate) lagging: bool,
+    /// See [`IncarnationRow::lag_ms`](crate::IncarnationRow::lag_ms).
+    pub(crate) lag_ms: u64,
     pub(crate) sessions: BTreeMap<ConnectionId, Session>,
     /// The blocked sessions, by watched tube. Each incarnation has its own queues, so that skipping
     /// a suspended one is free, and the waiters of a resumed one are found without a search.

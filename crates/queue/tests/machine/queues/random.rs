@@ -453,7 +453,7 @@ proptest! {
                     fixture.apply(EntryContent::Leader(vec![revoke]));
                 }
                 4 => fixture.apply_leader_command(LeaderCommand::RecordFault),
-                5 => fixture.apply_leader_command(LeaderCommand::SetLag { incarnation: remote, lag_ms: now % 3 * 400 }),
+                5 => fixture.apply_leader_command(LeaderCommand::SetLag { incarnation: remote, lag_ms: now % 4 * 400 }),
                 6..9 => fixture.apply_leader_command(LeaderCommand::ConfirmHealth(Timestamp(now))),
                 9 => fixture.set(Setting::JobsMax(10 + ms / 10)),
                 10 => fixture.set(Setting::HistoryBytesMax(ms.saturating_sub(200))),

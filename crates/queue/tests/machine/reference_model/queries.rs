@@ -77,6 +77,7 @@ impl ReferenceModel {
                     epoch: record.epoch,
                 }),
                 last_seq: record.last_seq,
+                lagging: false,
                 suspended: record.suspended,
             })
             .collect()

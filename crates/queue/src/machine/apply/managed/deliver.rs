@@ -92,7 +92,14 @@ impl Machine {
             .incarnations
             .get(&session.incarnation)
             .is_none_or(|state| state.is_skipped());
-        if is_poll || !is_skipped {
+        let is_next_offered = || {
+            let next = self
+                .tubes
+                .get(tube)
+                .and_then(|tube| self.next_to_deliver(tube));
+            next.is_some_and(|key| self.may_take(session, key.job, pull.timeout))
+        };
+        if is_poll || !is_skipped || is_next_offered() {
             let pulled = self.deliver(tube, session, &options, is_provisional);
             if is_poll || !pulled.is_empty() {
                 return reply(ManagedReply::Pulled(pulled));
