@@ -87,6 +87,18 @@ tests:
         eval_time: 7m
         exp_samples: [{labels: '{alertname="TrellisCommitsStalled"}', value: 1}]
 
+  - name: one member falls behind for a moment, and another needs snapshot after snapshot
+    interval: 15s
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x480}
+      - {series: 'trellis_raft_is_leader{job="q", instance="a"}', values: 1x480}
+      - {series: 'trellis_peer_not_catching_up{job="q", instance="a", peer="b"}', values: 1x1 0x478}
+      - {series: 'trellis_peer_not_catching_up{job="q", instance="a", peer="c"}', values: 1x4 0 1x4 0 1x4 0 1x4}
+    promql_expr_test:
+      - expr: count by (alertname, peer) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="TrellisMemberNotCatchingUp", peer="c"}', value: 1}]
+
   - name: the majority is gone
     interval: 15s
     input_series:

@@ -39,6 +39,9 @@ pub struct MemberStatus {
     pub why_absent: Option<String>,
     /// The evidence that the member is slower than its peers, or `None` if it is not.
     pub slow: Option<String>,
+    /// Why the member does not catch up with the leader. Absent if it does, or is not behind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_catching_up: Option<String>,
     /// The age of the member's latest report in milliseconds, or `None` if there is none.
     pub report_age_ms: Option<u64>,
     /// The number of entries by which the member trails the leader's log. Only the leader fills

@@ -26,13 +26,17 @@ use crate::{
     DataPlaneControl, Disk, DiskThreshold, FatalError, HelloError, Identity, IdentityChange,
     bootstrap::plan::BootstrapConfig,
     convert::encode_cluster_id,
+    election::campaign::Fitness,
     health::{
         divergence::DivergenceDetector,
         member_table::{MemberProbe, MemberTable},
     },
     lifecycle::{DrainProgress, Stage},
     observer::{AppliedInfo, EntryObserver},
-    slow::verdicts::Verdicts,
+    slow::{
+        delay::LogHistory,
+        verdicts::{Verdict, Verdicts},
+    },
     startup::duplicate_tracker::DuplicateTracker,
     timeouts::{LEADER_CONTACT_AGE_MAX, LEADER_SILENCE_THRESHOLD, QUORUM_ACK_AGE_MAX},
     upgrade::tracker::UpgradeTracker,
@@ -81,6 +85,11 @@ pub struct ClusterContext {
     /// The verdicts that this node last reached or received.
     pub(crate) verdicts: watch::Sender<Verdicts>,
     pub(crate) verdicts_at: Mutex<Instant>,
+    pub(crate) log_history: Mutex<LogHistory>,
+    /// The members that are behind, and are expected to catch up. Empty unless this node leads.
+    pub(crate) catching_up: Mutex<BTreeSet<NodeId>>,
+    /// Why members do not catch up, according to the leader.
+    pub(crate) catch_up_failures: Mutex<BTreeMap<NodeId, String>>,
     /// How long the oldest uncommitted entry in this node's log has waited.
     pub(crate) commit_wait: Mutex<Duration>,
     pub(crate) member_table: MemberTable,
@@ -427,7 +436,7 @@ impl ClusterContext {
     pub(crate) fn set_verdicts(&self, verdicts: Verdicts) {
         *self.verdicts_at.lock() = time::now();
         let before = self.verdicts.send_replace(verdicts.clone());
-        for (node, evidence) in &verdicts.slow {
+        for (node, Verdict { evidence, .. }) in &verdicts.slow {
             if !before.slow.contains_key(node) {
                 warn!(
                     "{} is slow: {evidence}; its clients should use other nodes (docs/runbooks/TrellisSlowNode.md)",
@@ -451,23 +460,44 @@ impl ClusterContext {
             .borrow()
             .slow
             .get(&node)
-            .map(ToString::to_string)
+            .map(|verdict| verdict.evidence.to_string())
     }
 
-    /// Whether this node is slow, or has resigned because it may be.
-    pub(crate) fn is_suspect(&self) -> bool {
-        let minority = self.membership().minority();
-        self.verdicts.borrow().suspects(self.id(), minority)
+    /// Adopts the leader's list of the members that do not catch up, and logs the new ones.
+    pub(crate) fn set_catch_up_failures(&self, failures: BTreeMap<NodeId, String>) {
+        let before = std::mem::replace(&mut *self.catch_up_failures.lock(), failures.clone());
+        for (node, reason) in failures {
+            if !before.contains_key(&node) {
+                warn!(
+                    "{} is not catching up: {reason} (docs/runbooks/TrellisMemberNotCatchingUp.md)",
+                    self.name_of(node)
+                );
+            }
+        }
     }
 
-    /// Whether this node is fit to become the leader: it is not stalled, slow, excluded or
-    /// quarantined, and is not draining unless the cluster still needs it.
-    pub(crate) fn can_lead(&self) -> bool {
-        !self.is_suspect()
-            && (!self.is_draining() || self.drain_progress.lock().is_needed)
-            && !self.stalled.load(Ordering::Relaxed)
-            && !self.excluded.load(Ordering::Relaxed)
-            && self.quarantine_reason.get().is_none()
+    /// Whether the leader of `term` asks to be replaced.
+    pub(crate) fn has_leader_resigned(&self, term: u64) -> bool {
+        self.verdicts.borrow().resigning_term == Some(term)
+    }
+
+    /// Returns how suitable this node is as the leader. A draining node stays fit while the cluster
+    /// needs it.
+    pub(crate) fn fitness(&self) -> Fitness {
+        let verdicts = self.verdicts.borrow().clone();
+        if self.quarantine_reason.get().is_some() {
+            Fitness::Quarantined
+        } else if verdicts.has_resigned(self.id(), self.membership().minority()) {
+            Fitness::Resigned
+        } else if self.stalled.load(Ordering::Relaxed) || self.excluded.load(Ordering::Relaxed) {
+            Fitness::DiskFault
+        } else if verdicts.slow.contains_key(&self.id()) {
+            Fitness::Slow
+        } else if self.is_draining() && !self.drain_progress.lock().is_needed {
+            Fitness::Draining
+        } else {
+            Fitness::Fit
+        }
     }
 
     /// Whether this node has had no contact with a leader within [`LEADER_SILENCE_THRESHOLD`].

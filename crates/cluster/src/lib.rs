@@ -56,13 +56,12 @@
 
 mod boot;
 mod bootstrap;
-mod campaign;
 mod context;
 mod convert;
 mod data_plane_control;
 mod drain;
+mod election;
 mod error;
-mod fast_election;
 mod handle;
 mod health;
 mod lifecycle;

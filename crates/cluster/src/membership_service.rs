@@ -15,7 +15,8 @@ use crate::{
     ClusterContext, ClusterHandle,
     bootstrap::replacement,
     context::format_cluster_id,
-    convert, fast_election,
+    convert,
+    election::poll::answer_poll,
     health::reports,
     membership::admin,
     peer_client::{ForwardError, forward_to_leader},
@@ -246,8 +247,10 @@ impl MembershipService {
         request: Request<pb::GoneRequest>,
     ) -> Result<Response<pb::GoneReply>, Status> {
         let pb::GoneRequest { leader, term } = request.into_inner();
-        let reply = fast_election::answer_poll(&self.context, NodeId(leader), term).await;
-        Ok(Response::new(reply))
+        answer_poll(&self.context, NodeId(leader), term)
+            .await
+            .map(Response::new)
+            .ok_or_else(|| Status::unavailable("this node is not participating in Raft"))
     }
 
     /// Handles a member's report. Only the leader accepts one.

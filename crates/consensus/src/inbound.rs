@@ -6,8 +6,9 @@
 //! - Entries must be contiguous and must not contradict a committed entry ([`CommitGuard`]).
 //! - Entries are rejected while the node's disk quota is used up (ADR 0009).
 //! - Entries wait while `apply` is far behind ([`ApplyBacklog`], ADR 0023).
+//! - The entries of a leader that has resigned wait for a moment (design 18.4).
 //! - A heartbeat is acknowledged without waiting for the disk (ADR 0003).
-//! - After a vote, pre-votes are refused for a multiple of its sync time (design 14.5).
+//! - After a vote, pre-votes are refused while that election may still succeed ([`VoteGrace`]).
 //! - A node whose state has diverged refuses a leadership transfer (ADR 0005).
 //!
 //! Errors are gRPC statuses. UNAVAILABLE usually means that Raft is not running, INVALID_ARGUMENT
@@ -36,7 +37,7 @@ use openraft::{
     },
 };
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use trellis_rpc::pb::{self, append_reply::Reply};
 use trellis_types::NodeId;
@@ -52,14 +53,10 @@ use crate::{
         AppliedState, Entry, LogId, StateMachine, TypeConfig, log_id_from_pb, log_id_to_pb,
         vote_from_pb, vote_to_pb,
     },
-    settings::ELECTION_TIME_MAX,
-    snapshot::receive::{self, DownloadState, SharedSpaceError},
+    snapshot::receive::{self, DownloadState, SharedProgress, SharedSpaceError},
     status::{missing_field, stopped_status},
+    vote_grace::VoteGrace,
 };
-
-/// A voter gives its candidate the time of this many syncs to establish itself. That takes two more
-/// in sequence and, if they exceed the leader lease, openraft's pause after a lost majority.
-const SYNCS_PER_ELECTION: u32 = 8;
 
 /// The receiving end of Raft's RPCs, independent of the transport. Clones share their state.
 #[derive(Clone)]
@@ -81,9 +78,12 @@ struct Inner {
     /// keeps the progress of an interrupted one.
     download_state: Arc<tokio::sync::Mutex<DownloadState>>,
     snapshot_space_error: SharedSpaceError,
+    snapshot_progress: SharedProgress,
     backlog: ApplyBacklog,
-    /// Until when the election in which this node last voted may last. Locked during a vote.
-    election_ends_at: tokio::sync::Mutex<Instant>,
+    /// The term whose entries wait, and until when.
+    append_pause: Mutex<Option<(u64, Instant)>>,
+    /// Locked during a vote.
+    vote_grace: tokio::sync::Mutex<VoteGrace>,
     /// See [`RaftInbound::report_idle_with`].
     is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
@@ -100,6 +100,7 @@ impl RaftInbound {
         let download_state = DownloadState::default();
         Self(Arc::new(Inner {
             snapshot_space_error: download_state.space_error(),
+            snapshot_progress: download_state.progress(),
             download_state: Arc::new(tokio::sync::Mutex::new(download_state)),
             me,
             raft: commit_guard.raft.clone(),
@@ -111,7 +112,8 @@ impl RaftInbound {
             applied,
             snapshot_stall_timeout,
             backlog: ApplyBacklog::default(),
-            election_ends_at: Instant::now().into(),
+            append_pause: Mutex::new(None),
+            vote_grace: VoteGrace::default().into(),
             is_idle: OnceLock::new(),
         }))
     }
@@ -139,6 +141,20 @@ impl RaftInbound {
 
     pub(crate) fn set_append_quota(&self, bytes: u64) {
         self.0.disk_quota.set(bytes);
+    }
+
+    pub(crate) fn pause_appends(&self, term: u64, time: Duration) {
+        *self.0.append_pause.lock() = Some((term, Instant::now() + time));
+    }
+
+    async fn wait_for_pause(&self, term: u64) {
+        let pause = *self.0.append_pause.lock();
+        if let Some((paused_term, until)) = pause
+            && paused_term == term
+            && Instant::now() < until
+        {
+            sleep_until(until).await;
+        }
     }
 
     pub(crate) fn snapshot_space_error(&self) -> Option<String> {
@@ -216,6 +232,7 @@ impl RaftInbound {
                 async move {
                     let (request, bytes) = request?;
                     if let Some(last) = request.entries.last() {
+                        this.wait_for_pause(request.vote.leader_id.term).await;
                         this.wait_for_apply(last.position().index, bytes).await;
                     }
                     Ok((this.check_request(request).await?, bytes))
@@ -272,6 +289,7 @@ impl RaftInbound {
             Some(pb::append_reply::Progress {
                 received: last_log.map_or(0, |id| id.index),
                 applied: *self.0.applied.published_index.borrow(),
+                snapshot: Some(*self.0.snapshot_progress.lock()),
             })
         };
         let append = raft.append_entries(request);
@@ -312,11 +330,11 @@ impl RaftInbound {
             let vote = raft.with_raft_state(|state| *state.vote_ref()).await;
             decoded.leadership_transfer_from = Some(vote.map_err(stopped_status)?);
         }
-        let mut election_ends_at = self.0.election_ends_at.lock().await;
-        let start = Instant::now();
+        let mut grace = self.0.vote_grace.lock().await;
+        let (term, start) = (decoded.vote.leader_id.term, Instant::now());
         let response = raft.vote(decoded).await.map_err(stopped_status)?;
         if response.vote_granted {
-            *election_ends_at = start + ELECTION_TIME_MAX.min(start.elapsed() * SYNCS_PER_ELECTION);
+            grace.on_vote(term, start..Instant::now(), self.committed_term());
         }
         Ok(self.encode_vote_reply(response))
     }
@@ -326,11 +344,15 @@ impl RaftInbound {
         let raft = self.running_raft()?;
         let response = raft.pre_vote(decode_vote_request(request)?).await;
         let mut response = response.map_err(stopped_status)?;
-        // openraft's election timeout is fixed, so with slow disks each election would be
-        // interrupted by the next.
-        let election_ends_at = *self.0.election_ends_at.lock().await;
-        response.vote_granted &= Instant::now() >= election_ends_at;
+        let grace = self.0.vote_grace.lock().await;
+        response.vote_granted &= !grace.is_running(self.committed_term(), Instant::now());
         Ok(self.encode_vote_reply(response))
+    }
+
+    /// Returns the term of the last entry that this node knows to be committed.
+    fn committed_term(&self) -> u64 {
+        let committed = self.0.raft.data_metrics().borrow_watched().local_committed;
+        committed.map_or(0, |id| Position::from(id).term)
     }
 
     fn encode_vote_reply(&self, response: VoteResponse<TypeConfig>) -> pb::VoteReply {

@@ -36,6 +36,7 @@ mod storage;
 pub mod testing;
 pub mod time;
 mod transport;
+mod vote_grace;
 
 pub use blocking::{blocking, run_blocking_inline};
 pub use clocks::{ClockSource, VoterClock};
@@ -48,7 +49,7 @@ pub use handle::Consensus;
 pub use history::HistorySource;
 pub use inbound::RaftInbound;
 pub use member::{Member, Membership, Position};
-pub use metrics::{HeartbeatReply, PeerProgress, RaftMetrics};
+pub use metrics::{HeartbeatReply, PeerProgress, RaftMetrics, SnapshotProgress};
 pub use observer::ApplyObserver;
 pub use payload::Payload;
 pub use proposal::Proposal;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+pub use trellis_rpc::pb::append_reply::SnapshotProgress;
 use trellis_types::NodeId;
 
 use crate::{Position, Role};
@@ -51,6 +52,8 @@ pub struct HeartbeatReply {
     pub received: u64,
     /// The member's last applied index.
     pub applied: u64,
+    /// `None` for a release before 0.5.0.
+    pub snapshot: Option<SnapshotProgress>,
 }
 
 impl RaftMetrics {

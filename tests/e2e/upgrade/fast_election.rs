@@ -87,8 +87,11 @@ fn elects_candidate(leader: &Path, candidate: &Path, voter: &Path) -> bool {
     nodes.kill(0);
     let winner = nodes.leader();
     let log = nodes.log(winner);
-    let campaign = format!("starting an election to replace the leader term={term}\n");
-    assert!(log.contains(&campaign), "{log}");
+    let is_campaign = |line: &str| {
+        line.contains("starting an election to replace the leader ")
+            && line.ends_with(&format!(" term={term}"))
+    };
+    assert!(log.lines().any(is_campaign), "{log}");
     assert_eq!(nodes.status(winner)["term"], term + 1, "{log}");
     nodes.put_and_reserve(1, 2, "after the election");
     winner == followers[1]

@@ -239,13 +239,18 @@ fn format_cluster_warnings(status: &StatusSummary) -> String {
     text
 }
 
-/// One line per unreachable or slow member, with the reason.
+/// One line per member that is unreachable, slow or not catching up, with the reason.
 fn format_member_problems(members: &[MemberStatus]) -> String {
     let lines = members.iter().filter_map(|member| {
-        let (state, reason) = match (&member.slow, &member.why_absent) {
-            (Some(evidence), _) => ("slow", evidence),
-            (None, Some(reason)) => ("unreachable", reason),
-            (None, None) => return None,
+        let (state, reason) = match (&member.not_catching_up, &member.slow, &member.why_absent) {
+            (Some(reason), Some(evidence), _) => (
+                "slow",
+                format!("{evidence}; it is not catching up: {reason}"),
+            ),
+            (Some(reason), None, _) => ("not catching up", reason.clone()),
+            (None, Some(evidence), _) => ("slow", evidence.clone()),
+            (None, None, Some(reason)) => ("unreachable", reason.clone()),
+            (None, None, None) => return None,
         };
         let MemberStatus { name, address, .. } = member;
         Some(format!("{name} at {address} is {state}: {reason}\n"))

@@ -29,8 +29,9 @@ use super::{
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace, convert, peer_client, startup::hello::DurableProgress,
-    timeouts::REPORT_INTERVAL, upgrade::progress::track_supported_level,
+    ClusterContext, DiskSpace, convert, election::campaign::Fitness, peer_client,
+    startup::hello::DurableProgress, timeouts::REPORT_INTERVAL,
+    upgrade::progress::track_supported_level,
 };
 
 /// The interval while the node's disk is nearly low. A fast producer could fill the disk between
@@ -102,7 +103,7 @@ fn build_report(
             .data_plane
             .get()
             .is_some_and(|data_plane| data_plane.incarnation().is_some()),
-        cannot_lead: !context.can_lead(),
+        cannot_lead: context.fitness() != Fitness::Fit,
         jobs_max: context.jobs_max,
         peer_tls: context.peers.tls_status().mode.as_str().to_owned(),
         tls_error: tls::tls_error(context).unwrap_or_default(),
@@ -186,6 +187,12 @@ async fn send_report(context: &Arc<ClusterContext>, leader: NodeId, report: pb::
             context.member_table.update(node, row, age);
         }
     }
+    let failures = reply.catch_up_failures.into_iter();
+    context.set_catch_up_failures(
+        failures
+            .map(|failure| (NodeId(failure.node), failure.reason))
+            .collect(),
+    );
     track_supported_level(context);
     let age = Duration::from_millis(reply.supported_for_ms);
     context.upgrade.on_leader_report(reply.supported_level, age);
@@ -269,7 +276,15 @@ pub(crate) fn on_report(
     });
     let table = context.member_table.all().into_iter();
     let (supported_level, supported_for) = context.upgrade.supported().unwrap_or_default();
+    let failures = context.catch_up_failures.lock().clone();
     Ok(pb::ReportReply {
+        catch_up_failures: failures
+            .into_iter()
+            .map(|(node, reason)| pb::CatchUpFailure {
+                node: node.0,
+                reason,
+            })
+            .collect(),
         term,
         leader_is_suspect: own_consistency != Consistency::Consistent,
         consistency: consistency.into(),

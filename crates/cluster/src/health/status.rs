@@ -206,6 +206,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
                 .filter(|_| !live)
                 .map(|probe| probe.reason.clone()),
             slow: context.slow_reason(member.id),
+            not_catching_up: context.catch_up_failures.lock().get(&member.id).cloned(),
             report_age_ms,
             lag: matched
                 .filter(|_| leads)

@@ -30,8 +30,8 @@ const LIMIT_STEP_BYTES: u64 = 1024 * 1024;
 
 #[derive(Default)]
 pub(crate) struct HistoryLimiter {
-    /// When each member last needed a snapshot.
-    needed_snapshot: BTreeMap<NodeId, Instant>,
+    /// When each member last used space for a catch-up.
+    borrowed_space_at: BTreeMap<NodeId, Instant>,
 }
 
 impl HistoryLimiter {
@@ -82,19 +82,23 @@ impl HistoryLimiter {
 
     /// Returns the recently reported disks of the voters. It skips those that need or have just
     /// installed a snapshot, because they are using the space that the limit reserves for it.
+    /// It also skips this leader while it keeps log for a catch-up, which it frees when necessary.
     fn voter_disks(&mut self, context: &ClusterContext, consensus: &Consensus) -> Vec<DiskSpace> {
         let (membership, metrics) = (consensus.membership(), consensus.metrics());
         let lagging = metrics.peers.iter().filter(|peer| {
             let reported = || context.member_table.durable_progress(peer.node).flushed;
             Some(peer.matched.unwrap_or_else(reported)) < metrics.purged
         });
-        self.needed_snapshot
+        self.borrowed_space_at
             .extend(lagging.map(|peer| (peer.node, time::now())));
-        self.needed_snapshot
+        if !context.catching_up.lock().is_empty() {
+            self.borrowed_space_at.insert(context.id(), time::now());
+        }
+        self.borrowed_space_at
             .retain(|_, last_needed| time::since(*last_needed) < CLEANUP_TIME);
         let voters = membership.all_voters().into_iter();
         voters
-            .filter(|id| !self.needed_snapshot.contains_key(id))
+            .filter(|id| !self.borrowed_space_at.contains_key(id))
             .filter_map(|id| context.member_table.get(id))
             .filter(|(_, age)| *age <= DISK_REPORT_AGE_MAX)
             .filter_map(|(report, _)| report.disk.if_known())

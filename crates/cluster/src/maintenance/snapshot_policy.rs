@@ -7,8 +7,8 @@
 //! low, a lagging member needs a smaller snapshot, or a backlog has drained.
 //!
 //! The log is purged only up to a durable snapshot. A bounded amount before that is retained for
-//! lagging and absent members, so that they can catch up without a snapshot. See design 10.3, 10.10
-//! and 11.5.
+//! lagging and absent members, so that they can catch up without a snapshot. For a member that is
+//! catching up, only the free space bounds it. See design 10.3, 10.10 and 11.5.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -91,6 +91,9 @@ pub(crate) struct StorageView {
     /// The highest index up to which a purge leaves [`StorageView::retained_log_bytes`] of log.
     /// `None` if the log is no larger than that.
     pub(crate) retention_index: Option<u64>,
+    /// The lowest matched index among the members that are catching up. `None` if there are none,
+    /// or if the disk has no room for their log.
+    pub(crate) catch_up_index: Option<u64>,
     /// The size of the volume, or 0 if it is unknown.
     pub(crate) volume_bytes: u64,
     /// Whether this node is low on disk space. A snapshot is then taken regardless of the log's
@@ -108,6 +111,14 @@ pub(crate) struct StorageView {
 }
 
 impl StorageView {
+    /// The index up to which the log is purged even if a member still lacks those entries.
+    pub(crate) fn forced_purge_index(&self) -> u64 {
+        self.retention_index
+            .unwrap_or(0)
+            .min(self.catch_up_index.unwrap_or(u64::MAX))
+            .min(self.snapshot_index)
+    }
+
     /// The log's share of the volume, in bytes.
     fn log_bytes_max(&self) -> u64 {
         match self.volume_bytes {
@@ -233,8 +244,7 @@ impl SnapshotPolicy {
     /// returned.
     pub(crate) fn next_purge_index(&mut self, view: &StorageView) -> Option<u64> {
         let purge_limit = match view.min_matched {
-            // Entries before the retained bytes are purged even if a member still lacks them.
-            Some(min_matched) => min_matched.max(view.retention_index.unwrap_or(0)),
+            Some(min_matched) => min_matched.max(view.forced_purge_index()),
             None => u64::MAX,
         };
         let upto = view.snapshot_index.min(purge_limit);
@@ -494,6 +504,22 @@ mod tests {
         );
         assert_eq!(purge_index(3), Some(644), "at most 256 MiB are retained");
         assert_eq!(purge_index(899), Some(890), "it has caught up");
+    }
+
+    #[test]
+    fn all_the_log_that_a_member_needs_is_retained_while_it_catches_up() {
+        let mut policy = SnapshotPolicy::default();
+        let mut purge_index = |catch_up_index| {
+            policy.next_purge_index(&StorageView {
+                snapshot_index: 890,
+                min_matched: Some(0),
+                catch_up_index,
+                ..view_at(2, 900)
+            })
+        };
+        assert_eq!(purge_index(Some(0)), None, "it is receiving a snapshot");
+        assert_eq!(purge_index(Some(100)), Some(100));
+        assert_eq!(purge_index(None), Some(644), "it has stopped gaining");
     }
 
     #[test]

@@ -63,14 +63,23 @@ fn check_stall(
     consensus: &Consensus,
 ) -> Option<&'static str> {
     let metrics = consensus.metrics();
+    let submitted = metrics.last_log.unwrap_or_default();
+    let oldest_write_age = context.disk.oldest_write_age();
+    // On a follower, openraft reports progress only up to the last entry that is known to match the
+    // current leader's log. A faulty leader may never confirm the rest.
+    let is_idle_follower = metrics.role.leader_term().is_none() && oldest_write_age.is_none();
     let progress = ProgressSample {
-        submitted: metrics.last_log.unwrap_or_default(),
-        written: consensus
-            .write_progress()
-            .map_or(0, |position| position.index),
+        submitted,
+        written: if is_idle_follower {
+            submitted
+        } else {
+            consensus
+                .write_progress()
+                .map_or(0, |position| position.index)
+        },
         committed: consensus.committed(),
         applied: metrics.applied.unwrap_or_default(),
-        oldest_write_age: context.disk.oldest_write_age(),
+        oldest_write_age,
     };
     detector.check(time::since(context.started_at), progress)
 }

@@ -392,8 +392,7 @@ impl Maintenance {
             self.consensus.purge(upto).await;
         }
         // A follower that is merely slow must not make this node keep more than the retained log.
-        let floor = view.retention_index.unwrap_or(0).min(view.snapshot_index);
-        self.consensus.stop_streams_below(floor);
+        self.consensus.stop_streams_below(view.forced_purge_index());
     }
 
     /// Returns `None` while a snapshot is being installed.
@@ -434,7 +433,16 @@ impl Maintenance {
         let any_excluded =
             !self.disk_monitor.refuses_puts() && !self.disk_monitor.low_voters().is_empty();
         let own_row = context.member_table.get(context.id());
-        let volume_bytes = own_row.map_or(0, |(report, _)| report.disk.total);
+        let space = own_row.map(|(report, _)| report.disk).unwrap_or_default();
+        let volume_bytes = space.total;
+        // The higher of the two thresholds releases the log before this node becomes low on space.
+        let has_room = !context.disk_threshold.is_low(space, true);
+        let catching_up = context.catching_up.lock().clone();
+        let catch_up_index = catching_up
+            .iter()
+            .filter(retains_log_for)
+            .map(matched_of)
+            .min();
         let (job_total, limits_history) = consensus.with_complete_machine(|machine| {
             let server = machine.server();
             let job_total = server.ready + server.reserved + server.delayed + server.buried;
@@ -458,6 +466,7 @@ impl Maintenance {
             applied: metrics.applied.unwrap_or_default(),
             snapshot_index: snapshot.unwrap_or_default(),
             min_matched: matched.min(),
+            catch_up_index: catch_up_index.filter(|_| has_room),
             volume_bytes,
             low_on_disk: *low_on_disk,
             job_bytes: job_total,

@@ -19,14 +19,19 @@
 //!
 //! See design 12.4.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use trellis_consensus::{Member, Membership};
 use trellis_types::{NodeId, limits::CAUGHT_UP_ENTRIES_MAX};
 
-/// The number of entries that a learner may lack when it is promoted. A busy cluster commits this
-/// many in a fraction of a second, so the new voter hardly delays commits.
-pub(crate) const PROMOTION_LAG_MAX: u64 = 64;
+use crate::health::stall::STALL_TIMEOUT;
+
+/// How long ago the first entry that a learner has not synced may have been committed, when it is
+/// promoted. A voter that is further behind is late (design 18.1).
+const PROMOTION_DELAY_MAX: Duration = STALL_TIMEOUT;
 
 /// The leader's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +46,8 @@ pub(crate) struct MemberView {
     pub has_open_incarnation: bool,
     /// The number of entries by which the member trails the leader's log, if known.
     pub lag: Option<u64>,
+    /// How long ago the first entry that the member has not synced was committed, if known.
+    pub sync_delay: Option<Duration>,
     /// The highest feature level that the member's binary supports, if it has reported one.
     pub level: Option<u32>,
     /// The peer address in the member's current configuration, if it has reported one.
@@ -49,6 +56,13 @@ pub(crate) struct MemberView {
     pub quarantined: bool,
     /// Whether the member is slow, or has reported that it should not lead.
     pub unfit: bool,
+}
+
+impl MemberView {
+    fn has_caught_up(&self) -> bool {
+        self.sync_delay
+            .is_some_and(|delay| delay <= PROMOTION_DELAY_MAX)
+    }
 }
 
 /// The inputs of the leader's membership decisions. It is a plain value, so that tests can
@@ -362,8 +376,7 @@ impl ClusterView {
         };
         let is_ready = |learner: &Member| {
             let member_view = self.member_view(learner.id);
-            let caught_up = member_view.lag.is_some_and(|lag| lag <= PROMOTION_LAG_MAX);
-            member_view.live && !member_view.quarantined && caught_up
+            member_view.live && !member_view.quarantined && member_view.has_caught_up()
         };
         let mut others = self.membership.members.values();
         !self.may_be_alive(voter)
@@ -395,7 +408,7 @@ impl ClusterView {
             return Err(format!("{name} ({id}) is quarantined: rebuild it"));
         }
         match member_view.lag {
-            Some(lag) if lag <= PROMOTION_LAG_MAX => {}
+            Some(_) if member_view.has_caught_up() => {}
             Some(lag) => return Err(format!("{name} ({id}) is catching up: {lag} entries left")),
             None => return Err(format!("{name} ({id}) has not acknowledged anything yet")),
         }

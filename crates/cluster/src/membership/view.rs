@@ -1,9 +1,9 @@
 //! Builds the leader's [`ClusterView`] from Raft's metrics, the state machine and the members'
 //! reports.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use trellis_consensus::Consensus;
+use trellis_consensus::{Consensus, time};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_types::NodeId;
 
@@ -49,6 +49,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
                 acknowledges: true,
                 has_open_incarnation: open.contains(&id),
                 lag: Some(0),
+                sync_delay: Some(Duration::ZERO),
                 level: Some(FEATURE_LEVEL),
                 address: Some(context.address.clone()),
                 quarantined: context.quarantine_reason.get().is_some(),
@@ -77,6 +78,8 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
             unfit: context.slow_reason(id).is_some()
                 || row.as_ref().is_some_and(|(report, _)| report.cannot_lead),
             lag: matched.map(|index| last_index.saturating_sub(index)),
+            sync_delay: matched
+                .and_then(|index| context.log_history.lock().commit_age(index, time::now())),
             level: row
                 .as_ref()
                 .map(|(report, _)| report.level)

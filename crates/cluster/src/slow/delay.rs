@@ -53,6 +53,12 @@ impl LogHistory {
         self.age_of_first(at, |sample| sample.last > index)
     }
 
+    /// Returns for how long, at the time `at`, the entry after `index` had been committed. Returns
+    /// `None` if that happened before this history begins.
+    pub(crate) fn commit_age(&self, index: u64, at: Instant) -> Option<Duration> {
+        (self.0.front()?.committed <= index).then(|| self.committed_for(index, at))
+    }
+
     fn committed_for(&self, index: u64, at: Instant) -> Duration {
         self.age_of_first(at, |sample| sample.committed > index)
     }
@@ -112,6 +118,7 @@ mod tests {
                 round_trip: STEP * 2,
                 received,
                 applied,
+                snapshot: None,
             };
             history.lag(&reply).to_string()
         };

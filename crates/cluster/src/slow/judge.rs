@@ -1,8 +1,7 @@
-//! Decides which followers are slow, and whether the leader resigns.
+//! Decides which followers are slow (design 18.2).
 //!
-//! Each follower has a *debt*: the time for which it was late, less a third of the time for which
-//! it was prompt. A spike of a second or two is thus forgotten, while a node that is late for more
-//! than a quarter of the time reaches a verdict sooner or later. See design 18.
+//! Slowness is relative: only the time for which a follower is late *beside a prompt majority*
+//! counts toward a verdict.
 
 use std::{
     cmp::Reverse,
@@ -11,103 +10,86 @@ use std::{
 };
 
 use trellis_consensus::Membership;
+use trellis_rpc::pb::slow_node::Symptom;
 use trellis_types::NodeId;
 
-use super::verdicts::{Evidence, Verdicts};
+use super::{
+    debt::Debt,
+    observation::{Observation, Observations},
+    verdicts::{Evidence, Verdict, Verdicts},
+};
 
 /// The default of the delay above which a nearby follower of a lightly loaded leader is late. A CPU
 /// limit pauses a process for less, and TCP waits for longer before it retransmits a packet.
 pub const SLOW_NODE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 
-/// A follower with this debt, if it was late within [`RECENT`], is no longer *prompt*.
-const SUSPECT_DEBT: Duration = Duration::from_millis(1_250);
-/// The leader resigns if the followers without this debt are no majority with it. That leaves time
-/// for an election within the five seconds after which clients get errors.
-const RESIGN_DEBT: Duration = Duration::from_millis(2_250);
+/// A follower that has been late for this long is no longer *prompt*.
+const PROMPT_DEBT_MAX: Duration = Duration::from_millis(1_250);
 /// A follower with this debt is slow, until it has repaid all of it.
 const SLOW_DEBT: Duration = Duration::from_secs(5);
-const REPAY_DIVISOR: u32 = 3;
-/// A follower is late for at least this long at a time. Packet loss causes many short delays.
-const EPISODE_MIN: Duration = Duration::from_millis(450);
-const RECENT: Duration = Duration::from_secs(2);
+/// The debt of a leader that has just resigned, and the limit for a node that has no clients yet.
+const SUSPECT_DEBT: Duration = Duration::from_millis(2_250);
 
-/// The debt from one pause of the leader's process, which must not be enough to resign.
-const STEP_MAX: Duration = Duration::from_secs(1);
-/// An unreachable node keeps its debt for this long, because it may be pausing repeatedly.
-const DEBT_KEPT_FOR: Duration = Duration::from_secs(5);
+/// All verdicts end after this time without a prompt majority. A faulty leader is replaced sooner,
+/// so its successor still inherits them.
+const SHARED_SLOWNESS_AFTER: Duration = Duration::from_secs(4);
+
+/// Beyond this delay, a follower's clients should move whatever the cause, before their commands
+/// time out.
+const SMALL_SHARE_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// If a node is slow again this soon, its debt doubles, up to [`RELAPSES_MAX`] times. Its own
 /// clients may be what makes it slow.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(60);
 const RELAPSES_MAX: u32 = 3;
 
-/// Once a minority has resigned without success, all nodes are probably slow. The next leader then
-/// waits this long, and each later one twice as long, up to [`RETRIES_MAX`] times.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
-const RETRIES_MAX: usize = 5;
-
-/// What the leader knows about one reachable follower.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Observation {
-    /// Set if the follower is late.
-    pub(crate) late: Option<Evidence>,
-    /// A node that has no clients yet may be catching up, which is no fault.
-    pub(crate) is_serving: bool,
-    /// A follower that needs a snapshot is late under any leader.
-    pub(crate) needs_snapshot: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Account {
-    debt: Duration,
+    /// The debt from all delays. It decides whether the follower is prompt.
+    total_debt: Debt,
+    /// The debt from delays beside a prompt majority. It decides whether the follower is slow.
+    own_debt: Debt,
     is_slow: bool,
-    last_late: Option<(Instant, Evidence)>,
-    /// When the latest run of late observations began.
-    episode_start: Option<Instant>,
-    last_reached: Option<Instant>,
+    /// The latest delay.
+    evidence: Evidence,
     recovered_at: Option<Instant>,
     relapses: u32,
 }
 
 impl Account {
-    /// Whether the follower has at least this debt, and was late recently.
-    fn owes(&self, debt: Duration, now: Instant) -> bool {
-        self.debt >= debt && self.last_late.is_some_and(|(at, _)| now <= at + RECENT)
+    fn new(own_debt: Duration, verdict: Option<Evidence>, now: Instant) -> Self {
+        Self {
+            total_debt: Debt::new(own_debt.min(SUSPECT_DEBT), now),
+            own_debt: Debt::new(own_debt, now),
+            is_slow: verdict.is_some(),
+            evidence: verdict.unwrap_or_default(),
+            recovered_at: None,
+            relapses: 0,
+        }
     }
 
-    fn update(&mut self, observation: Option<&Observation>, step: Duration, now: Instant) {
-        if let Some(observation) = observation {
-            let was_late = self
-                .last_late
-                .is_some_and(|(at, _)| Some(at) == self.last_reached);
-            if observation.late.is_some() && !was_late {
-                self.episode_start = Some(now);
-            }
-            self.last_late = observation.late.map(|late| (now, late)).or(self.last_late);
-            self.last_reached = Some(now);
-        } else if self
-            .last_reached
-            .is_some_and(|at| now <= at + DEBT_KEPT_FOR)
-        {
-            return;
+    fn is_prompt(&self) -> bool {
+        !self.total_debt.has_reached(PROMPT_DEBT_MAX)
+    }
+
+    fn update_verdict(&mut self, follower: Option<&Observation>, is_to_blame: bool, now: Instant) {
+        if let Some(evidence) = follower.and_then(|follower| follower.late) {
+            self.evidence = evidence;
         }
-        let is_in_episode = self.episode_start.is_some_and(|at| now < at + EPISODE_MIN);
-        if let Some(observation) = observation
-            && (observation.late.is_some() || is_in_episode)
-        {
-            let limit = if self.is_slow {
-                self.slow_debt()
-            } else if observation.is_serving {
-                SLOW_DEBT
-            } else {
-                RESIGN_DEBT
-            };
-            self.debt = limit.min(self.debt + step);
+        let limit = if self.is_slow {
+            self.slow_debt()
+        } else if follower.is_some_and(|follower| follower.is_serving) {
+            SLOW_DEBT
         } else {
-            self.debt = self.debt.saturating_sub(step / REPAY_DIVISOR);
-            if self.debt.is_zero() && std::mem::take(&mut self.is_slow) {
-                self.recovered_at = Some(now);
-            }
+            SUSPECT_DEBT
+        };
+        let is_late = follower.map(|follower| follower.late.is_some() && is_to_blame);
+        self.own_debt.update(is_late, limit, now);
+
+        if self.is_slow && self.own_debt.amount.is_zero() {
+            (self.is_slow, self.recovered_at) = (false, Some(now));
+        } else if !self.is_slow && self.own_debt.has_reached(SLOW_DEBT) {
+            self.mark_slow(now);
         }
     }
 
@@ -124,164 +106,155 @@ impl Account {
         } else {
             0
         };
-        (self.is_slow, self.debt) = (true, self.slow_debt());
+        (self.is_slow, self.own_debt.amount) = (true, self.slow_debt());
+    }
+
+    /// Ends a verdict early. Another one takes as long as the first, so verdicts cannot alternate
+    /// quickly.
+    fn withdraw_verdict(&mut self) {
+        (self.is_slow, self.own_debt.amount) = (false, Duration::ZERO);
     }
 }
 
-/// The leader's state for one term.
+/// The leader's accounts of its followers during one term.
 #[derive(Debug)]
 pub(crate) struct Judge {
-    pub(crate) term: u64,
     leader: NodeId,
-    elected_at: Instant,
-    last_check: Instant,
     accounts: BTreeMap<NodeId, Account>,
-    /// The earlier leaders in [`Verdicts::resigned`].
-    resigned: Vec<NodeId>,
+    majority_prompt_at: Instant,
 }
 
 impl Judge {
-    pub(crate) fn new(
-        leader: NodeId,
-        term: u64,
-        inherited: &Verdicts,
-        membership: &Membership,
-        now: Instant,
-    ) -> Self {
-        let accounts = membership.all_voters().into_iter().map(|node| {
-            let evidence = inherited.slow.get(&node);
-            // After a resignation, the followers must show that the new leader is better.
-            let debt = match inherited.resigned.last() {
-                _ if evidence.is_some() => SLOW_DEBT,
-                Some(previous) if *previous == node => RESIGN_DEBT,
-                Some(_) => SUSPECT_DEBT,
-                None => Duration::ZERO,
-            };
-            let account = Account {
-                debt,
-                is_slow: evidence.is_some(),
-                last_late: evidence.map(|evidence| (now, *evidence)),
-                ..Account::default()
-            };
-            (node, account)
-        });
+    pub(crate) fn new(leader: NodeId, inherited: &Verdicts, now: Instant) -> Self {
+        let mut accounts = BTreeMap::new();
+        if let Some(predecessor) = inherited.resigned.last() {
+            accounts.insert(*predecessor, Account::new(SUSPECT_DEBT, None, now));
+        }
+        for (node, verdict) in &inherited.slow {
+            let debt = verdict.debt.unwrap_or(SLOW_DEBT);
+            accounts.insert(*node, Account::new(debt, Some(verdict.evidence), now));
+        }
         Self {
-            term,
             leader,
-            elected_at: now,
-            last_check: now,
-            accounts: accounts.collect(),
-            resigned: inherited.resigned.clone(),
+            accounts,
+            majority_prompt_at: now,
         }
     }
 
-    /// Takes the `observations` of the reachable voters, and returns the verdicts.
+    /// Returns the slow nodes.
     pub(crate) fn check(
         &mut self,
-        observations: &BTreeMap<NodeId, Observation>,
+        followers: &Observations,
         membership: &Membership,
         now: Instant,
-    ) -> Verdicts {
-        let step = now.saturating_duration_since(self.last_check).min(STEP_MAX);
-        self.last_check = now;
-        let mut followers = membership.all_voters();
-        let minority = membership.minority();
-        followers.remove(&self.leader);
-        self.accounts.retain(|node, _| followers.contains(node));
-        for node in &followers {
-            let account = self.accounts.entry(*node).or_default();
-            account.update(observations.get(node), step, now);
+    ) -> BTreeMap<NodeId, Verdict> {
+        let mut voters = membership.all_voters();
+        voters.remove(&self.leader);
+        self.accounts.retain(|node, _| voters.contains(node));
+        for node in voters {
+            let account =
+                self.accounts
+                    .entry(node)
+                    .or_insert(Account::new(Duration::ZERO, None, now));
+            let is_delayed = followers.get(&node).map(|follower| follower.late.is_some());
+            account.total_debt.update(is_delayed, SUSPECT_DEBT, now);
         }
 
-        if self.has_majority(observations, membership, |account| account.debt.is_zero()) {
-            self.resigned.clear();
+        let is_majority_prompt = self.has_prompt_majority(followers, membership);
+        if is_majority_prompt {
+            self.majority_prompt_at = now;
         }
-        if self.has_prompt_majority(observations, membership) {
-            let accounts = self.accounts.values_mut();
-            let late = accounts.filter(|account| !account.is_slow && account.owes(SLOW_DEBT, now));
-            late.for_each(|account| account.mark_slow(now));
-        }
-        let resigns = self.should_resign(observations, membership);
-        let mut resigned = self.resigned.clone();
-        resigned.extend(resigns.then_some(self.leader));
-        resigned.drain(..resigned.len().saturating_sub(minority + RETRIES_MAX));
-        let unreachable = followers
+        let is_slowness_shared = now >= self.majority_prompt_at + SHARED_SLOWNESS_AFTER;
+        let uncongested = followers
             .iter()
-            .filter(|node| !observations.contains_key(node));
-        Verdicts {
-            slow: self.slow_nodes(unreachable.copied().collect(), minority),
-            resigned,
-            resigning_term: resigns.then_some(self.term),
+            .filter(|(_, follower)| !follower.is_congested)
+            .map(|(node, _)| *node);
+        let is_leader_saturated =
+            !membership.is_majority(&uncongested.chain([self.leader]).collect());
+        for (node, account) in &mut self.accounts {
+            let follower = followers.get(node);
+            let is_excused = is_leader_saturated && follower.is_some_and(may_have_small_share);
+            account.update_verdict(follower, is_majority_prompt && !is_excused, now);
+            if is_slowness_shared {
+                account.withdraw_verdict();
+            }
         }
+        self.limit_verdicts(membership.minority());
+        self.dispensable_slow_nodes(followers, membership.minority())
     }
 
     /// Whether the leader and its prompt followers are a majority. Otherwise, no follower is slower
     /// than its peers.
     pub(crate) fn has_prompt_majority(
         &self,
-        observations: &BTreeMap<NodeId, Observation>,
+        followers: &Observations,
         membership: &Membership,
     ) -> bool {
-        self.has_majority(observations, membership, |account| {
-            !account.owes(SUSPECT_DEBT, self.last_check)
-        })
+        let prompt = followers
+            .keys()
+            .copied()
+            .filter(|node| self.accounts.get(node).is_some_and(Account::is_prompt));
+        membership.is_majority(&prompt.chain([self.leader]).collect())
     }
 
-    /// Whether the leader and the reachable followers that `counts` selects are a majority.
-    fn has_majority(
-        &self,
-        observations: &BTreeMap<NodeId, Observation>,
-        membership: &Membership,
-        counts: impl Fn(&Account) -> bool,
-    ) -> bool {
-        let followers = observations.keys().copied();
-        let followers = followers.filter(|node| self.accounts.get(node).is_some_and(&counts));
-        membership.is_majority(&followers.chain([self.leader]).collect())
+    /// Keeps the verdicts of the `minority` that was late most recently.
+    fn limit_verdicts(&mut self, minority: usize) {
+        let mut slow: Vec<_> = self
+            .accounts
+            .values_mut()
+            .filter(|account| account.is_slow)
+            .collect();
+        slow.sort_by_key(|account| Reverse(account.own_debt.last_late));
+        slow.into_iter()
+            .skip(minority)
+            .for_each(Account::withdraw_verdict);
     }
 
-    fn should_resign(
+    /// Returns the slow nodes, as far as they are a minority together with the voters that serve no
+    /// clients.
+    fn dispensable_slow_nodes(
         &self,
-        observations: &BTreeMap<NodeId, Observation>,
-        membership: &Membership,
-    ) -> bool {
-        let now = self.last_check;
-        let successors = observations.iter().filter(|(_, seen)| !seen.needs_snapshot);
-        let retries = self.resigned.len().checked_sub(membership.minority());
-        // If this node has succeeded itself, no other leader has been tried yet.
-        let own_terms = self
-            .resigned
-            .iter()
-            .rev()
-            .take_while(|node| **node == self.leader);
-        let retries = retries.filter(|_| own_terms.count() != 1);
-        let wait = retries.map_or(Duration::ZERO, |retries| {
-            RETRY_AFTER * (1 << retries.min(RETRIES_MAX))
-        });
-        !self.has_majority(observations, membership, |account| {
-            !account.owes(RESIGN_DEBT, now)
-        }) && membership.is_majority(&successors.map(|(node, _)| *node).collect())
-            && now >= self.elected_at + wait
-    }
-
-    /// Returns the slow nodes, as far as they are a minority together with the `unavailable` ones.
-    /// Those that were late most recently go first.
-    fn slow_nodes(
-        &self,
-        mut unavailable: BTreeSet<NodeId>,
+        followers: &Observations,
         minority: usize,
-    ) -> BTreeMap<NodeId, Evidence> {
-        let slow = self.accounts.iter().filter(|(_, account)| account.is_slow);
-        let slow = slow.filter_map(|(node, account)| Some((*node, account.last_late?)));
-        let mut slow: Vec<_> = slow.collect();
-        slow.sort_by_key(|(_, (at, _))| Reverse(*at));
-        let fitting = slow.into_iter().filter(|(node, _)| {
-            unavailable.insert(*node);
-            unavailable.len() <= minority
-        });
-        fitting
-            .map(|(node, (_, evidence))| (node, evidence))
-            .collect()
+    ) -> BTreeMap<NodeId, Verdict> {
+        let is_serving = |node: &NodeId| {
+            followers
+                .get(node)
+                .is_some_and(|follower| follower.is_serving)
+        };
+        let mut unavailable: BTreeSet<_> = self
+            .accounts
+            .keys()
+            .filter(|node| !is_serving(node))
+            .collect();
+        let mut slow = BTreeMap::new();
+        // A node that has recovered is the first to be ready again.
+        let mut accounts = Vec::from_iter(&self.accounts);
+        accounts.sort_by_key(|(_, account)| !account.total_debt.was_late_within(SLOW_DEBT));
+        for (node, account) in accounts {
+            if account.is_slow && (unavailable.contains(node) || unavailable.len() < minority) {
+                unavailable.insert(node);
+                slow.insert(
+                    *node,
+                    Verdict {
+                        evidence: account.evidence,
+                        debt: Some(account.own_debt.amount),
+                    },
+                );
+            }
+        }
+        slow
     }
+}
+
+/// Whether a saturated link of the leader can explain the follower's delay. TCP shares such a link
+/// unevenly for seconds at a time, but small heartbeats still pass.
+fn may_have_small_share(follower: &Observation) -> bool {
+    let is_moderate = |late: Evidence| {
+        ![Symptom::Responding, Symptom::Syncing].contains(&late.symptom)
+            && late.delay < SMALL_SHARE_DELAY_MAX
+    };
+    follower.late.is_some_and(is_moderate)
 }
 
 #[cfg(test)]

@@ -16,11 +16,19 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A new leader starts from the verdicts of its predecessor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdicts {
-    pub(crate) slow: BTreeMap<NodeId, Evidence>,
+    pub(crate) slow: BTreeMap<NodeId, Verdict>,
     /// The leaders that have resigned since a majority was last prompt, oldest first.
     pub(crate) resigned: Vec<NodeId>,
     /// The term in which the last of `resigned` asks to be replaced.
     pub(crate) resigning_term: Option<u64>,
+}
+
+/// The verdict on one slow node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub(crate) evidence: Evidence,
+    /// What the node has yet to repay. A leader of release 0.4.0 does not report it.
+    pub(crate) debt: Option<Duration>,
 }
 
 /// The longest of the delays that the leader measures for a follower.
@@ -31,11 +39,11 @@ pub(crate) struct Evidence {
 }
 
 impl Verdicts {
-    /// Whether `node` should leave leadership to others. Of the leaders that resigned, only the
-    /// latest `minority` are suspected, so that a majority of candidates remains.
-    pub(crate) fn suspects(&self, node: NodeId, minority: usize) -> bool {
+    /// Whether `node` is among the latest `minority` leaders that have resigned. Earlier ones do
+    /// not count, so that a majority of candidates remains.
+    pub(crate) fn has_resigned(&self, node: NodeId, minority: usize) -> bool {
         let mut latest = self.resigned.iter().rev().take(minority);
-        self.slow.contains_key(&node) || latest.any(|resigned| *resigned == node)
+        latest.any(|resigned| *resigned == node)
     }
 }
 
@@ -92,11 +100,15 @@ impl fmt::Display for Evidence {
 
 impl From<Verdicts> for pb::LifelineReply {
     fn from(verdicts: Verdicts) -> Self {
-        let slow = verdicts.slow.iter().map(|(node, evidence)| pb::SlowNode {
-            node: node.0,
-            delay_ms: time::millis(evidence.delay),
-            symptom: evidence.symptom.into(),
-        });
+        let slow = verdicts
+            .slow
+            .iter()
+            .map(|(node, Verdict { evidence, debt })| pb::SlowNode {
+                node: node.0,
+                delay_ms: time::millis(evidence.delay),
+                symptom: evidence.symptom.into(),
+                debt_ms: debt.map(time::millis),
+            });
         Self {
             slow: slow.collect(),
             resigned: verdicts.resigned.iter().map(|node| node.0).collect(),
@@ -109,7 +121,11 @@ impl From<pb::LifelineReply> for Verdicts {
     fn from(reply: pb::LifelineReply) -> Self {
         let slow = reply.slow.iter().map(|slow| {
             let (delay, symptom) = (Duration::from_millis(slow.delay_ms), slow.symptom());
-            (NodeId(slow.node), Evidence { delay, symptom })
+            let verdict = Verdict {
+                evidence: Evidence { delay, symptom },
+                debt: slow.debt_ms.map(Duration::from_millis),
+            };
+            (NodeId(slow.node), verdict)
         });
         Self {
             slow: slow.collect(),

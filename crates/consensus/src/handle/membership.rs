@@ -1,6 +1,6 @@
 //! The methods of [`Consensus`] that change the membership or the leader.
 //!
-//! Except for [`Consensus::initialize`] and [`Consensus::campaign_now`], they must be called on the
+//! Except for [`Consensus::initialize`] and those that start a campaign, they must be called on the
 //! leader.
 
 use std::{
@@ -161,6 +161,13 @@ impl Consensus {
             .transfer_leader(to)
             .await
             .map_err(|_| ChangeError::Stopped)
+    }
+
+    /// Starts an election as a timeout would. The pre-vote fails while a majority has a leader.
+    pub async fn campaign_with_pre_vote(&self) -> Result<(), ChangeError> {
+        self.check_started().ok_or(ChangeError::Stopped)?;
+        let trigger = self.0.raft.trigger();
+        trigger.elect(true).await.map_err(|_| ChangeError::Stopped)
     }
 
     /// Campaigns immediately, as if the leader had transferred leadership to this node. Voters then

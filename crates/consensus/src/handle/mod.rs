@@ -13,7 +13,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -67,6 +67,8 @@ struct Inner {
     state_diverged: Arc<AtomicBool>,
     /// See [`Consensus::stop_streams_below`].
     stream_floor: Arc<AtomicU64>,
+    /// See [`Consensus::is_verifying_snapshot`].
+    verifications: Arc<AtomicUsize>,
 }
 
 /// The Raft state that was read from disk at startup, before the log was replayed.
@@ -319,6 +321,16 @@ impl Consensus {
     /// The caller must have requested a purge up to at least `index`.
     pub fn stop_streams_below(&self, index: u64) {
         self.0.stream_floor.store(index, Ordering::Relaxed);
+    }
+
+    /// Whether this node is verifying a snapshot. It sends almost nothing of it meanwhile.
+    pub fn is_verifying_snapshot(&self) -> bool {
+        self.0.verifications.load(Ordering::Relaxed) > 0
+    }
+
+    /// Makes the entries that the leader of `term` sends to this node wait for `time`.
+    pub fn pause_appends(&self, term: u64, time: Duration) {
+        self.0.inbound.pause_appends(term, time);
     }
 
     /// Allows or forbids this node to campaign when its election timeout expires (design 14.4). A

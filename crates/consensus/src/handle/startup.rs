@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 
 use openraft::{
@@ -64,6 +64,7 @@ impl Consensus {
         }
         let state_diverged = Arc::new(AtomicBool::new(false));
         let stream_floor = Arc::new(AtomicU64::new(0));
+        let verifications = Arc::new(AtomicUsize::new(0));
         let network = NetworkFactory {
             me,
             settings,
@@ -74,6 +75,7 @@ impl Consensus {
             state_diverged: state_diverged.clone(),
             needed_commits: applied.needed_commits.clone(),
             stream_floor: stream_floor.clone(),
+            verifications: verifications.clone(),
             committed_at_start: committed,
         };
         // The replay blocks forever at an entry that raises the feature level beyond this binary's,
@@ -114,6 +116,7 @@ impl Consensus {
             started: AtomicBool::new(false),
             state_diverged,
             stream_floor,
+            verifications,
         })))
     }
 

@@ -63,6 +63,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) needed_commits: Arc<NeededCommits>,
     /// See [`Consensus::stop_streams_below`](crate::Consensus::stop_streams_below).
     pub(crate) stream_floor: Arc<AtomicU64>,
+    /// The number of snapshots that are being verified before their transfer.
+    pub(crate) verifications: Arc<AtomicUsize>,
     /// The last committed entry according to this node's disk at startup.
     pub(crate) committed_at_start: Option<LogId>,
 }
@@ -87,6 +89,7 @@ impl NetworkFactory {
             state_diverged: self.state_diverged.clone(),
             needed_commits: self.needed_commits.clone(),
             stream_floor: self.stream_floor.clone(),
+            verifications: self.verifications.clone(),
             committed_at_start: self.committed_at_start,
         }
     }
@@ -126,6 +129,7 @@ pub(crate) struct PeerConnection {
     state_diverged: Arc<AtomicBool>,
     needed_commits: Arc<NeededCommits>,
     stream_floor: Arc<AtomicU64>,
+    verifications: Arc<AtomicUsize>,
     committed_at_start: Option<LogId>,
 }
 
@@ -228,6 +232,7 @@ impl PeerConnection {
                 round_trip: time::since(sent_at),
                 received: progress.received,
                 applied: progress.applied,
+                snapshot: progress.snapshot,
             });
             self.heartbeats.lock().insert(self.target, heartbeat);
         }
@@ -417,7 +422,14 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let (resume_sender, resume_from) = oneshot::channel();
         let mut resume_sender = Some(resume_sender);
         let counter = parts_sent.clone();
-        let parts = read_parts(vote, source, resume_from, self.settings, all_read.clone());
+        let parts = read_parts(
+            vote,
+            source,
+            resume_from,
+            self.settings,
+            all_read.clone(),
+            self.verifications.clone(),
+        );
         let parts = ReceiverStream::new(parts).inspect(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
         });

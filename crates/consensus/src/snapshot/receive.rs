@@ -29,7 +29,8 @@ use tonic::Status;
 use trellis_rpc::pb::{self, snapshot_part::Part, snapshot_reply::Reply};
 
 use crate::{
-    Membership, Position, SnapshotFile, SnapshotReceiver, UnsupportedLevelError, blocking,
+    Membership, Position, SnapshotFile, SnapshotProgress, SnapshotReceiver, UnsupportedLevelError,
+    blocking,
     committed::CommitGuard,
     fail_stop,
     raft::{
@@ -64,13 +65,21 @@ pub(crate) struct DownloadState {
     /// The result of the last free-space check. A refusal is logged only if this holds no error
     /// yet.
     space_error: SharedSpaceError,
+    progress: SharedProgress,
 }
+
+/// What this node's replies to heartbeats report about its downloads.
+pub(crate) type SharedProgress = Arc<parking_lot::Mutex<SnapshotProgress>>;
 
 /// The reason why the most recently offered snapshot does not fit on the disk, or `None` if it
 /// fits.
 pub(crate) type SharedSpaceError = Arc<parking_lot::Mutex<Option<String>>>;
 
 impl DownloadState {
+    pub(crate) fn progress(&self) -> SharedProgress {
+        self.progress.clone()
+    }
+
     pub(crate) fn space_error(&self) -> SharedSpaceError {
         self.space_error.clone()
     }
@@ -139,6 +148,7 @@ struct SnapshotDownload {
     meta: RaftSnapshotMeta,
     parts: PartStream,
     stall_timeout: Duration,
+    progress: SharedProgress,
     chunks: mpsc::Sender<pb::SnapshotChunk>,
     /// The task that runs [`write_chunks`].
     writer: JoinHandle<io::Result<(Box<dyn SnapshotReceiver>, DownloadGuard)>>,
@@ -235,6 +245,7 @@ async fn start_download(
         receiver,
         cursor,
     };
+    let progress = download_guard.progress();
     let writer = tokio::spawn(write_chunks(snapshot, incoming, download_guard));
     let download = SnapshotDownload {
         raft,
@@ -243,6 +254,7 @@ async fn start_download(
         meta,
         parts,
         stall_timeout,
+        progress,
         chunks,
         writer,
     };
@@ -259,6 +271,7 @@ impl SnapshotDownload {
         loop {
             match next_part(&mut self.parts, self.stall_timeout).await {
                 Ok(Some(Part::Chunk(chunk))) => {
+                    self.progress.lock().received_bytes += chunk.data.len() as u64;
                     // The send fails if the writer has exited. Its result, below, gives the reason.
                     if self.chunks.send(chunk).await.is_err() {
                         break;
@@ -275,6 +288,9 @@ impl SnapshotDownload {
             }
         }
         drop(self.chunks);
+        let _installing = stream_error
+            .is_none()
+            .then(|| InstallGuard::new(self.progress));
         let written = self
             .writer
             .await
@@ -302,6 +318,22 @@ impl SnapshotDownload {
         };
         let response = self.raft.install_full_snapshot(self.vote, snapshot).await;
         Ok(vote_to_pb(response.map_err(stopped_status)?.vote))
+    }
+}
+
+/// Reports an install until it is dropped, which also happens if the leader cancels the transfer.
+struct InstallGuard(SharedProgress);
+
+impl InstallGuard {
+    fn new(progress: SharedProgress) -> Self {
+        progress.lock().is_installing = true;
+        Self(progress)
+    }
+}
+
+impl Drop for InstallGuard {
+    fn drop(&mut self) {
+        self.0.lock().is_installing = false;
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -36,13 +36,14 @@ const READ_AHEAD_PARTS: usize = 4;
 /// from that position, at no more than the configured rate.
 ///
 /// The task sets `all_read` after the last chunk. It ends early if the returned receiver is
-/// dropped, and a read error stops the process.
+/// dropped, and a read error stops the process. `verifications` counts it while it verifies.
 pub(crate) fn read_parts(
     vote: RaftVote,
     snapshot: Arc<dyn Snapshot>,
     resume_from: oneshot::Receiver<pb::SnapshotOffset>,
     settings: ConsensusSettings,
     all_read: Arc<AtomicBool>,
+    verifications: Arc<AtomicUsize>,
 ) -> mpsc::Receiver<pb::SnapshotPart> {
     let (sender, receiver) = mpsc::channel(READ_AHEAD_PARTS);
     tokio::spawn(async move {
@@ -58,7 +59,12 @@ pub(crate) fn read_parts(
             return;
         };
         let source = snapshot.clone();
-        let mut verification = pin!(blocking(move || source.verify()));
+        let mut verification = pin!(blocking(move || {
+            verifications.fetch_add(1, Ordering::Relaxed);
+            let result = source.verify();
+            verifications.fetch_sub(1, Ordering::Relaxed);
+            result
+        }));
         let mut is_verified = false;
         let keepalive_interval = settings.snapshot_stall_timeout / 3;
         let last_file = files.iter().rposition(|file| file.len > 0);
@@ -203,7 +209,14 @@ mod tests {
         };
         let (accept, resume_from) = oneshot::channel();
         let vote = vote_from_pb(pb::Vote::default());
-        let mut parts = read_parts(vote, snapshot, resume_from, settings, Arc::default());
+        let mut parts = read_parts(
+            vote,
+            snapshot,
+            resume_from,
+            settings,
+            Arc::default(),
+            Arc::default(),
+        );
         parts.recv().await.expect("the manifest");
         accept.send(pb::SnapshotOffset::default()).unwrap();
         (parts, end_verification)

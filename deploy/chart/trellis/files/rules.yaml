@@ -83,6 +83,14 @@ groups:
         annotations:
           summary: '{{ $labels.peer }} is {{ $value }} log entries behind the leader'
           runbook_url: docs/runbooks/TrellisMemberBehind.md
+      - alert: TrellisMemberNotCatchingUp
+        # The gauge drops to 0 for a moment after each of a series of snapshots.
+        expr: max by (namespace, job, peer) (max_over_time(trellis_peer_not_catching_up[2m])) == 1
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Member {{ $labels.peer }} of {{ $labels.job }} is not catching up; `trellis status` shows the reason'
+          runbook_url: docs/runbooks/TrellisMemberNotCatchingUp.md
       - alert: TrellisSlowDisk
         expr: histogram_quantile(0.99, sum by (namespace, job, instance, le) (rate(trellis_log_sync_seconds_bucket[5m]))) > 0.05
         for: 10m

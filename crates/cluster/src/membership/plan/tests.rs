@@ -22,6 +22,7 @@ fn three_voters() -> ClusterView {
         acknowledges: true,
         has_open_incarnation: true,
         lag: Some(0),
+        sync_delay: Some(Duration::ZERO),
         level: Some(1),
         address: None,
         quarantined: false,
@@ -83,6 +84,11 @@ fn assert_idle(cluster_view: &ClusterView, needle: &str) {
         }
         other => panic!("expected Idle with {needle:?}, got {other:?}"),
     }
+}
+
+fn fall_behind(member_view: &mut MemberView) {
+    member_view.lag = Some(10_000);
+    member_view.sync_delay = Some(Duration::from_secs(3));
 }
 
 #[test]
@@ -175,11 +181,11 @@ fn two_dead_voters_of_five_are_replaced_one_after_the_other() {
         cluster_view.check_join(&member(9, "n5"), 1, false),
         Ok(false)
     );
-    let lagging = cluster_view
-        .with_learner(9, "n5")
-        .with_view(9, |member_view| member_view.lag = Some(10_000));
+    let lagging = cluster_view.with_learner(9, "n5").with_view(9, fall_behind);
     assert_idle(&lagging, "waiting for n5");
-    let both = lagging.with_view(9, |member_view| member_view.lag = Some(0));
+    let both = lagging.with_view(9, |member_view| {
+        member_view.sync_delay = Some(Duration::ZERO)
+    });
     let (dead, new) = (NodeId(4), NodeId(8));
     assert_eq!(next_step(&both), MembershipStep::Replace { dead, new });
     // An unreachable voter without a replacement blocks the replacement of other voters.
@@ -191,8 +197,16 @@ fn two_dead_voters_of_five_are_replaced_one_after_the_other() {
 fn a_learner_is_promoted_only_after_catching_up() {
     let lagging = three_voters()
         .with_learner(4, "n4")
-        .with_view(4, |member_view| member_view.lag = Some(10_000));
+        .with_view(4, fall_behind);
     assert_idle(&lagging, "10000 entries left");
+    let distant = lagging.clone().with_view(4, |member_view| {
+        member_view.sync_delay = Some(Duration::from_millis(600))
+    });
+    assert_eq!(
+        next_step(&distant),
+        MembershipStep::Promote(NodeId(4)),
+        "in a busy cluster, a short delay is many entries"
+    );
     let unacknowledged = three_voters()
         .with_learner(4, "n4")
         .with_view(4, |member_view| member_view.lag = None);
@@ -271,7 +285,8 @@ fn the_level_rises_only_if_all_support_it_and_no_node_is_joining() {
     let joining = all_support_level_2(three_voters())
         .with_learner(4, "n4")
         .with_view(4, |member_view| {
-            (member_view.level, member_view.lag) = (Some(2), Some(10_000))
+            member_view.level = Some(2);
+            fall_behind(member_view);
         });
     assert_idle(&joining, "catching up");
 }

@@ -1,10 +1,7 @@
 use super::*;
+use crate::slow::observation::{Pattern, from_patterns};
 
 const STEP: Duration = Duration::from_millis(100);
-
-/// How a follower behaves: one character per check, repeated. It is late at `L`, prompt at `.`,
-/// unreachable at `x`, late without clients at `c`, and waiting for a snapshot at `s`.
-type Pattern = &'static str;
 
 struct Fixture {
     membership: Membership,
@@ -21,7 +18,8 @@ impl Fixture {
             ..Membership::default()
         };
         let (now, verdicts) = (Instant::now(), Verdicts::default());
-        let judge = Judge::new(NodeId(1), 1, &verdicts, &membership, now);
+        let mut judge = Judge::new(NodeId(1), &verdicts, now);
+        judge.check(&Observations::new(), &membership, now);
         Self {
             membership,
             judge,
@@ -31,50 +29,25 @@ impl Fixture {
     }
 
     fn elect(&mut self, leader: u64) {
-        let term = self.judge.term + 1;
-        self.judge = Judge::new(
-            NodeId(leader),
-            term,
-            &self.verdicts,
-            &self.membership,
-            self.now,
-        );
-        self.verdicts.resigning_term = None;
+        self.judge = Judge::new(NodeId(leader), &self.verdicts, self.now);
     }
 
-    /// Runs the followers' `patterns`, in the order of their IDs, until the slow nodes change or
-    /// the leader resigns. Returns the milliseconds until then, or `None` after two minutes.
+    /// Runs the followers' `patterns`, in the order of their IDs, until the slow nodes change.
+    /// Returns the milliseconds until then, or `None` after two minutes.
     fn until_change(&mut self, patterns: &[Pattern]) -> Option<usize> {
         let mut followers = self.membership.all_voters();
         followers.remove(&self.judge.leader);
         let slow = self.slow();
         (1..=1_200).map(|check| check * 100).find(|ms| {
-            let observations = followers
-                .iter()
-                .zip(patterns)
-                .filter_map(|(node, pattern)| {
-                    let state = pattern.as_bytes()[(ms / 100 - 1) % pattern.len()];
-                    let observation = Observation {
-                        late: (state != b'.').then(Evidence::default),
-                        is_serving: b"L.".contains(&state),
-                        needs_snapshot: state == b's',
-                    };
-                    (state != b'x').then_some((*node, observation))
-                });
+            let observations = from_patterns(followers.clone(), patterns, *ms);
             self.now += STEP;
-            self.verdicts = self
-                .judge
-                .check(&observations.collect(), &self.membership, self.now);
-            self.slow() != slow || self.resigns()
+            self.verdicts.slow = self.judge.check(&observations, &self.membership, self.now);
+            self.slow() != slow
         })
     }
 
     fn slow(&self) -> Vec<u64> {
         self.verdicts.slow.keys().map(|node| node.0).collect()
-    }
-
-    fn resigns(&self) -> bool {
-        self.verdicts.resigning_term.is_some()
     }
 }
 
@@ -82,7 +55,7 @@ impl Fixture {
 fn a_follower_that_is_later_than_its_peers_is_slow_until_it_has_recovered() {
     let mut fixture = Fixture::new(3);
     assert_eq!(fixture.until_change(&["L", "."]), Some(5_000));
-    assert_eq!((fixture.slow(), fixture.resigns()), (vec![2], false));
+    assert_eq!(fixture.slow(), [2]);
     assert_eq!(fixture.until_change(&["L........", "."]), None);
     assert!(matches!(
         fixture.until_change(&[".", "."]),
@@ -115,7 +88,7 @@ fn a_follower_that_loses_packets_or_keeps_pausing_is_slow() {
 }
 
 #[test]
-fn spikes_outages_and_catching_up_demote_nobody() {
+fn spikes_outages_overloads_and_catching_up_demote_nobody() {
     let spike: Pattern = ("L".repeat(20) + &".".repeat(80)).leak();
     let rare: Pattern = ("L".to_owned() + &".".repeat(24)).leak();
     for patterns in [
@@ -124,7 +97,9 @@ fn spikes_outages_and_catching_up_demote_nobody() {
         ["x", "."],
         ["c", "."],
         ["x", "L"],
-        ["s", "L"],
+        ["c", "L"],
+        ["L", "L"],
+        ["q", "R"],
     ] {
         assert_eq!(
             Fixture::new(3).until_change(&patterns),
@@ -135,77 +110,50 @@ fn spikes_outages_and_catching_up_demote_nobody() {
 }
 
 #[test]
-fn a_leader_with_a_late_majority_resigns_and_is_then_an_ordinary_slow_follower() {
+fn a_leader_that_has_resigned_is_found_slow_sooner() {
     let mut fixture = Fixture::new(3);
-    assert_eq!(fixture.until_change(&["L", "c"]), Some(2_300));
-    assert!(fixture.resigns() && fixture.slow().is_empty());
-    assert!(fixture.verdicts.suspects(NodeId(1), 1));
-
+    fixture.verdicts.resigned = vec![NodeId(1)];
     fixture.elect(2);
     assert_eq!(fixture.until_change(&["L", "."]), Some(2_800));
     assert_eq!(fixture.slow(), [1]);
-    assert_eq!(fixture.until_change(&["L", "."]), None);
-    assert_eq!(fixture.verdicts.resigned, [], "the change has helped");
 }
 
 #[test]
-fn one_long_pause_of_the_leader_is_no_reason_to_resign() {
-    let mut fixture = Fixture::new(3);
-    fixture.now += Duration::from_secs(60);
-    let once: Pattern = ("L".to_owned() + &".".repeat(1_200)).leak();
-    assert_eq!(fixture.until_change(&[once, once]), None);
-}
-
-#[test]
-fn shared_slowness_makes_nobody_slow_and_resignations_ever_rarer() {
-    let mut fixture = Fixture::new(3);
-    let waits = [2, 3, 1, 2].map(|next| {
-        let wait = fixture.until_change(&["L", "L"]);
-        assert_eq!(fixture.slow(), [0; 0]);
-        fixture.elect(next);
-        wait
-    });
-    assert_eq!(
-        waits,
-        [Some(2_300), Some(30_000), Some(60_000), Some(120_000)]
-    );
-}
-
-#[test]
-fn a_leader_that_is_elected_again_resigns_once_more_without_waiting() {
-    let mut fixture = Fixture::new(3);
-    let waits = [1, 1, 1].map(|next| {
-        let wait = fixture.until_change(&["L", "L"]);
-        fixture.elect(next);
-        wait
-    });
-    assert_eq!(waits, [Some(2_300), Some(1_000), Some(60_000)]);
-}
-
-#[test]
-fn five_nodes_replace_two_slow_leaders_in_a_row() {
+fn two_of_five_nodes_can_be_slow() {
     let mut fixture = Fixture::new(5);
-    assert_eq!(fixture.until_change(&["L"; 4]), Some(2_300));
-    fixture.elect(2);
-    assert_eq!(fixture.until_change(&["L"; 4]), Some(1_000));
-    assert!(fixture.verdicts.suspects(NodeId(1), 2) && fixture.verdicts.suspects(NodeId(2), 2));
-    fixture.elect(3);
     fixture.until_change(&["L", "L", ".", "."]);
-    fixture.until_change(&["L", "L", ".", "."]);
-    assert_eq!((fixture.slow(), fixture.resigns()), (vec![1, 2], false));
+    assert_eq!(fixture.slow(), [2, 3]);
 }
 
 #[test]
-fn slow_and_unreachable_nodes_are_at_most_a_minority() {
+fn slow_nodes_and_those_without_clients_are_at_most_a_minority() {
+    for unavailable in ["x", "c"] {
+        let mut fixture = Fixture::new(3);
+        fixture.until_change(&["L", "."]);
+        assert_eq!(fixture.until_change(&["L", unavailable]), Some(100));
+        assert_eq!(fixture.slow(), [0; 0]);
+        assert_eq!(fixture.until_change(&["L", "."]), Some(100));
+        assert_eq!(fixture.slow(), [2]);
+    }
+}
+
+#[test]
+fn a_verdict_moves_only_after_seconds_and_ends_if_no_majority_is_prompt() {
     let mut fixture = Fixture::new(3);
     fixture.until_change(&["L", "."]);
-    assert_eq!(fixture.until_change(&["L", "x"]), Some(100));
-    assert_eq!(fixture.slow(), [0; 0]);
-    assert_eq!(fixture.until_change(&["L", "."]), Some(100));
-    assert_eq!(fixture.slow(), [2]);
-    // The node that is late now takes the place of the one that is recovering.
-    assert_eq!(fixture.until_change(&[".", "L"]), Some(5_000));
-    assert_eq!(fixture.slow(), [3]);
+    for (patterns, slow) in [
+        ([".", "L"], &[3][..]),
+        (["L", "."], &[2]),
+        (["L.", ".L"], &[]),
+    ] {
+        let after = fixture.until_change(&patterns);
+        assert!(
+            matches!(after, Some(4_000..=7_000)),
+            "{patterns:?}: {after:?}"
+        );
+        assert_eq!(fixture.slow(), slow);
+    }
+    assert_eq!(fixture.until_change(&["L.", ".L"]), None);
 }
 
 #[test]
@@ -215,4 +163,22 @@ fn a_verdict_survives_a_change_of_leader() {
     fixture.elect(3);
     assert_eq!(fixture.until_change(&[".", "L"]), None);
     assert_eq!(fixture.slow(), [2]);
+}
+
+#[test]
+fn only_a_saturated_leader_excuses_a_follower_and_only_for_late_entries() {
+    for patterns in [[".", "R"], ["q", "L"]] {
+        assert_eq!(Fixture::new(3).until_change(&patterns), Some(5_000));
+    }
+}
+
+#[test]
+fn a_new_leader_continues_with_the_remaining_debt() {
+    let mut fixture = Fixture::new(3);
+    fixture.until_change(&["L", "."]);
+    for verdict in fixture.verdicts.slow.values_mut() {
+        assert_eq!(verdict.debt.replace(SLOW_DEBT / 5), Some(SLOW_DEBT));
+    }
+    fixture.elect(3);
+    assert_eq!(fixture.until_change(&[".", "."]), Some(3_100));
 }

@@ -165,6 +165,13 @@ fn add_peers(metrics: &mut Metrics, status: &Status) {
         "Whether the leader has found a member slower than its peers",
         peers.iter().map(|peer| (labels(peer), peer.slow.is_some())),
     );
+    metrics.gauge_family(
+        "peer_not_catching_up",
+        "Whether a member is behind the leader and does not catch up",
+        peers
+            .iter()
+            .map(|peer| (labels(peer), peer.not_catching_up.is_some())),
+    );
 }
 
 fn add_capacity(metrics: &mut Metrics, status: &Status) {

@@ -1,0 +1,208 @@
+//! Decides whether this voter campaigns (design 14.2 and 14.4).
+//!
+//! A voter that has lost its leader polls the others for their logs and their [`Fitness`]. Among
+//! the voters whose log a majority would accept, the fittest campaigns. All voters apply this rule
+//! to the same answers, so they normally agree. If they do not, Raft's election timeout decides.
+
+use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
+
+use trellis_consensus::{ConsensusSettings, Membership, Position};
+use trellis_types::NodeId;
+
+/// How long a fit node may need to win, after the leader lease and its election timeout.
+const ELECTION_TIME: Duration = Duration::from_millis(500);
+
+/// How suitable a voter considers itself as the leader, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    /// It never campaigns.
+    Quarantined,
+    /// It has just resigned as the leader.
+    Resigned,
+    /// Its disk has stalled or is low on space.
+    DiskFault,
+    /// It is unfit and runs a release before 0.5.0, which campaigns only after some seconds without
+    /// a leader.
+    LegacyUnfit,
+    /// It counts as slow, but may have recovered.
+    Slow,
+    Draining,
+    Fit,
+}
+
+/// What a voter knows about its leader.
+///
+/// | From | To | When |
+/// | --- | --- | --- |
+/// | Any | `Led` | It hears from a leader that has not resigned |
+/// | Any | `LeaderLeft` | The leader that it follows resigns, or refuses a connection |
+/// | `Led` | `Leaderless` | The leader is silent for its lease and an election timeout |
+/// | Any | `Leaderless` | It votes or campaigns |
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Led,
+    LeaderLeft,
+    Leaderless,
+}
+
+/// What a voter thinks of the leader that a poll names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderOpinion {
+    Present,
+    /// The voter agrees to replace the leader, but does not know that it has left.
+    Silent,
+    Left,
+}
+
+/// A voter's answer to a poll.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    pub(crate) leader: LeaderOpinion,
+    pub(crate) fitness: Fitness,
+    pub(crate) last_log: Option<Position>,
+}
+
+/// What a voter knows without a poll.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Voter<'a> {
+    pub(crate) id: NodeId,
+    pub(crate) fitness: Fitness,
+    pub(crate) membership: &'a Membership,
+    pub(crate) settings: &'a ConsensusSettings,
+    /// Whether it leads or follows a leader, according to Raft.
+    pub(crate) knows_leader: bool,
+    pub(crate) has_leader_left: bool,
+    /// The time since its last contact with a valid leader.
+    pub(crate) silence: Duration,
+    /// The time since it last campaigned, or since its role or term changed.
+    pub(crate) election_age: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Follow,
+    /// Campaign at once, and override the lease of the leader that has left.
+    Replace,
+    /// Like [`Self::Replace`], although this node cannot win. That ends the leader's term, without
+    /// which the voters that can win would never campaign: they have not heard that the leader has
+    /// left, or are [`Fitness::LegacyUnfit`].
+    Depose,
+    /// Campaign with a pre-vote, which cannot disturb a leader.
+    Campaign,
+    WaitForCandidate(NodeId),
+    WaitForElection,
+    WaitForMajority,
+}
+
+impl Voter<'_> {
+    pub(crate) fn state(&self) -> State {
+        let silence_max = self.settings.election_max + self.settings.election_min;
+        if self.has_leader_left {
+            State::LeaderLeft
+        } else if self.knows_leader && self.silence < silence_max {
+            State::Led
+        } else {
+            State::Leaderless
+        }
+    }
+
+    /// Decides from the `answers` of the reachable voters, including this one. A leader that this
+    /// voter follows is not among them.
+    pub(crate) fn decide(&self, answers: &BTreeMap<NodeId, Answer>) -> Decision {
+        match self.state() {
+            State::Led => Decision::Follow,
+            State::LeaderLeft => self.decide_replacement(answers),
+            State::Leaderless => match rank_candidates(self.membership, answers).first().copied() {
+                None => Decision::WaitForMajority,
+                Some(best) if best != self.id => Decision::WaitForCandidate(best),
+                Some(_) if self.election_age < self.election_wait() => Decision::WaitForElection,
+                Some(_) => Decision::Campaign,
+            },
+        }
+    }
+
+    fn decide_replacement(&self, answers: &BTreeMap<NodeId, Answer>) -> Decision {
+        let mut agreeing = answers.clone();
+        agreeing.retain(|_, answer| answer.leader != LeaderOpinion::Present);
+        let campaigns_at_once = |answer: &Answer| {
+            answer.leader == LeaderOpinion::Left && answer.fitness != Fitness::LegacyUnfit
+        };
+        let candidates = rank_candidates(self.membership, &agreeing);
+        let best = candidates
+            .iter()
+            .find(|id| campaigns_at_once(&agreeing[*id]));
+        match best {
+            Some(best) if *best == self.id => Decision::Replace,
+            Some(best) => Decision::WaitForCandidate(*best),
+            None if candidates.is_empty() || self.fitness == Fitness::Quarantined => {
+                Decision::WaitForMajority
+            }
+            None => Decision::Depose,
+        }
+    }
+
+    /// How long this voter lets an election run before it starts another. A leader that has
+    /// resigned waits longer, because its fault may hide a better candidate from its poll.
+    fn election_wait(&self) -> Duration {
+        match self.fitness {
+            Fitness::Resigned => self.settings.election_max * 2,
+            _ => self.settings.election_max,
+        }
+    }
+
+    /// Whether Raft's election timeout may start a campaign, whatever a poll shows. This bounds the
+    /// wait for a candidate that fails to win.
+    pub(crate) fn may_campaign_on_timeout(&self) -> bool {
+        let turn = self.settings.election_max * 2 + ELECTION_TIME;
+        match self.fitness {
+            Fitness::Fit => true,
+            Fitness::Draining | Fitness::Slow | Fitness::LegacyUnfit | Fitness::DiskFault => {
+                self.silence > turn
+            }
+            // A slow node of release 0.4.0 waits for two turns.
+            Fitness::Resigned => self.silence > turn * 2 + ELECTION_TIME,
+            Fitness::Quarantined => false,
+        }
+    }
+}
+
+/// Returns the voters that a majority of `answers` would elect, the fittest first. The longer log,
+/// and then the higher ID, breaks a tie.
+fn rank_candidates(membership: &Membership, answers: &BTreeMap<NodeId, Answer>) -> Vec<NodeId> {
+    let can_win = |candidate: &Answer| {
+        let supporters = answers
+            .iter()
+            .filter(|(_, voter)| voter.last_log <= candidate.last_log)
+            .map(|(id, _)| *id);
+        membership.is_majority(&supporters.collect())
+    };
+    let mut candidates: Vec<NodeId> = answers
+        .iter()
+        .filter(|(id, answer)| membership.is_voter(**id) && answer.fitness != Fitness::Quarantined)
+        .filter(|(_, answer)| can_win(answer))
+        .map(|(id, _)| *id)
+        .collect();
+    candidates.sort_by_key(|id| Reverse((answers[id].fitness, answers[id].last_log, *id)));
+    candidates
+}
+
+impl fmt::Display for Decision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Follow => "the cluster has a leader",
+            Self::Replace => {
+                "starting an election to replace the leader"
+            }
+            Self::Depose => {
+                "starting an election to end the leader's term, so that a voter with a longer log campaigns"
+            }
+            Self::Campaign => "starting an election, as the fittest voter that can win",
+            Self::WaitForCandidate(_) => "waiting, because another voter is the better candidate",
+            Self::WaitForElection => "waiting for the result of an election",
+            Self::WaitForMajority => "waiting, because no majority is ready to elect a leader",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+//! The `Lifeline` stream that every follower keeps open to its leader (design 14.2).
+//!
+//! It carries the leader's verdicts and its resignation. If it breaks and a new connection is
+//! refused, the leader's host is up but its process has exited.
+
+use std::{
+    future::pending,
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tracing::info;
+use trellis_consensus::{Consensus, Member, Role, time};
+use trellis_rpc::{ChannelKind, pb};
+use trellis_types::NodeId;
+
+use crate::ClusterContext;
+
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A follower takes no entries for this long after a resignation. Otherwise the logs would change
+/// between the poll and the vote, and the candidate could lose to an unfit voter.
+const APPEND_PAUSE: Duration = Duration::from_secs(1);
+
+/// The least time between two pauses in one term. The followers may be unable to elect a leader,
+/// while theirs resigns again and again.
+const APPEND_PAUSE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Follows the lifeline of each leader. While that leader refuses connections, `exited_term` holds
+/// its term. Returns when consensus stops.
+pub(super) async fn watch_leaders(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    exited_term: &watch::Sender<Option<u64>>,
+) {
+    let mut role = consensus.role();
+    loop {
+        let current = *role.borrow_and_update();
+        let follow = async {
+            let Role::Follower {
+                term,
+                leader: Some(leader),
+            } = current
+            else {
+                return pending().await;
+            };
+            let lifeline = Lifeline {
+                context,
+                consensus,
+                exited_term,
+                term,
+                paused_at: None,
+            };
+            lifeline.keep_open(leader).await;
+        };
+        tokio::select! {
+            // A former leader's last message must not pass for one of its successor.
+            biased;
+            changed = role.changed() => if changed.is_err() { return },
+            () = follow => {}
+        }
+    }
+}
+
+/// The lifeline of one term.
+struct Lifeline<'a> {
+    context: &'a ClusterContext,
+    consensus: &'a Consensus,
+    exited_term: &'a watch::Sender<Option<u64>>,
+    term: u64,
+    paused_at: Option<Instant>,
+}
+
+impl Lifeline<'_> {
+    /// Never returns.
+    async fn keep_open(mut self, leader: NodeId) {
+        let (context, term) = (self.context, self.term);
+        loop {
+            if let Some(leader) = context.membership().members.remove(&leader) {
+                self.adopt_verdicts(&leader).await;
+                let has_exited = context.peers.is_connection_refused(&leader.address).await;
+                let before = self.exited_term.send_replace(has_exited.then_some(term));
+                if has_exited && before != Some(term) {
+                    info!(
+                        leader = leader.name,
+                        term, "the leader's process has exited"
+                    );
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Returns when the stream breaks or cannot be opened.
+    async fn adopt_verdicts(&mut self, leader: &Member) -> Option<()> {
+        let context = self.context;
+        // Only this connection carries no large message, which a faulty link might never deliver.
+        let mut peer = context
+            .peers
+            .peer_client(leader.id, &leader.address, ChannelKind::Heartbeat)
+            .ok()?;
+        let call = timeout(OPEN_TIMEOUT, peer.lifeline(pb::LifelineRequest {}));
+        let mut stream = call.await.ok()?.ok()?.into_inner();
+        // A firewall may have refused the previous connection.
+        self.exited_term.send_replace(None);
+        loop {
+            context.set_verdicts(stream.message().await.ok()??.into());
+            let may_pause = self
+                .paused_at
+                .is_none_or(|at| time::since(at) >= APPEND_PAUSE_INTERVAL);
+            if may_pause && context.has_leader_resigned(self.term) {
+                self.consensus.pause_appends(self.term, APPEND_PAUSE);
+                self.paused_at = Some(time::now());
+            }
+        }
+    }
+}

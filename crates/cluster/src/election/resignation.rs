@@ -1,0 +1,232 @@
+//! Decides whether the leader asks its followers to replace it (design 18.4).
+//!
+//! In an *outage*, nothing reaches a majority, so another leader can do no worse. In a *degraded*
+//! cluster, entries commit late. All nodes may then be equally slow, so leaders resign ever more
+//! rarely.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::{Duration, Instant},
+};
+
+use trellis_consensus::Membership;
+use trellis_types::NodeId;
+
+use crate::{
+    slow::{
+        debt::Debt,
+        observation::{Observation, Observations},
+    },
+    timeouts::QUORUM_ACK_AGE_MAX,
+};
+
+/// The leader resigns once a majority has been late or blocked for this long. That leaves time for
+/// an election within the five seconds after which clients get errors.
+const RESIGN_AFTER: Duration = Duration::from_millis(2_250);
+
+/// Replaces [`RESIGN_AFTER`] for an outage once every voter could have led. One large entry may
+/// take that long on every link, and each election starts its transfer again.
+const SHARED_OUTAGE_AFTER: Duration = Duration::from_millis(3_500);
+
+/// A debt can exceed [`RESIGN_AFTER`], so that one prompt reply does not withdraw a resignation.
+const DEBT_MAX: Duration = Duration::from_secs(3);
+
+/// The followers' debt after a resignation. They must show that the new leader is better.
+const INHERITED_DEBT: Duration = Duration::from_millis(1_250);
+
+/// Earlier resignations are forgotten once a majority has not been late for this long.
+const RESTORED_AFTER: Duration = Duration::from_secs(3);
+
+/// How long the successive leaders of a degraded cluster stay, once a minority has resigned in
+/// vain.
+const BACKOFF_SECONDS: [u64; 5] = [4, 16, 60, 240, 960];
+
+/// Each check derives the state from the followers, so any state can follow any other. The first
+/// row that applies decides.
+///
+/// | State | When |
+/// | --- | --- |
+/// | `Leading` | The leader and the followers that are prompt or catching up are a majority |
+/// | `NoSuccessor` | The reachable followers that are not catching up are no majority |
+/// | `ResignedInOutage` | The leader and the followers that are not blocked are no majority |
+/// | `BackingOff` | Earlier leaders have resigned in vain, and this one's time is not over |
+/// | `ResignedDegraded` | Otherwise |
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Leading,
+    NoSuccessor,
+    ResignedInOutage,
+    BackingOff,
+    ResignedDegraded,
+}
+
+impl State {
+    pub(crate) fn has_resigned(self) -> bool {
+        match self {
+            Self::ResignedInOutage | Self::ResignedDegraded => true,
+            Self::Leading | Self::NoSuccessor | Self::BackingOff => false,
+        }
+    }
+}
+
+/// The leader's decision during one term.
+#[derive(Debug)]
+pub(crate) struct Resignation {
+    leader: NodeId,
+    elected_at: Instant,
+    /// The leaders that have resigned since a majority was last prompt, oldest first.
+    predecessors: Vec<NodeId>,
+    /// The followers' debts, without the time in which they were catching up.
+    debts: BTreeMap<NodeId, Debt>,
+    state: State,
+}
+
+impl Resignation {
+    pub(crate) fn new(leader: NodeId, predecessors: Vec<NodeId>, now: Instant) -> Self {
+        Self {
+            leader,
+            elected_at: now,
+            predecessors,
+            debts: BTreeMap::new(),
+            state: State::Leading,
+        }
+    }
+
+    pub(crate) fn state(&self) -> State {
+        self.state
+    }
+
+    /// Returns the `predecessors` for the next leader.
+    pub(crate) fn resigned_leaders(&self, membership: &Membership) -> Vec<NodeId> {
+        let mut leaders = self.predecessors.clone();
+        leaders.extend(self.state.has_resigned().then_some(self.leader));
+        let count_max = membership.minority() + BACKOFF_SECONDS.len();
+        leaders.split_off(leaders.len().saturating_sub(count_max))
+    }
+
+    pub(crate) fn check(
+        &mut self,
+        followers: &Observations,
+        membership: &Membership,
+        now: Instant,
+    ) -> State {
+        self.update_debts(followers, membership, now);
+        // A new leader has not heard from its followers yet.
+        if now < self.elected_at + QUORUM_ACK_AGE_MAX {
+            return self.state;
+        }
+        let is_restored = now >= self.elected_at + RESTORED_AFTER
+            && self.has_majority(followers, membership, |_, debt| {
+                !debt.was_late_within(RESTORED_AFTER)
+            });
+        if is_restored {
+            self.predecessors.clear();
+        }
+        self.state = self.decide(followers, membership, now);
+        self.state
+    }
+
+    fn update_debts(&mut self, followers: &Observations, membership: &Membership, now: Instant) {
+        let initial_debt = if self.predecessors.is_empty() {
+            Duration::ZERO
+        } else {
+            INHERITED_DEBT
+        };
+        self.debts.retain(|node, _| membership.is_voter(*node));
+        for node in membership.all_voters() {
+            let debt = self
+                .debts
+                .entry(node)
+                .or_insert(Debt::new(initial_debt, now));
+            let is_late = followers
+                .get(&node)
+                .map(|follower| follower.late.is_some() && !follower.is_catching_up);
+            debt.update(is_late, DEBT_MAX, now);
+        }
+    }
+
+    fn decide(&self, followers: &Observations, membership: &Membership, now: Instant) -> State {
+        let outage_after = if self.predecessors.len() < membership.all_voters().len() {
+            RESIGN_AFTER
+        } else {
+            SHARED_OUTAGE_AFTER
+        };
+        let is_blocked = |follower: &Observation| {
+            follower.late.is_some() && follower.blocked_for >= outage_after
+        };
+        let is_outage = !self.has_majority(followers, membership, |follower, _| {
+            follower.is_catching_up || !is_blocked(follower)
+        });
+        let is_degraded = !self.has_majority(followers, membership, |follower, debt| {
+            follower.is_catching_up || !debt.has_reached(RESIGN_AFTER)
+        });
+        let successors: BTreeSet<NodeId> = followers
+            .iter()
+            .filter(|(_, follower)| !follower.is_catching_up)
+            .map(|(node, _)| *node)
+            .collect();
+
+        if !is_outage && !is_degraded {
+            State::Leading
+        } else if !membership.is_majority(&successors) {
+            State::NoSuccessor
+        } else if is_outage {
+            State::ResignedInOutage
+        } else if now < self.elected_at + self.backoff(membership) {
+            State::BackingOff
+        } else {
+            State::ResignedDegraded
+        }
+    }
+
+    /// As many leaders as a minority may each have had a fault of their own, so those do not wait.
+    fn backoff(&self, membership: &Membership) -> Duration {
+        match self.predecessors.len().checked_sub(membership.minority()) {
+            Some(step) => Duration::from_secs(BACKOFF_SECONDS[step.min(BACKOFF_SECONDS.len() - 1)]),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Whether the leader and the followers that `counts` selects are a majority.
+    fn has_majority(
+        &self,
+        followers: &Observations,
+        membership: &Membership,
+        counts: impl Fn(&Observation, &Debt) -> bool,
+    ) -> bool {
+        let selected = self
+            .debts
+            .iter()
+            .filter(|(node, debt)| {
+                followers
+                    .get(node)
+                    .is_some_and(|follower| counts(follower, debt))
+            })
+            .map(|(node, _)| *node);
+        membership.is_majority(&selected.chain([self.leader]).collect())
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Leading => "this leader stays, because a majority of nodes keeps up or is catching up",
+            Self::NoSuccessor => {
+                "no majority of nodes keeps up, but this leader stays, because too few of them could elect another"
+            }
+            Self::ResignedInOutage => {
+                "this leader may be faulty, because its traffic with a majority of nodes is blocked; asking them to replace it"
+            }
+            Self::BackingOff => {
+                "a majority of nodes is late, but this leader stays for now, because the last change of leader did not help"
+            }
+            Self::ResignedDegraded => {
+                "this leader may be slow, because a majority of nodes is late; asking them to replace it"
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

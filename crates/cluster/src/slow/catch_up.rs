@@ -1,0 +1,243 @@
+//! Tells whether a member that is behind *gains* on the log: whether it receives more than the
+//! leader appends (design 18.6).
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use trellis_consensus::SnapshotProgress;
+
+/// The period that decides whether a member's lag counts against the leader.
+const SHORT_PERIOD: Duration = Duration::from_secs(2);
+
+/// The period that decides whether a member can catch up. It outlasts a burst of writes.
+const LONG_PERIOD: Duration = Duration::from_secs(30);
+
+/// A member has this long to start gaining.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+/// The positions of the leader and of one member at one time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    pub(crate) at: Instant,
+    /// The last index in the leader's log.
+    pub(crate) appended: u64,
+    /// The last index in the member's log.
+    pub(crate) received: u64,
+    /// Whether the member lacks an entry that was committed a while ago.
+    pub(crate) is_behind: bool,
+    pub(crate) needs_snapshot: bool,
+    /// Whether the leader is verifying that snapshot, which precedes the transfer.
+    pub(crate) is_verifying: bool,
+    /// `None` for a release before 0.5.0.
+    pub(crate) snapshot: Option<SnapshotProgress>,
+}
+
+impl Sample {
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshot.map_or(0, |snapshot| snapshot.received_bytes)
+    }
+
+    fn is_installing(&self) -> bool {
+        self.snapshot.is_some_and(|snapshot| snapshot.is_installing)
+    }
+
+    /// Whether the member may be busy with a snapshot, in a way that the leader cannot measure.
+    fn has_hidden_progress(&self) -> bool {
+        self.is_verifying
+            || self.is_installing()
+            || (self.needs_snapshot && self.snapshot.is_none())
+    }
+}
+
+/// Returns the approximate size of the leader's log after an index.
+pub(crate) type BytesAfter<'a> = &'a dyn Fn(u64) -> u64;
+
+/// The progress of one member.
+#[derive(Debug)]
+pub(crate) struct CatchUp {
+    latest: Sample,
+    /// The samples of the last [`LONG_PERIOD`], since the member fell behind or a snapshot was
+    /// verified or installed. Oldest first.
+    samples: VecDeque<Sample>,
+    advanced_at: Instant,
+    /// Whether the member has received a snapshot since it fell behind.
+    had_snapshot: bool,
+}
+
+impl CatchUp {
+    pub(crate) fn new(first: Sample) -> Self {
+        Self {
+            latest: first,
+            samples: VecDeque::new(),
+            advanced_at: first.at,
+            had_snapshot: false,
+        }
+    }
+
+    pub(crate) fn record(&mut self, sample: Sample) {
+        let previous = std::mem::replace(&mut self.latest, sample);
+        let has_new_entries = sample.received != previous.received;
+        // The time in which the member was unreachable or the leader was paused shows nothing.
+        let was_unobserved = sample.at > previous.at + SHORT_PERIOD / 4;
+        if has_new_entries
+            || was_unobserved
+            || previous.received >= previous.appended
+            || sample.snapshot_bytes() != previous.snapshot_bytes()
+            || sample.has_hidden_progress()
+        {
+            self.advanced_at = sample.at;
+        }
+        let has_installed = previous.needs_snapshot && has_new_entries;
+        self.had_snapshot = sample.is_behind && (self.had_snapshot || has_installed);
+
+        if !sample.is_behind || sample.is_verifying || sample.is_installing() {
+            self.samples.clear();
+        }
+        self.samples.push_back(sample);
+        let is_old = |oldest: &mut Sample| oldest.at + LONG_PERIOD < sample.at;
+        while self.samples.pop_front_if(is_old).is_some() {}
+    }
+
+    pub(crate) fn sampled_at(&self) -> Instant {
+        self.latest.at
+    }
+
+    /// For how long the member has received nothing of what it lacks.
+    pub(crate) fn blocked_for(&self) -> Duration {
+        self.latest.at - self.advanced_at
+    }
+
+    /// Whether the member is behind, and gains at the moment.
+    pub(crate) fn is_gaining(&self, bytes_after: BytesAfter<'_>) -> bool {
+        self.latest.is_behind
+            && (self.latest.has_hidden_progress() || self.has_gained(SHORT_PERIOD, bytes_after))
+    }
+
+    /// Whether the member is behind, and can be expected to catch up if the log is kept for it.
+    pub(crate) fn deserves_log(&self, bytes_after: BytesAfter<'_>) -> bool {
+        let is_in_grace = self
+            .samples
+            .front()
+            .is_none_or(|first| self.latest.at < first.at + GRACE_PERIOD);
+        self.latest.is_behind && (is_in_grace || self.has_gained(LONG_PERIOD, bytes_after))
+    }
+
+    /// Returns why the member does not catch up, or `None` if it does or is not behind.
+    pub(crate) fn failure(&self, bytes_after: BytesAfter<'_>) -> Option<&'static str> {
+        let latest = &self.latest;
+        if self.had_snapshot && latest.needs_snapshot && !latest.is_installing() {
+            Some(
+                "it needs another snapshot, because the leader could not keep the log after the last one",
+            )
+        } else if latest.is_behind
+            && !latest.has_hidden_progress()
+            && !self.deserves_log(bytes_after)
+        {
+            Some("it receives less than the cluster writes")
+        } else {
+            None
+        }
+    }
+
+    fn has_gained(&self, period: Duration, bytes_after: BytesAfter<'_>) -> bool {
+        let end = &self.latest;
+        let position = self
+            .samples
+            .partition_point(|sample| sample.at + period < end.at);
+        let start = self.samples.get(position).unwrap_or(end);
+        // Sizes are exact only to a MiB, so the number of entries breaks a tie.
+        let bytes_and_entries = |from: u64, to: u64| {
+            (
+                bytes_after(from).saturating_sub(bytes_after(to)),
+                to.saturating_sub(from),
+            )
+        };
+        let (log_bytes, entries) = bytes_and_entries(start.received, end.received);
+        let snapshot_bytes = end.snapshot_bytes().saturating_sub(start.snapshot_bytes());
+        (log_bytes + snapshot_bytes, entries) > bytes_and_entries(start.appended, end.appended)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ENTRY_BYTES: u64 = 1_000;
+
+    fn bytes_after(index: u64) -> u64 {
+        (1_000_000 - index) * ENTRY_BYTES
+    }
+
+    fn far_behind(needs_snapshot: bool) -> CatchUp {
+        CatchUp::new(Sample {
+            at: Instant::now(),
+            appended: 100_000,
+            received: 0,
+            is_behind: true,
+            needs_snapshot,
+            is_verifying: false,
+            snapshot: Some(SnapshotProgress::default()),
+        })
+    }
+
+    /// Records ten samples per second. Before each, the leader appends ten entries.
+    fn run(member: &mut CatchUp, seconds: u32, advance: impl Fn(&mut Sample)) {
+        for _ in 0..seconds * 10 {
+            let mut sample = member.latest;
+            sample.at += Duration::from_millis(100);
+            sample.appended += 10;
+            advance(&mut sample);
+            member.record(sample);
+        }
+    }
+
+    fn download(entries: u64) -> impl Fn(&mut Sample) {
+        move |sample| {
+            sample.snapshot.get_or_insert_default().received_bytes += entries * ENTRY_BYTES
+        }
+    }
+
+    fn assert_catches_up(member: &CatchUp, expected: bool) {
+        assert_eq!(member.is_gaining(&bytes_after), expected);
+        assert_eq!(member.deserves_log(&bytes_after), expected);
+        assert_eq!(member.failure(&bytes_after).is_none(), expected);
+    }
+
+    #[test]
+    fn a_member_catches_up_if_it_receives_more_than_the_leader_appends() {
+        for (entries, expected) in [(9, false), (11, true)] {
+            let (mut from_log, mut from_snapshot) = (far_behind(false), far_behind(true));
+            run(&mut from_log, 60, |sample| sample.received += entries);
+            run(&mut from_snapshot, 60, download(entries));
+            for member in [from_log, from_snapshot] {
+                assert_catches_up(&member, expected);
+                assert_eq!(member.blocked_for(), Duration::ZERO);
+            }
+        }
+    }
+
+    #[test]
+    fn the_log_is_kept_through_an_interruption_and_a_long_install() {
+        let mut member = far_behind(true);
+        run(&mut member, 30, download(30));
+        run(&mut member, 5, |_| {});
+        assert_eq!(member.blocked_for(), Duration::from_secs(5));
+        assert!(member.deserves_log(&bytes_after) && !member.is_gaining(&bytes_after));
+        run(&mut member, 120, |sample| {
+            sample.snapshot.get_or_insert_default().is_installing = true
+        });
+        assert_catches_up(&member, true);
+    }
+
+    #[test]
+    fn a_second_snapshot_in_a_row_is_reported() {
+        let mut member = far_behind(true);
+        run(&mut member, 5, download(30));
+        run(&mut member, 1, |sample| sample.received = 90_000);
+        run(&mut member, 5, download(30));
+        let failure = member.failure(&bytes_after);
+        assert!(failure.is_some_and(|reason| reason.contains("another snapshot")));
+    }
+}

@@ -1,0 +1,280 @@
+//! The leader's measurements of the other members (design 18.1).
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
+
+use trellis_consensus::{Consensus, HeartbeatReply, Membership, PeerProgress, RaftMetrics};
+use trellis_rpc::pb::slow_node::Symptom;
+use trellis_types::NodeId;
+
+use super::{
+    catch_up::{CatchUp, Sample},
+    observation::{Observation, Observations},
+    verdicts::Evidence,
+};
+use crate::{ClusterContext, DataPlaneControl, timeouts::LIVE_REPORT_AGE_MAX};
+
+/// A follower's distance is its shortest round trip in this many checks, up to [`DISTANCE_MAX`].
+const DISTANCE_CHECKS: usize = 10;
+const DISTANCE_MAX: Duration = Duration::from_millis(200);
+/// TCP takes this many round trips for a job of the default maximum size on an idle connection.
+const DISTANCE_FACTOR: u32 = 3;
+
+/// Work causes delay too. Each of these rates adds a millisecond to the limit, up to
+/// [`LOAD_ALLOWANCE_MAX`].
+const COMMANDS_PER_SECOND_PER_MS: u64 = 8;
+const BYTES_PER_SECOND_PER_MS: u64 = 32 * 1024;
+const LOAD_ALLOWANCE_MAX: Duration = Duration::from_millis(350);
+const LOAD_WINDOW_SECONDS: u64 = 3;
+
+/// Entries are *queuing* if they trail a heartbeat by `slow_node_ms` divided by this. On a link
+/// with spare capacity, they arrive first.
+const QUEUING_DIVISOR: u32 = 10;
+/// A link is *congested* if entries were queuing at this many of the last 64 checks.
+const CONGESTED_CHECKS: u32 = 2;
+
+/// A member is *behind* if it lacks an entry that was committed this long ago.
+const BEHIND_AFTER: Duration = Duration::from_secs(1);
+
+/// The progress of an unreachable member is kept for this long, and with it the log that it needs.
+const PROGRESS_KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// What the latest checks have shown of the connections to one follower.
+#[derive(Default)]
+struct LinkHistory {
+    round_trips: VecDeque<Duration>,
+    /// One bit for each of the latest checks, which is set if entries were queuing.
+    queuing: u64,
+    /// The follower's last applied batch, and when a check first saw it.
+    last_batch: Option<(u64, Instant)>,
+}
+
+impl LinkHistory {
+    fn distance(&mut self, reply: Option<HeartbeatReply>) -> Duration {
+        if let Some(reply) = reply {
+            self.round_trips.push_front(reply.round_trip);
+        }
+        self.round_trips.truncate(DISTANCE_CHECKS);
+        self.round_trips
+            .iter()
+            .copied()
+            .fold(DISTANCE_MAX, Duration::min)
+    }
+
+    fn is_congested(&mut self, is_queuing: bool) -> bool {
+        self.queuing = self.queuing << 1 | u64::from(is_queuing);
+        self.queuing.count_ones() >= CONGESTED_CHECKS
+    }
+
+    fn age_of_batch(&mut self, sequence: u64, now: Instant) -> Duration {
+        self.last_batch.take_if(|(last, _)| *last != sequence);
+        let (_, seen_at) = *self.last_batch.get_or_insert((sequence, now));
+        now - seen_at
+    }
+}
+
+/// The measurements of one term.
+pub(super) struct Measurements<'a> {
+    context: &'a ClusterContext,
+    consensus: &'a Consensus,
+    data_plane: &'a dyn DataPlaneControl,
+    term_started_at: Instant,
+    links: BTreeMap<NodeId, LinkHistory>,
+    progress: BTreeMap<NodeId, CatchUp>,
+}
+
+impl<'a> Measurements<'a> {
+    pub(super) fn new(
+        context: &'a ClusterContext,
+        consensus: &'a Consensus,
+        data_plane: &'a dyn DataPlaneControl,
+        now: Instant,
+    ) -> Self {
+        Self {
+            context,
+            consensus,
+            data_plane,
+            term_started_at: now,
+            links: BTreeMap::new(),
+            progress: BTreeMap::new(),
+        }
+    }
+
+    /// Measures the reachable members, and publishes which of them catch up.
+    pub(super) fn observe(&mut self, membership: &Membership, now: Instant) -> Observations {
+        self.links.retain(|node, _| membership.is_voter(*node));
+        self.progress
+            .retain(|_, progress| now <= progress.sampled_at() + PROGRESS_KEPT_FOR);
+        let metrics = self.consensus.metrics();
+        let mut observations = Observations::new();
+        for peer in &metrics.peers {
+            let report = self.context.member_table.get(peer.node);
+            let contact_ages = [report.as_ref().map(|(_, age)| *age), peer.ack_age];
+            if !contact_ages
+                .into_iter()
+                .flatten()
+                .any(|age| age <= LIVE_REPORT_AGE_MAX)
+            {
+                continue;
+            }
+            self.record_progress(peer.node, &metrics, now);
+            let is_serving = report.is_some_and(|(report, _)| report.is_serving);
+            // Releases before 0.4.0 report neither, so they are no measure for the others.
+            let is_measured = is_serving || self.consensus.last_heartbeat(peer.node).is_some();
+            if is_measured && membership.is_voter(peer.node) {
+                observations.insert(peer.node, self.observe_voter(peer, is_serving, now));
+            }
+        }
+        self.publish_progress();
+        observations
+    }
+
+    fn record_progress(&mut self, node: NodeId, metrics: &RaftMetrics, now: Instant) {
+        let Some(reply) = self.last_heartbeat(node) else {
+            return;
+        };
+        let needs_snapshot = metrics.purged.is_some_and(|purged| reply.received < purged);
+        let lag = self
+            .context
+            .log_history
+            .lock()
+            .commit_age(reply.received, reply.sent_at);
+        let sample = Sample {
+            at: now,
+            appended: metrics.last_log.unwrap_or_default(),
+            received: reply.received,
+            is_behind: needs_snapshot || lag.is_none_or(|lag| lag > BEHIND_AFTER),
+            needs_snapshot,
+            is_verifying: needs_snapshot && self.consensus.is_verifying_snapshot(),
+            snapshot: reply.snapshot,
+        };
+        self.progress
+            .entry(node)
+            .or_insert_with(|| CatchUp::new(sample))
+            .record(sample);
+    }
+
+    fn publish_progress(&self) {
+        let bytes_after = |index| self.log_bytes_after(index);
+        let catching_up = self
+            .progress
+            .iter()
+            .filter(|(_, progress)| progress.deserves_log(&bytes_after))
+            .map(|(node, _)| *node);
+        *self.context.catching_up.lock() = catching_up.collect();
+        let failures = self.progress.iter().filter_map(|(node, progress)| {
+            Some((*node, progress.failure(&bytes_after)?.to_owned()))
+        });
+        self.context.set_catch_up_failures(failures.collect());
+    }
+
+    fn log_bytes_after(&self, index: u64) -> u64 {
+        self.context.disk.log_bytes_after(Some(index))
+    }
+
+    /// Returns the member's latest reply in this term.
+    fn last_heartbeat(&self, node: NodeId) -> Option<HeartbeatReply> {
+        self.consensus
+            .last_heartbeat(node)
+            .filter(|reply| reply.sent_at >= self.term_started_at)
+    }
+
+    fn observe_voter(
+        &mut self,
+        peer: &PeerProgress,
+        is_serving: bool,
+        now: Instant,
+    ) -> Observation {
+        let context = self.context;
+        // During a stall of its own disk, the leader cannot expect more of the others.
+        if context.slow_node_delay.is_zero() || context.stalled.load(Ordering::Relaxed) {
+            return Observation {
+                is_serving,
+                ..Observation::default()
+            };
+        }
+        let reply = self.last_heartbeat(peer.node);
+        let distance = self.links.entry(peer.node).or_default().distance(reply);
+        let limit = context.slow_node_delay + self.load_allowance(now) + distance * DISTANCE_FACTOR;
+
+        // Until it replies, the follower is as late as the term is old.
+        let last_sent_at = reply.map_or(self.term_started_at, |reply| reply.sent_at);
+        let responding = now
+            .saturating_duration_since(last_sent_at + self.consensus.settings().heartbeat)
+            .max(reply.map_or(Duration::ZERO, |reply| reply.round_trip));
+        let forwarding = self.data_plane.ping_delay(peer.node).filter(|_| is_serving);
+        let progress = self.progress.get(&peer.node);
+        let is_catching_up = progress
+            .is_some_and(|progress| progress.is_gaining(&|index| self.log_bytes_after(index)));
+
+        let incarnation = self
+            .consensus
+            .with_machine(|machine| machine.incarnation(peer.node));
+        let link = self.links.entry(peer.node).or_default();
+        // Replies to pings queue behind batches, so they are late in an overload too.
+        let commands_blocked_for = link
+            .age_of_batch(incarnation.map_or(0, |view| view.last_seq), now)
+            .min(forwarding.unwrap_or_default());
+
+        let history = context.log_history.lock();
+        let evidence = |delay, symptom| Evidence { delay, symptom };
+        let delays = [
+            Some(evidence(responding, Symptom::Responding)),
+            reply.map(|reply| history.lag(&reply)),
+            forwarding.map(|delay| evidence(delay, Symptom::Forwarding)),
+            peer.matched
+                .and_then(|matched| history.sync_stall(matched, now)),
+        ];
+        let receiving = reply.map(|reply| history.appended_for(reply.received, reply.sent_at));
+        Observation {
+            late: main_delay(
+                delays
+                    .into_iter()
+                    .flatten()
+                    .filter(|late| late.delay > limit),
+            ),
+            is_congested: link
+                .is_congested(receiving > Some(context.slow_node_delay / QUEUING_DIVISOR)),
+            is_serving,
+            is_catching_up,
+            blocked_for: progress
+                .map_or(responding, CatchUp::blocked_for)
+                .max(commands_blocked_for),
+        }
+    }
+
+    /// Returns the delay that the cluster's recent work explains.
+    fn load_allowance(&self, now: Instant) -> Duration {
+        let window = Duration::from_secs(LOAD_WINDOW_SECONDS);
+        let Some(start) = self
+            .context
+            .log_history
+            .lock()
+            .oldest_within(window, now)
+            .copied()
+        else {
+            return Duration::ZERO;
+        };
+        let commands = self.context.applied_info.commands.load(Ordering::Relaxed) - start.commands;
+        let bytes = self
+            .log_bytes_after(start.committed)
+            .saturating_sub(self.log_bytes_after(self.consensus.committed()));
+        let ms = commands / COMMANDS_PER_SECOND_PER_MS + bytes / BYTES_PER_SECOND_PER_MS;
+        Duration::from_millis(ms / LOAD_WINDOW_SECONDS).min(LOAD_ALLOWANCE_MAX)
+    }
+}
+
+/// Returns the first of the `delays`, unless a later one is far longer. A late heartbeat explains
+/// the other delays, and a late entry explains a late sync.
+fn main_delay(delays: impl Iterator<Item = Evidence>) -> Option<Evidence> {
+    delays.reduce(|first, next| {
+        if next.delay > first.delay * 2 {
+            next
+        } else {
+            first
+        }
+    })
+}

@@ -1,0 +1,65 @@
+//! What the leader knows about its followers at one check.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use trellis_types::NodeId;
+
+use super::verdicts::Evidence;
+
+/// The observations of the reachable voters, except the leader.
+pub(crate) type Observations = BTreeMap<NodeId, Observation>;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Observation {
+    /// Set if the follower is late.
+    pub(crate) late: Option<Evidence>,
+    /// Whether entries have recently queued on their way to it.
+    pub(crate) is_congested: bool,
+    /// Whether its client listeners are open.
+    pub(crate) is_serving: bool,
+    /// Whether it lacks entries that were committed a while ago, and gains on the log.
+    pub(crate) is_catching_up: bool,
+    /// For how long it has received nothing of what it lacks, or its commands have not arrived.
+    pub(crate) blocked_for: Duration,
+}
+
+/// How a follower behaves in a test: one character per check, repeated. It is prompt at `.`,
+/// congested at `q`, late at `L`, congested and receiving late at `R`, blocked since the first
+/// check at `B`, catching up without clients at `c`, and unreachable at `x`.
+#[cfg(test)]
+pub(crate) type Pattern = &'static str;
+
+/// Returns the observations of the check at `ms`. There is one every 100 ms.
+#[cfg(test)]
+pub(crate) fn from_patterns(
+    followers: impl IntoIterator<Item = NodeId>,
+    patterns: &[Pattern],
+    ms: usize,
+) -> Observations {
+    use trellis_rpc::pb::slow_node::Symptom;
+
+    let observe = |(node, pattern): (NodeId, &Pattern)| {
+        let state = pattern.as_bytes()[(ms / 100 - 1) % pattern.len()];
+        let symptom = if state == b'R' {
+            Symptom::Receiving
+        } else {
+            Symptom::Responding
+        };
+        let observation = Observation {
+            late: b"LRBc".contains(&state).then_some(Evidence {
+                delay: Duration::from_secs(1),
+                symptom,
+            }),
+            is_congested: b"qR".contains(&state),
+            is_serving: state != b'c',
+            is_catching_up: state == b'c',
+            blocked_for: Duration::from_millis(if state == b'B' { ms as u64 } else { 0 }),
+        };
+        (state != b'x').then_some((node, observation))
+    };
+    followers
+        .into_iter()
+        .zip(patterns)
+        .filter_map(observe)
+        .collect()
+}
