@@ -433,6 +433,14 @@ impl Cluster {
         })
     }
 
+    /// Returns the members that `stats` on the named node omits.
+    pub fn silent_nodes(&self, name: &str) -> Vec<String> {
+        self.request_reply(name, Request::Stats, |reply| match reply {
+            SessionReply::ServerStats(stats) => stats.silent.clone(),
+            other => panic!("expected statistics, got {other:?}"),
+        })
+    }
+
     /// Deletes a job through the named node.
     pub fn delete(&self, name: &str, job: u64) {
         self.request_reply(name, Request::Delete(JobId(job)), |reply| match reply {

@@ -239,21 +239,21 @@ fn format_cluster_warnings(status: &StatusSummary) -> String {
     text
 }
 
-/// One line per member that is unreachable, slow or not catching up, with the reason.
+/// One line per problem of a member, with the reason.
 fn format_member_problems(members: &[MemberStatus]) -> String {
-    let lines = members.iter().filter_map(|member| {
-        let (state, reason) = match (&member.not_catching_up, &member.slow, &member.why_absent) {
-            (Some(reason), Some(evidence), _) => (
-                "slow",
-                format!("{evidence}; it is not catching up: {reason}"),
-            ),
-            (Some(reason), None, _) => ("not catching up", reason.clone()),
-            (None, Some(evidence), _) => ("slow", evidence.clone()),
-            (None, None, Some(reason)) => ("unreachable", reason.clone()),
-            (None, None, None) => return None,
-        };
+    let lines = members.iter().flat_map(|member| {
         let MemberStatus { name, address, .. } = member;
-        Some(format!("{name} at {address} is {state}: {reason}\n"))
+        let problems = [
+            ("slow", &member.slow),
+            ("not catching up", &member.not_catching_up),
+            ("unreachable", &member.why_absent),
+        ];
+        problems.into_iter().filter_map(move |(state, reason)| {
+            Some(format!(
+                "{name} at {address} is {state}: {}\n",
+                reason.as_ref()?
+            ))
+        })
     });
     lines.collect()
 }

@@ -17,6 +17,9 @@ const LONG_PERIOD: Duration = Duration::from_secs(30);
 /// A member has this long to start gaining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
+/// A gap of this length between two samples means that the member was absent.
+const ABSENCE_MIN: Duration = Duration::from_secs(1);
+
 /// The positions of the leader and of one member at one time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
@@ -62,6 +65,8 @@ pub(crate) struct CatchUp {
     /// verified or installed. Oldest first.
     samples: VecDeque<Sample>,
     advanced_at: Instant,
+    /// The end of its latest absence.
+    returned_at: Option<Instant>,
     /// Whether the member has received a snapshot since it fell behind.
     had_snapshot: bool,
 }
@@ -72,6 +77,7 @@ impl CatchUp {
             latest: first,
             samples: VecDeque::new(),
             advanced_at: first.at,
+            returned_at: None,
             had_snapshot: false,
         }
     }
@@ -79,10 +85,12 @@ impl CatchUp {
     pub(crate) fn record(&mut self, sample: Sample) {
         let previous = std::mem::replace(&mut self.latest, sample);
         let has_new_entries = sample.received != previous.received;
-        // The time in which the member was unreachable or the leader was paused shows nothing.
-        let was_unobserved = sample.at > previous.at + SHORT_PERIOD / 4;
+        let has_returned = sample.at > previous.at + ABSENCE_MIN;
+        if has_returned {
+            self.returned_at = Some(sample.at);
+        }
         if has_new_entries
-            || was_unobserved
+            || has_returned
             || previous.received >= previous.appended
             || sample.snapshot_bytes() != previous.snapshot_bytes()
             || sample.has_hidden_progress()
@@ -109,10 +117,16 @@ impl CatchUp {
         self.latest.at - self.advanced_at
     }
 
-    /// Whether the member is behind, and gains at the moment.
+    /// Whether the member is behind, and gains at the moment. One that has just returned is
+    /// assumed to, because its replication takes a moment to resume.
     pub(crate) fn is_gaining(&self, bytes_after: BytesAfter<'_>) -> bool {
+        let has_just_returned = self
+            .returned_at
+            .is_some_and(|at| self.latest.at < at + SHORT_PERIOD);
         self.latest.is_behind
-            && (self.latest.has_hidden_progress() || self.has_gained(SHORT_PERIOD, bytes_after))
+            && (has_just_returned
+                || self.latest.has_hidden_progress()
+                || self.has_gained(SHORT_PERIOD, bytes_after))
     }
 
     /// Whether the member is behind, and can be expected to catch up if the log is kept for it.
@@ -135,7 +149,11 @@ impl CatchUp {
             && !latest.has_hidden_progress()
             && !self.deserves_log(bytes_after)
         {
-            Some("it receives less than the cluster writes")
+            Some(if self.blocked_for() > GRACE_PERIOD / 2 {
+                "it receives no entries"
+            } else {
+                "it receives less than the cluster writes"
+            })
         } else {
             None
         }
@@ -229,6 +247,20 @@ mod tests {
             sample.snapshot.get_or_insert_default().is_installing = true
         });
         assert_catches_up(&member, true);
+    }
+
+    #[test]
+    fn a_member_that_returns_has_two_seconds_to_start_gaining() {
+        let mut member = far_behind(false);
+        member.record(Sample {
+            at: member.sampled_at() + Duration::from_secs(4),
+            ..member.latest
+        });
+        run(&mut member, 1, |_| {});
+        assert!(member.is_gaining(&bytes_after));
+        run(&mut member, 1, |_| {});
+        assert!(!member.is_gaining(&bytes_after));
+        assert_eq!(member.blocked_for(), Duration::from_secs(2));
     }
 
     #[test]

@@ -24,6 +24,7 @@ use trellis_checker::{
     },
     workload::Profile,
 };
+use trellis_node::NodeSettings;
 use trellis_queue::{FEATURE_LEVEL, Feature};
 use trellis_testkit::recording::{
     self,
@@ -157,7 +158,13 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let seed = config.seed;
     let variant = Variant::of(seed);
     let (node_count, earlier_level) = (variant.nodes, variant.earlier_level);
-    let profile = workload_profile(variant.profile)?;
+    let mut profile = workload_profile(variant.profile)?;
+    let (mut node_lease, mut scenarios) = (NODE_LEASE, 6);
+    if config.has_schedule() {
+        // A schedule brings its own load, and its bounds assume the default settings.
+        (profile.clients, profile.think_time_ms, scenarios) = (6, 400, 2);
+        node_lease = NodeSettings::default().node_lease;
+    }
     let header = Header {
         version: VERSION,
         suite: "sim".to_owned(),
@@ -165,7 +172,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         commit: config.commit.clone(),
         profile: profile.name.clone(),
         bounds: TimeBounds {
-            lease_ms: u64::try_from(NODE_LEASE.as_millis()).unwrap_or(u64::MAX),
+            lease_ms: u64::try_from(node_lease.as_millis()).unwrap_or(u64::MAX),
             // After a cold start, cluster time comes from the nodes' wall clocks, whose readings
             // arrive with a delay.
             early_ms: 400,
@@ -182,7 +189,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         groups: Vec::new(),
         probe_tubes: None,
         managed: variant.has_managed_load.then_some(ManagedLoad {
-            concurrency: 6,
+            concurrency: scenarios,
             all_faults_known: true,
         }),
         progress: Some(Progress {
@@ -199,7 +206,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let uses_proxy =
         earlier_level.is_none_or(|level| Feature::ResumableSessions.is_enabled_at(level));
     let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
-    let mut world = World::new(seed, net, clients.clone(), NODE_LEASE)?;
+    let mut world = World::new(seed, net, clients.clone(), node_lease)?;
     if let Some(level) = earlier_level {
         world.install_at_level(level).map_err(describe_error)?;
     }
