@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use http::StatusCode;
 use serde::{Deserialize, de::IgnoredAny};
 use trellis_api::{RawRequest, RawResponse};
 use trellis_service::{Forwarding, RequestKind};
@@ -20,7 +21,15 @@ use crate::{
 /// Executes a request in the group that owns its queue. An error in the response may still be an
 /// untranslated `Problem`.
 pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
-    let Some(queue) = cx.local.has_groups().then(|| queue_of(cx, body)).flatten() else {
+    if !cx.local.has_groups() {
+        let response = execute(cx, body).await;
+        // A new node may have learned of the other groups only while the request waited for it to
+        // catch up.
+        if response.status() != StatusCode::NOT_FOUND || !cx.local.has_groups() {
+            return response;
+        }
+    }
+    let Some(queue) = queue_of(cx, body) else {
         return execute(cx, body).await;
     };
     let kind = match cx.action {
