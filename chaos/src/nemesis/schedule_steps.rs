@@ -125,6 +125,8 @@ impl GroupFaults {
                 .removal
                 .take()
                 .unwrap_or_else(|| record_start(cluster, REMOVAL, "RemoveNode", &[node]));
+            // It may be the leader, which is looked for only among the members.
+            cluster.set_member(node, true);
             remove_member(cluster, node, true)?;
             cluster.kill(node)?;
             self.record_end(cluster, removal, true);

@@ -91,6 +91,7 @@ pub async fn create_context(
         slow_node_delay: settings.slow_node_delay,
         verdicts: watch::Sender::default(),
         verdicts_at: Mutex::new(now),
+        transfer_failed_at: Mutex::default(),
         log_history: Mutex::default(),
         catching_up: Mutex::default(),
         catch_up_failures: Mutex::default(),

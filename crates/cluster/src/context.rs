@@ -85,6 +85,8 @@ pub struct ClusterContext {
     /// The verdicts that this node last reached or received.
     pub(crate) verdicts: watch::Sender<Verdicts>,
     pub(crate) verdicts_at: Mutex<Instant>,
+    /// When a transfer of leadership from this node last failed.
+    pub(crate) transfer_failed_at: Mutex<Option<Instant>>,
     pub(crate) log_history: Mutex<LogHistory>,
     /// The members that are behind, and are expected to catch up. Empty unless this node leads.
     pub(crate) catching_up: Mutex<BTreeSet<NodeId>>,

@@ -49,6 +49,10 @@ pub(crate) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long the leader waits for a leadership transfer, or for a member's response.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a leader starts no transfer after one has failed. Each attempt stops all writes, and
+/// begins a new term before a faulty leader can resign.
+pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(4);
+
 /// How long a member that is being removed waits for its drain before it responds to the leader.
 pub(crate) const DRAIN_WAIT: Duration = Duration::from_secs(5);
 

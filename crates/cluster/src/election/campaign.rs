@@ -81,7 +81,7 @@ pub(crate) struct Voter<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
     Follow,
-    /// Campaign at once, and override the lease of the leader that has left.
+    /// Campaign at once, and override the leader's lease.
     Replace,
     /// Like [`Self::Replace`], although this node cannot win. That ends the leader's term, without
     /// which the voters that can win would never campaign: they have not heard that the leader has
@@ -116,6 +116,7 @@ impl Voter<'_> {
                 None => Decision::WaitForMajority,
                 Some(best) if best != self.id => Decision::WaitForCandidate(best),
                 Some(_) if self.election_age < self.election_wait() => Decision::WaitForElection,
+                Some(_) if self.has_majority_lost_leader(answers) => Decision::Replace,
                 Some(_) => Decision::Campaign,
             },
         }
@@ -139,6 +140,18 @@ impl Voter<'_> {
             }
             None => Decision::Depose,
         }
+    }
+
+    /// Whether a leader that has served in this term is silent for a majority. One that sends but
+    /// cannot receive keeps renewing its lease, so a pre-vote could fail for seconds.
+    fn has_majority_lost_leader(&self, answers: &BTreeMap<NodeId, Answer>) -> bool {
+        // A new leader with slow disks is silent too, and must not be interrupted.
+        let has_served = self.knows_leader && self.silence < self.election_age;
+        let agreeing = answers
+            .iter()
+            .filter(|(_, answer)| answer.leader != LeaderOpinion::Present)
+            .map(|(id, _)| *id);
+        has_served && self.membership.is_majority(&agreeing.collect())
     }
 
     /// How long this voter lets an election run before it starts another. A leader that has

@@ -29,6 +29,10 @@ const RESIGN_AFTER: Duration = Duration::from_millis(2_250);
 /// take that long on every link, and each election starts its transfer again.
 const SHARED_OUTAGE_AFTER: Duration = Duration::from_millis(3_500);
 
+/// A follower that was last late longer ago than this may have recovered, and starts no
+/// resignation.
+const LATE_WITHIN: Duration = Duration::from_millis(600);
+
 /// A debt can exceed [`RESIGN_AFTER`], so that one prompt reply does not withdraw a resignation.
 const DEBT_MAX: Duration = Duration::from_secs(3);
 
@@ -159,7 +163,8 @@ impl Resignation {
             follower.is_catching_up || !is_blocked(follower)
         });
         let is_degraded = !self.has_majority(followers, membership, |follower, debt| {
-            follower.is_catching_up || !debt.has_reached(RESIGN_AFTER)
+            let is_still_late = self.state.has_resigned() || debt.was_late_within(LATE_WITHIN);
+            follower.is_catching_up || !(is_still_late && debt.has_reached(RESIGN_AFTER))
         });
         let successors: BTreeSet<NodeId> = followers
             .iter()

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 use tracing::{info, warn};
-use trellis_consensus::{Consensus, Member};
+use trellis_consensus::{Consensus, Member, time};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::{self, peer_client::PeerClient};
 use trellis_types::NodeId;
@@ -20,7 +20,7 @@ use crate::{
     peer_client::{
         self, CallError, ForwardError, NO_RESPONSE, describe_rpc_error, forward_to_leader,
     },
-    timeouts::{CHANGE_TIMEOUT, DRAIN_WAIT, TRANSFER_TIMEOUT},
+    timeouts::{CHANGE_TIMEOUT, DRAIN_WAIT, TRANSFER_RETRY_DELAY, TRANSFER_TIMEOUT},
 };
 
 /// The result of an administrative request. On success it holds a message for the operator.
@@ -299,6 +299,12 @@ pub(crate) async fn transfer_to(
     consensus: &Consensus,
     to: NodeId,
 ) -> AdminResult {
+    let failed_at = *context.transfer_failed_at.lock();
+    if failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY) {
+        return Err(AdminError::retryable(
+            "a transfer of leadership has just failed; try again in a few seconds",
+        ));
+    }
     let name = context.name_of(to);
     let mut role = consensus.role();
     let term = role.borrow().leader_term();
@@ -317,7 +323,11 @@ pub(crate) async fn transfer_to(
             None => Err(format!("{} was elected again", context.name())),
         }
     };
-    match timeout(TRANSFER_TIMEOUT, transfer).await {
+    let result = timeout(TRANSFER_TIMEOUT, transfer).await;
+    if !matches!(result, Ok(Ok(()))) {
+        *context.transfer_failed_at.lock() = Some(time::now());
+    }
+    match result {
         Ok(Ok(())) => {
             info!(to = name, "leadership transferred");
             Ok(format!("{name} is now the leader"))

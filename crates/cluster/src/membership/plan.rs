@@ -25,7 +25,7 @@ use std::{
 };
 
 use trellis_consensus::{Member, Membership};
-use trellis_types::{NodeId, limits::CAUGHT_UP_ENTRIES_MAX};
+use trellis_types::NodeId;
 
 use crate::health::stall::STALL_TIMEOUT;
 
@@ -319,7 +319,7 @@ impl ClusterView {
 
     /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if
     /// given. The target must acknowledge Raft messages and must not be quarantined. An unfit voter
-    /// is the last choice.
+    /// is a worse choice, and one that is seconds behind is the last.
     pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
         let voters = self.membership.voters.last()?;
         voters
@@ -329,7 +329,11 @@ impl ClusterView {
             .filter(|id| requested.is_none_or(|requested| requested == **id))
             .min_by_key(|id| {
                 let member = self.member_view(**id);
-                (member.unfit, member.lag.unwrap_or(u64::MAX))
+                (
+                    !member.has_caught_up(),
+                    member.unfit,
+                    member.lag.unwrap_or(u64::MAX),
+                )
             })
             .copied()
     }
@@ -339,7 +343,7 @@ impl ClusterView {
     pub(crate) fn fit_transferee(&self) -> Option<NodeId> {
         self.transferee(None).filter(|id| {
             let member = self.member_view(*id);
-            !member.unfit && member.lag.is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES_MAX)
+            !member.unfit && member.has_caught_up()
         })
     }
 

@@ -21,6 +21,12 @@ const SHARED_PAUSE_MAX: Nanos = 10 * SECOND;
 /// The time in which the cluster must have recognized a slow node, and replaced it as the leader.
 const SETTLE_TIME: Nanos = 12 * SECOND;
 
+/// After most nodes were faulty at once, a slow leader that still commits may be elected and stay
+/// for 16 s, or for [`BACKOFF_FACTOR`] times as long as that lasted. This delays the checks of
+/// latency and readiness, but never that of pauses.
+const BACKOFF_TIME: Nanos = 20 * SECOND;
+const BACKOFF_FACTOR: u64 = 3;
+
 /// The share of writes that may be slow after [`SETTLE_TIME`].
 const SLOW_PERCENT_MAX: usize = 5;
 
@@ -40,7 +46,24 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         if let Some(schedule) = run.schedule() {
             coverage.availability.scheduled_ms += (schedule.end - schedule.start) / MILLI;
         }
+        let (mut previous_end, mut backoff_end) = (None, 0);
         for period in run.periods(*group, progress) {
+            // A gap between two periods of a schedule had no healthy majority.
+            let shared_fault = if period.has_shared_slowness {
+                period.from..period.to
+            } else {
+                previous_end.unwrap_or(period.from)..period.from
+            };
+            if period.is_scheduled && !shared_fault.is_empty() {
+                let length = shared_fault.end - shared_fault.start;
+                backoff_end =
+                    (shared_fault.end + BACKOFF_TIME.max(length * BACKOFF_FACTOR)).max(backoff_end);
+            }
+            previous_end = Some(period.to);
+            let mut settled_at = period.from.saturating_add(SETTLE_TIME);
+            if period.is_scheduled && period.has_faulty_node {
+                settled_at = settled_at.max(backoff_end);
+            }
             let writes = healthy_writes(run, &period);
             let latency_max = progress.latency_ms.saturating_mul(MILLI);
             let pauses = if period.is_scheduled {
@@ -50,8 +73,11 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
             };
             for (label, judgment) in [
                 ("pauses", pauses),
-                ("latency", check_latency(run, &period, &writes, latency_max)),
-                ("readiness", check_readiness(run, &period)),
+                (
+                    "latency",
+                    check_latency(run, &period, &writes, settled_at, latency_max),
+                ),
+                ("readiness", check_readiness(run, &period, settled_at)),
             ] {
                 let label = format!("fault periods judged for {label}");
                 *coverage.conditions.entry(label).or_default() += u64::from(judgment.is_some());
@@ -179,14 +205,15 @@ fn check_pauses(run: &Run, period: &Period<'_>, writes: &[Write<'_>]) -> Judgmen
     judgment
 }
 
-/// Checks that nearly all writes after [`SETTLE_TIME`] are acknowledged within `latency_max`.
+/// Checks that nearly all writes after `settled_at` are acknowledged within `latency_max`.
 fn check_latency(
     run: &Run,
     period: &Period<'_>,
     writes: &[Write<'_>],
+    settled_at: Nanos,
     latency_max: Nanos,
 ) -> Judgment {
-    let window = period.from.saturating_add(SETTLE_TIME)..period.to.saturating_sub(latency_max);
+    let window = settled_at..period.to.saturating_sub(latency_max);
     let settled = writes.iter().filter(expects_prompt_reply);
     let (fast, slow): (Vec<&Write<'_>>, Vec<_>) = settled
         .filter(|(_, op)| window.contains(&op.invoked_at))
@@ -212,9 +239,9 @@ fn check_latency(
     Some(Err(finding))
 }
 
-/// Checks that after [`SETTLE_TIME`], each healthy node is always ready, and a slow one never.
-fn check_readiness(run: &Run, period: &Period<'_>) -> Judgment {
-    let window = period.from.saturating_add(SETTLE_TIME)..period.to.saturating_sub(REPAIR_TIME);
+/// Checks that after `settled_at`, each healthy node is always ready, and a slow one never.
+fn check_readiness(run: &Run, period: &Period<'_>, settled_at: Nanos) -> Judgment {
+    let window = settled_at..period.to.saturating_sub(REPAIR_TIME);
     let mut judgment = None;
     for sample in &run.samples {
         let Some(is_ready) = sample.ready.filter(|_| window.contains(&sample.time)) else {

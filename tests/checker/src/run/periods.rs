@@ -32,6 +32,9 @@ const VERDICT_TIME: Nanos = 15 * SECOND;
 const RELAPSE_WITHIN: Nanos = 60 * SECOND;
 const RELAPSES_MAX: usize = 3;
 
+/// A faulty leader makes all nodes late until it is replaced, which prolongs a verdict.
+const LEADER_FAULT_EXTENSION: Nanos = 5 * SECOND;
+
 /// The faults that make their node clearly slower than its peers. A slow disk (29) does not,
 /// because a node applies entries before its own sync. Nor does a bad outgoing link (66), which a
 /// follower without clients hardly uses.
@@ -46,6 +49,7 @@ pub(crate) struct Period<'a> {
     pub(crate) healthy: Vec<&'a str>,
     /// The members that one of the [`SLOWING_FAULTS`] affects.
     pub(crate) slow: Vec<&'a str>,
+    pub(crate) has_faulty_node: bool,
     pub(crate) has_shared_slowness: bool,
     /// Whether the period is part of a schedule, in which every node always has a writer.
     pub(crate) is_scheduled: bool,
@@ -124,13 +128,15 @@ impl Run {
                 }
             }
             let has_shared_slowness = SHARED_SLOWNESS.into_iter().any(has_fault);
-            let is_faulty = healthy.len() < members.len() || has_shared_slowness;
+            let has_faulty_node = healthy.len() < members.len();
+            let is_faulty = has_faulty_node || has_shared_slowness;
             let has_majority = voters.len() > members.len() / 2 && !has_fault(DEGRADED_LINKS);
             ((is_faulty || is_scheduled) && has_majority).then_some(Period {
                 from,
                 to,
                 healthy,
                 slow,
+                has_faulty_node,
                 has_shared_slowness,
                 is_scheduled,
             })
@@ -153,9 +159,19 @@ impl Run {
             .filter(|fault| {
                 SLOWING_FAULTS.contains(&fault.number) || others.contains(&fault.number)
             })
-            .filter(|fault| fault.to <= time && fault.nodes.iter().any(|other| other == node));
-        let (mut end, mut relapses) = (None, 0);
+            .filter(|fault| fault.from <= time);
+        let (mut end, mut relapses): (Option<Nanos>, _) = (None, 0);
         for fault in causes {
+            if fault.nodes.iter().all(|other| other != node) {
+                end = end.map(|end| {
+                    if fault.from < end {
+                        end + LEADER_FAULT_EXTENSION
+                    } else {
+                        end
+                    }
+                });
+                continue;
+            }
             let may_relapse = end.is_some_and(|end| fault.from < end + RELAPSE_WITHIN);
             relapses = if may_relapse {
                 RELAPSES_MAX.min(relapses + 1)

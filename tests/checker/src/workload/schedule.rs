@@ -183,6 +183,15 @@ impl Schedule {
                 self.begin_random_fault(leader);
             }
         }
+        // A narrow link may barely carry a light load, for which the guarantees promise no remedy.
+        if self.load == Load::Light
+            && self
+                .active
+                .values()
+                .any(|fault| *fault == Fault::NarrowLink)
+        {
+            self.set_load(Load::Paced);
+        }
         let can_be_judged = self.active.len() <= minority && !self.active.is_empty();
         let is_long = self
             .random

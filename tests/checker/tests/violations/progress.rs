@@ -199,3 +199,20 @@ fn in_a_schedule_only_a_node_that_has_just_recovered_may_be_unready() {
     unready("n3", 15_000).assert_violates(I23);
     unready("n2", 34_000).assert_violates(I23);
 }
+
+#[test]
+fn a_time_without_a_majority_excuses_slow_writes_for_twenty_seconds_but_no_pause() {
+    let served = |from, slow_until| {
+        let mut fixture = during(3, NARROW_LINK, &["n1"]);
+        fixture
+            .fault_of(SCHEDULE, &[], 100, 60_000)
+            .fault_of(SLOW_DISK, &["n2"], 19_000, 60_000)
+            .writes(1_000..19_000, 10)
+            .writes(from..slow_until, 150)
+            .writes(slow_until..60_000, 10);
+        fixture
+    };
+    served(21_000, 41_000).assert_passes();
+    served(21_000, 44_000).assert_violates(I22);
+    served(27_000, 41_000).assert_violates(I22);
+}

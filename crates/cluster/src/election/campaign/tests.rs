@@ -158,6 +158,14 @@ fn a_silent_leader_has_its_lease_and_an_election_timeout() {
     let poll = Poll::new(3, &[(Fitness::Slow, 9), (Fitness::Fit, 1)]);
     assert_eq!(poll.decide(1, State::Led, 1_399), Decision::Follow);
     assert_eq!(poll.decide(1, State::Led, 1_400), Decision::Campaign);
+    let long_after_the_election = Voter {
+        election_age: Duration::from_secs(60),
+        ..poll.voter(1, State::Led, 1_400)
+    };
+    assert_eq!(
+        long_after_the_election.decide(&poll.answers),
+        Decision::Replace
+    );
 }
 
 #[test]

@@ -128,3 +128,10 @@ fn a_resignation_that_has_restored_service_is_forgotten() {
         [NodeId(1)]
     );
 }
+
+#[test]
+fn a_follower_that_recovers_during_the_backoff_causes_no_resignation() {
+    let mut fixture = Fixture::new(3, 1);
+    assert_eq!(fixture.resigns_within(3, &["L", "L"]), None);
+    assert_eq!(fixture.resigns_within(10, &["L", "."]), None);
+}

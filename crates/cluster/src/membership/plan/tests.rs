@@ -424,3 +424,12 @@ fn leadership_goes_to_the_reachable_voter_with_the_least_lag() {
         None
     );
 }
+
+#[test]
+fn leadership_goes_to_an_unfit_voter_rather_than_to_one_that_is_seconds_behind() {
+    let cluster_view = three_voters()
+        .with_view(2, fall_behind)
+        .with_view(3, |member_view| member_view.unfit = true);
+    assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
+    assert_eq!(cluster_view.fit_transferee(), None);
+}
