@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use http::{Method, StatusCode};
 use tokio::time::sleep;
 use trellis_api::{
     Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route, Scope,
@@ -175,8 +176,18 @@ impl QueueService {
             route,
             params,
         };
-        if caller.is_forwarded() || self.local.routing().is_none() {
+        if caller.is_forwarded() {
             return call.execute().await;
+        }
+        if !self.local.has_groups() {
+            let response = call.execute().await;
+            // A new node may have learned of the other groups only while the request waited for it
+            // to catch up.
+            let had_no_effect =
+                raw.method == Method::GET || response.status() == StatusCode::NOT_FOUND;
+            if !had_no_effect || !self.local.has_groups() {
+                return response;
+            }
         }
         // Boxed, because the state of forwarding would otherwise be copied with every request.
         Box::pin(self.route(&call, queue.as_deref())).await

@@ -25,7 +25,9 @@ pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
         let response = execute(cx, body).await;
         // A new node may have learned of the other groups only while the request waited for it to
         // catch up.
-        if response.status() != StatusCode::NOT_FOUND || !cx.local.has_groups() {
+        let had_no_effect =
+            matches!(cx.action, Action::ListQueues) || response.status() == StatusCode::NOT_FOUND;
+        if !had_no_effect || !cx.local.has_groups() {
             return response;
         }
     }
