@@ -147,9 +147,10 @@ impl Voter<'_> {
     fn has_majority_lost_leader(&self, answers: &BTreeMap<NodeId, Answer>) -> bool {
         // A new leader with slow disks is silent too, and must not be interrupted.
         let has_served = self.knows_leader && self.silence < self.election_age;
+        // `Left` may come from a voter that already follows a later leader.
         let agreeing = answers
             .iter()
-            .filter(|(_, answer)| answer.leader != LeaderOpinion::Present)
+            .filter(|(id, answer)| **id == self.id || answer.leader == LeaderOpinion::Silent)
             .map(|(id, _)| *id);
         has_served && self.membership.is_majority(&agreeing.collect())
     }

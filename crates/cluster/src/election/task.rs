@@ -18,6 +18,7 @@ use super::{
 use crate::{
     ClusterContext,
     membership::{admin, view::cluster_view},
+    timeouts::TRANSFER_RETRY_DELAY,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -168,15 +169,20 @@ impl Campaigner<'_> {
 }
 
 /// Gives up a leadership that this node has won during its drain. The drain itself transfers the
-/// one that the node had when it began.
+/// one that the node had when it began, but does not wait out the delay after a failed transfer.
 async fn transfer_while_draining(context: &ClusterContext, consensus: &Consensus) {
     let mut ticks = time::ticker(CHECK_INTERVAL);
-    let mut has_followed_while_draining = false;
+    let mut is_transfer_due = false;
     loop {
         ticks.tick().await;
+        let failed_at = *context.transfer_failed_at.lock();
+        if failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY) {
+            is_transfer_due = context.is_draining();
+            continue;
+        }
         if context.role().leader_term().is_none() {
-            has_followed_while_draining = context.is_draining();
-        } else if has_followed_while_draining
+            is_transfer_due = context.is_draining();
+        } else if is_transfer_due
             && context.fitness() != Fitness::Fit
             && let Some(to) = cluster_view(context, consensus).fit_transferee()
             && let Err(error) = admin::transfer_to(context, consensus, to).await

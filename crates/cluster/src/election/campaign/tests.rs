@@ -162,10 +162,14 @@ fn a_silent_leader_has_its_lease_and_an_election_timeout() {
         election_age: Duration::from_secs(60),
         ..poll.voter(1, State::Led, 1_400)
     };
-    assert_eq!(
-        long_after_the_election.decide(&poll.answers),
-        Decision::Replace
-    );
+    let decide = |opinion| {
+        let mut answers = poll.answers.clone();
+        answers.get_mut(&NodeId(2)).unwrap().leader = opinion;
+        long_after_the_election.decide(&answers)
+    };
+    assert_eq!(decide(LeaderOpinion::Silent), Decision::Replace);
+    assert_eq!(decide(LeaderOpinion::Left), Decision::Campaign);
+    assert_eq!(decide(LeaderOpinion::Present), Decision::Campaign);
 }
 
 #[test]
