@@ -75,6 +75,11 @@ impl Plan {
         for group in 0..cluster.group_count() {
             cluster.select_group(group);
             let group_seed = seed.wrapping_add((group as u64) << 32);
+            let faults = GroupFaults::new();
+            // The figures of a sequence would count these puts as those of the paced writers.
+            if self == Self::Random {
+                faults.start_pinned_writers(cluster, group)?;
+            }
             groups.push(GroupRun {
                 source: match self {
                     Self::Random => {
@@ -83,7 +88,7 @@ impl Plan {
                     Self::FollowerThenLeader => Source::FirstFault { on_leader: false },
                     Self::LeaderThenSuccessor => Source::FirstFault { on_leader: true },
                 },
-                faults: GroupFaults::start(cluster, group)?,
+                faults,
                 steps: VecDeque::new(),
                 resumes_at: Instant::now() + SEQUENCE_GAP,
             });

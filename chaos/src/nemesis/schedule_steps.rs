@@ -54,25 +54,28 @@ pub(super) struct GroupFaults {
 }
 
 impl GroupFaults {
-    /// Starts a writer on each member.
-    pub(super) fn start(cluster: &mut Cluster, group: usize) -> Result<Self> {
-        let load = watch::Sender::new(Load::Paced);
-        // The tubes before these are an even number, and the groups own them in turn.
-        let tube = &Profile::pinned_tubes()[group];
-        for node in cluster.members().to_vec() {
-            let workload = cluster.workload_mut().context("no workload is attached")?;
-            workload.start_pinned_writer(node, tube.clone(), load.subscribe());
-        }
-        Ok(Self {
+    pub(super) fn new() -> Self {
+        Self {
             active: BTreeMap::new(),
             link_limits: BTreeMap::new(),
-            load,
+            load: watch::Sender::new(Load::Paced),
             overload: None,
             extra_node: None,
             removal: None,
             commands: Vec::new(),
             ended: Vec::new(),
-        })
+        }
+    }
+
+    /// Starts a writer on each member.
+    pub(super) fn start_pinned_writers(&self, cluster: &mut Cluster, group: usize) -> Result<()> {
+        // The tubes before these are an even number, and the groups own them in turn.
+        let tube = &Profile::pinned_tubes()[group];
+        for node in cluster.members().to_vec() {
+            let workload = cluster.workload_mut().context("no workload is attached")?;
+            workload.start_pinned_writer(node, tube.clone(), self.load.subscribe());
+        }
+        Ok(())
     }
 
     /// Returns the leader's position among the members. It does not ask faulty nodes, which may
