@@ -39,7 +39,8 @@ fn documented_examples_work_in_order() {
 
 /// Starts an empty cluster, so that message IDs are those that the guides show.
 fn new_cluster(shell: &Shell) -> Process {
-    let stopped = "if nc -z 127.0.0.1 11300 11310 11320; then exit 1; fi; rm -rf trellis-data";
+    // A node closes its client port at the start of its drain, and its other ports at the end.
+    let stopped = "if nc -z 127.0.0.1 11300-11329; then exit 1; fi; rm -rf trellis-data";
     wait_until("the previous cluster to stop", || shell.try_run(stopped));
     let cluster = shell.spawn("cluster", "TRELLIS_PUSH_ALLOW=127.0.0.1/32 trellis local");
     cluster.wait_for_output("cluster ready");
