@@ -18,7 +18,6 @@ use super::{
 use crate::{
     ClusterContext,
     membership::{admin, view::cluster_view},
-    timeouts::TRANSFER_RETRY_DELAY,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -175,12 +174,7 @@ async fn transfer_while_draining(context: &ClusterContext, consensus: &Consensus
     let mut is_transfer_due = false;
     loop {
         ticks.tick().await;
-        let failed_at = *context.transfer_failed_at.lock();
-        if failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY) {
-            is_transfer_due = context.is_draining();
-            continue;
-        }
-        if context.role().leader_term().is_none() {
+        if admin::has_transfer_just_failed(context) || context.role().leader_term().is_none() {
             is_transfer_due = context.is_draining();
         } else if is_transfer_due
             && context.fitness() != Fitness::Fit

@@ -292,6 +292,12 @@ pub(crate) async fn transfer_leadership(
     transfer_to(context, consensus, to).await
 }
 
+/// Whether [`transfer_to`] still refuses because of an earlier failure.
+pub(crate) fn has_transfer_just_failed(context: &ClusterContext) -> bool {
+    let failed_at = *context.transfer_failed_at.lock();
+    failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY)
+}
+
 /// Starts a leadership transfer to `to`, and waits until this node knows the next leader. Fails if
 /// that leader is not `to`, or after [`TRANSFER_TIMEOUT`].
 pub(crate) async fn transfer_to(
@@ -299,8 +305,7 @@ pub(crate) async fn transfer_to(
     consensus: &Consensus,
     to: NodeId,
 ) -> AdminResult {
-    let failed_at = *context.transfer_failed_at.lock();
-    if failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY) {
+    if has_transfer_just_failed(context) {
         return Err(AdminError::retryable(
             "a transfer of leadership has just failed; try again in a few seconds",
         ));
