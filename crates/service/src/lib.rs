@@ -55,7 +55,7 @@ pub use queues::settings::{check_dead_letter_queue, update_queue, wait_for_setti
 pub use queues::status::add_statuses;
 pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
 pub use routing::forward::{Forwarding, RequestKind};
-pub use routing::placement::{check_owner, check_same_group};
+pub use routing::placement::{check_owner, check_same_group, is_final_without_routing};
 pub use stats::health::QueueHealth;
 pub use worker::{
     auth::WorkerAuth,

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use http::{Method, StatusCode};
+use http::Method;
 use tokio::time::sleep;
 use trellis_api::{
     Operation, PathParams as _, Placement, Problem, RawRequest, RawResponse, Request, Route, Scope,
@@ -28,7 +28,7 @@ use crate::{
     local::LocalQueues,
     routing::{
         forward::{AuthorizedRequest, release_request},
-        placement::TOKEN_GROUP,
+        placement::{TOKEN_GROUP, is_final_without_routing},
         schedules,
     },
     worker::{auth::WorkerAuth, session::WorkerSession, transport::WorkerTransport},
@@ -181,11 +181,7 @@ impl QueueService {
         }
         if !self.local.has_groups() {
             let response = call.execute().await;
-            // A new node may have learned of the other groups only while the request waited for it
-            // to catch up.
-            let had_no_effect =
-                raw.method == Method::GET || response.status() == StatusCode::NOT_FOUND;
-            if !had_no_effect || !self.local.has_groups() {
+            if is_final_without_routing(&self.local, raw.method == Method::GET, response.status()) {
                 return response;
             }
         }

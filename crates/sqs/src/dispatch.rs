@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::StatusCode;
 use serde::{Deserialize, de::IgnoredAny};
 use trellis_api::{RawRequest, RawResponse};
-use trellis_service::{Forwarding, RequestKind};
+use trellis_service::{Forwarding, RequestKind, is_final_without_routing};
 use trellis_types::TubeName;
 
 use crate::{
@@ -23,11 +22,8 @@ use crate::{
 pub(crate) async fn route(cx: &Context<'_>, body: &Bytes) -> RawResponse {
     if !cx.local.has_groups() {
         let response = execute(cx, body).await;
-        // A new node may have learned of the other groups only while the request waited for it to
-        // catch up.
-        let had_no_effect =
-            matches!(cx.action, Action::ListQueues) || response.status() == StatusCode::NOT_FOUND;
-        if !had_no_effect || !cx.local.has_groups() {
+        let is_read = matches!(cx.action, Action::ListQueues);
+        if is_final_without_routing(cx.local, is_read, response.status()) {
             return response;
         }
     }

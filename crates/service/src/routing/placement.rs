@@ -1,5 +1,6 @@
 //! Determines which group owns a queue, and which stores the tokens.
 
+use http::StatusCode;
 use trellis_api::Problem;
 use trellis_types::{GroupId, TubeName};
 
@@ -44,4 +45,12 @@ pub fn check_owner(local: &LocalQueues, queue: &TubeName) -> Result<(), String> 
         )),
         None => Ok(()),
     }
+}
+
+/// Whether the response to a request that began without a routing table may be returned. A new node
+/// can learn of the other groups while a request waits for it to catch up. Such a request must be
+/// routed again if it had no effect.
+pub fn is_final_without_routing(local: &LocalQueues, is_read: bool, status: StatusCode) -> bool {
+    let had_no_effect = is_read || status == StatusCode::NOT_FOUND;
+    !had_no_effect || !local.has_groups()
 }

@@ -54,6 +54,12 @@ impl Group {
     /// Groups 0 and 1. Group 1 owns the queues whose names start with `far`.
     pub(crate) fn pair() -> [Self; 2] {
         let groups = [Self::start(), Self::start()];
+        Self::join(&groups);
+        groups
+    }
+
+    /// Makes two separate groups a [pair](Self::pair).
+    pub(crate) fn join(groups: &[Self; 2]) {
         let (first, address) = (
             groups[0].cluster.node(NODE),
             groups[1].cluster.address(NODE),
@@ -64,7 +70,7 @@ impl Group {
         groups[0]
             .run(first.groups().place_tubes("far*", &[1], 0))
             .expect("a placement");
-        for group in &groups {
+        for group in groups {
             group.cluster.wait("the routing table", |cluster| {
                 let (_, table) = cluster.node(NODE).groups().routing()?;
                 table
@@ -72,7 +78,6 @@ impl Group {
                     .filter(|owner| *owner == GroupId(1))
             });
         }
-        groups
     }
 
     pub(crate) fn run<T: Debug>(&self, future: impl Future<Output = T>) -> T {

@@ -1,5 +1,6 @@
 //! Authorization and routing.
 
+use futures::FutureExt;
 use serde_json::json;
 use trellis_api::{
     Code, Operation, Scope,
@@ -7,7 +8,7 @@ use trellis_api::{
     routes::{ListQueues, PullMessages, ROUTES, SendMessages, SettleMessages, ShowQueue},
     tokens::Access,
 };
-use trellis_service::{Capacity, check_owner};
+use trellis_service::{Caller, Capacity, check_owner};
 
 use crate::fixture::{Group, body, raw};
 
@@ -127,4 +128,15 @@ fn one_client_cannot_hold_all_connections() {
     assert!(group.service.authorize_worker(&second).is_ok());
     drop(permits);
     assert!(open().is_some());
+}
+
+#[test]
+fn a_read_is_routed_if_the_node_learns_of_other_groups_meanwhile() {
+    let groups = [Group::start(), Group::start()];
+    let (caller, request) = (Caller::node(), raw(&ShowQueue::ROUTE, "far", ""));
+    let mut read = Box::pin(groups[0].service.call_raw(&caller, &request));
+    groups[0].run(async { assert!((&mut read).now_or_never().is_none()) });
+    Group::join(&groups);
+    groups[1].create_queue("far");
+    assert_eq!(groups[0].run(read).status(), 200);
 }
