@@ -54,7 +54,7 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
             } else {
                 previous_end.unwrap_or(period.from)..period.from
             };
-            if period.is_scheduled && !shared_fault.is_empty() {
+            if period.is_scheduled && run.may_cause_resignations(&shared_fault) {
                 let length = shared_fault.end - shared_fault.start;
                 backoff_end =
                     (shared_fault.end + BACKOFF_TIME.max(length * BACKOFF_FACTOR)).max(backoff_end);

@@ -32,7 +32,8 @@ const VERDICT_TIME: Nanos = 15 * SECOND;
 const RELAPSE_WITHIN: Nanos = 60 * SECOND;
 const RELAPSES_MAX: usize = 3;
 
-/// A faulty leader makes all nodes late until it is replaced, which prolongs a verdict.
+/// A faulty leader makes all nodes late until it is replaced, which prolongs a verdict. This applies
+/// to a fault of any node, because only the product knows which one leads.
 const LEADER_FAULT_EXTENSION: Nanos = 5 * SECOND;
 
 /// The faults that make their node clearly slower than its peers. A slow disk (29) does not,
@@ -143,6 +144,14 @@ impl Run {
         };
         let bounds = changes.windows(2);
         bounds.filter_map(|pair| period(pair[0], pair[1])).collect()
+    }
+
+    /// Whether a fault during `time` can make a leader resign. A node that is down is not late, so
+    /// crashes cannot.
+    pub(crate) fn may_cause_resignations(&self, time: &Range<Nanos>) -> bool {
+        let harmless = [SCHEDULE, schedule::Fault::Crash.number()];
+        let overlaps = |fault: &Fault| fault.from.max(time.start) < fault.to.min(time.end);
+        (self.faults.iter()).any(|fault| overlaps(fault) && !harmless.contains(&fault.number))
     }
 
     /// Returns until when the guarantees let `node` stay unready because of the faults that it had

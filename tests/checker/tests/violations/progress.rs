@@ -10,6 +10,7 @@ use trellis_checker::{
 
 use crate::fixture::*;
 
+const CRASH: u32 = 1;
 const FREEZE: u32 = 6;
 const DRAIN: u32 = 8;
 const BRIDGE: u32 = 14;
@@ -215,4 +216,16 @@ fn a_time_without_a_majority_excuses_slow_writes_for_twenty_seconds_but_no_pause
     served(21_000, 41_000).assert_passes();
     served(21_000, 44_000).assert_violates(I22);
     served(27_000, 41_000).assert_violates(I22);
+}
+
+#[test]
+fn crashes_of_a_majority_excuse_no_slow_writes() {
+    let mut fixture = during(3, CRASH, &["n1"]);
+    fixture
+        .fault_of(SCHEDULE, &[], 100, 60_000)
+        .fault_of(CRASH, &["n2"], 19_000, 60_000)
+        .writes(1_000..19_000, 10)
+        .writes(21_000..41_000, 150)
+        .writes(41_000..60_000, 10)
+        .assert_violates(I22);
 }
