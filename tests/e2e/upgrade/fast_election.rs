@@ -26,15 +26,10 @@ fn release_7a32837_as_follower_replaces_a_new_leader_by_a_fast_election() {
     }
 }
 
+/// Kills the leader, and asserts that a fast election replaces it in the next term. The follower
+/// that runs `candidate` campaigns, unless the other one alone has the leader's last entry.
 fn check_election(leader: &Path, candidate: &Path, voter: &Path) {
     println!("leader {leader:?}, candidate {candidate:?}, voter {voter:?}");
-    // The voter campaigns instead if it alone has received the leader's last entry.
-    assert!((0..3).any(|_| elects_candidate(leader, candidate, voter)));
-}
-
-/// Kills the leader, and asserts that a fast election replaces it in the next term. Returns whether
-/// the winner is the follower that runs `candidate`.
-fn elects_candidate(leader: &Path, candidate: &Path, voter: &Path) -> bool {
     let mut nodes = Nodes::prepare(3, &Release::V0_4.binary());
     nodes.start_all();
     // Among equal logs, the highest ID campaigns.
@@ -94,5 +89,4 @@ fn elects_candidate(leader: &Path, candidate: &Path, voter: &Path) -> bool {
     assert!(log.lines().any(is_campaign), "{log}");
     assert_eq!(nodes.status(winner)["term"], term + 1, "{log}");
     nodes.put_and_reserve(1, 2, "after the election");
-    winner == followers[1]
 }

@@ -3,6 +3,7 @@
 use std::{env, path::Path, time::Duration};
 
 use super::trellis_binary;
+use crate::Release;
 
 /// How quickly the nodes of a cluster give up on each other.
 ///
@@ -38,10 +39,11 @@ impl Timers {
         }
     }
 
-    /// Returns the environment variables that give `binary` these timers. An earlier release gets
-    /// none, because it refuses to start with a setting that it does not know.
+    /// Returns the environment variables that give `binary` these timers. A release before 0.4.0
+    /// gets none, because it refuses to start with a setting that it does not know.
     pub(super) fn variables(self, binary: &Path) -> Vec<(&'static str, String)> {
-        if !trellis_binary().is_ok_and(|current| current == binary) {
+        let is_current = trellis_binary().is_ok_and(|current| current == binary);
+        if !is_current && !binary.ends_with(Path::new(Release::V0_4.commit).join("trellis")) {
             return Vec::new();
         }
         let slow_node = ("TRELLIS_SLOW_NODE_MS", self.slow_node_delay());

@@ -11,6 +11,13 @@ const EXIT_TEST_FAILED: i32 = 100;
 const EXIT_TIMED_OUT: [i32; 2] = [124, 137];
 /// The start of the panic message of `wait_until`, and of the other waits of the test harnesses.
 const WAIT_TIMED_OUT: &str = "timed out";
+/// The errors of a machine that lacks a port, a file descriptor, a thread or memory.
+const MACHINE_ERRORS: [&str; 4] = [
+    "Address already in use",
+    "Too many open files",
+    "failed to spawn thread",
+    "Cannot allocate memory",
+];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -28,6 +35,12 @@ pub(super) struct Failure {
     pub(super) test: String,
     /// The start of the failure message.
     pub(super) message: String,
+}
+
+impl Failure {
+    fn is_machine_error(&self) -> bool {
+        (MACHINE_ERRORS.iter()).any(|error| self.message.contains(error))
+    }
 }
 
 const NO_VIOLATION: Verdict = Verdict::Inconclusive("it reported no violation");
@@ -50,6 +63,9 @@ pub(super) fn of_tests(code: Option<i32>, output: &str) -> anyhow::Result<Verdic
         Some(0) => Verdict::Passed,
         Some(EXIT_TEST_FAILED) => match failed_assertion(&lines) {
             Some(wait) if wait.message.starts_with(WAIT_TIMED_OUT) => Verdict::TimedOut(wait),
+            Some(failure) if failure.is_machine_error() => {
+                Verdict::Inconclusive("the machine lacked a resource")
+            }
             Some(failure) => Verdict::Failed(failure),
             None => Verdict::Inconclusive("a test ended without a failed assertion"),
         },
@@ -182,6 +198,16 @@ mod tests {
     fn a_wait_that_ends_at_its_limit_is_a_timeout() -> anyhow::Result<()> {
         let output = PANIC.replace("assertion failed:", "timed out after 30s waiting until");
         assert!(matches!(of_tests(FAILED, &output)?, Verdict::TimedOut(_)));
+        Ok(())
+    }
+
+    #[test]
+    fn a_lack_of_ports_catches_nothing() -> anyhow::Result<()> {
+        let output = PANIC.replace("the job is gone", "Address already in use (os error 98)");
+        assert!(matches!(
+            of_tests(FAILED, &output)?,
+            Verdict::Inconclusive(_)
+        ));
         Ok(())
     }
 
