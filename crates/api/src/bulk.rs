@@ -52,7 +52,7 @@ pub struct Selection {
 /// A message ID, with or without `msg_`, or the UUID that SQS clients see.
 #[derive(ToSchema)]
 #[schema(pattern = "^((msg_)?[0-9]{1,19}|[0-9a-f]{8}-[0-9a-f]{4}(-8[0-9a-f]{3}){2}-[0-9a-f]{12})$")]
-struct MessageIdSchema(#[expect(dead_code, reason = "only describes a schema")] String);
+pub(crate) struct MessageIdSchema(#[expect(dead_code, reason = "only describes a schema")] String);
 
 /// An action on messages. Specify exactly one of `selection`, `ids` and `all`.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

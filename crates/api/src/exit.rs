@@ -1,6 +1,7 @@
 //! How a message left a queue.
 
 use serde::{Deserialize, Serialize};
+use trellis_queue::managed::FailureResolution;
 use utoipa::ToSchema;
 
 /// How and when a message left a queue.
@@ -13,10 +14,19 @@ pub struct Exit {
     pub at: String,
     /// How it left.
     pub outcome: ExitOutcome,
-    /// Whether the outcome is `done`, but the worker has reported a failure. Omitted if false.
+    /// Whether the outcome is `done`, but the framework has given up on the job. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub failed: bool,
+    /// How a failed job was dealt with. Omitted while it is unresolved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Resolution, required = false)]
+    pub resolution: Option<Resolution>,
+    /// Whether the outcome is `done`, but the attempt failed and the framework has sent a copy.
+    /// Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub retried_as_copy: bool,
     /// Its deliveries until then.
     pub attempts: u32,
     /// The queue or tube to which it moved.
@@ -47,4 +57,26 @@ pub enum ExitOutcome {
     Moved,
     /// A later message with the same deduplication ID took its place.
     Replaced,
+}
+
+/// How a failed job was dealt with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Resolution {
+    /// Trellis has sent a copy.
+    Retried,
+    /// An operator has decided against a retry.
+    Dismissed,
+    /// A later job does the same work, as after a retry by the framework.
+    Superseded,
+}
+
+impl From<FailureResolution> for Resolution {
+    fn from(resolution: FailureResolution) -> Self {
+        match resolution {
+            FailureResolution::Resent => Self::Retried,
+            FailureResolution::Dismissed => Self::Dismissed,
+            FailureResolution::Superseded => Self::Superseded,
+        }
+    }
 }

@@ -100,6 +100,16 @@ pub struct Attempt {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub error: String,
+    /// Up to 8 KiB of the error and its trace, for the latest 20 attempts that have more than
+    /// `error`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schema(required = false)]
+    pub full_error: String,
+    /// Whether the outcome is `failed`, but the worker only released the job, in a queue without a
+    /// retry limit. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub postponed: bool,
     /// The status with which a webhook receiver responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u16, required = false)]
@@ -138,7 +148,13 @@ impl From<managed::AttemptOutcome> for AttemptOutcome {
 
         match outcome {
             Stored::Done => Self::Done,
-            Stored::Failed | Stored::Reported | Stored::Died => Self::Failed,
+            Stored::Failed
+            | Stored::Reported
+            | Stored::Died
+            | Stored::Postponed
+            | Stored::Resent
+            | Stored::Dismissed
+            | Stored::Superseded => Self::Failed,
             Stored::Rejected => Self::Rejected,
             Stored::Released | Stored::Retried => Self::Released,
             Stored::Buried => Self::Buried,
@@ -203,6 +219,8 @@ pub struct SearchQuery {
     pub until: Option<String>,
     /// Only messages with the label [`RESENT_FROM`].
     pub only_resent: bool,
+    /// Leave out the failed jobs that have been retried, dismissed or superseded.
+    pub only_unresolved: bool,
     /// The parameters that a search shares with a list. Without a state, all states are searched.
     pub list: MessageQuery,
 }
@@ -246,6 +264,7 @@ impl QueryParams for SearchQuery {
             ("since", &self.since),
             ("until", &self.until),
             ("resent", self.only_resent.then_some(true)),
+            ("unresolved", self.only_unresolved.then_some(true)),
         );
         let search_params = serde_urlencoded::to_string(search_params).unwrap_or_default();
         let parts = [search_params, self.list.encode()].into_iter();
@@ -263,9 +282,10 @@ impl QueryParams for SearchQuery {
                 "since" => search.since = Some(value),
                 "until" => search.until = Some(value),
                 "resent" if value == "true" => search.only_resent = true,
-                "resent" => {
-                    let detail = format!("invalid resent {value:?}; expected true");
-                    return Err(Problem::malformed("resent", detail));
+                "unresolved" if value == "true" => search.only_unresolved = true,
+                "resent" | "unresolved" => {
+                    let detail = format!("invalid {name} {value:?}; expected true");
+                    return Err(Problem::malformed(&name, detail));
                 }
                 _ => list_params.push((name, value)),
             }

@@ -13,6 +13,7 @@ pub mod consumer;
 pub mod delivery;
 mod error;
 pub mod exit;
+pub mod failed_jobs;
 pub mod fields;
 pub mod from_body;
 pub mod history;

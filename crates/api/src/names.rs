@@ -8,7 +8,7 @@ use crate::fields::integer;
 /// The jobs of a queue or plain tube, grouped by the name in their bodies.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct JobNames {
-    /// Up to 100 names, those with the most failures and dead letters first.
+    /// Up to 100 names, those with the most failed jobs and dead letters first.
     pub names: Vec<JobName>,
     /// The number of further names.
     pub other_names: u64,
@@ -38,6 +38,13 @@ pub struct JobName {
     pub done: u64,
     /// Attempts in history that failed, or for which a failure was reported.
     pub failed: u64,
+    /// The part of `failed` that a worker released without an error, in a queue without a retry
+    /// limit.
+    #[serde(default)]
+    pub postponed: u64,
+    /// The failed jobs in the whole history that have not been retried, dismissed or superseded.
+    #[serde(default)]
+    pub failed_jobs: u64,
     /// The median run time of these attempts in milliseconds.
     pub run_p50_ms: Option<u64>,
     /// Their 95th percentile in milliseconds.
@@ -61,9 +68,18 @@ pub struct JobError {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FailureReport {
-    /// The error. Of more than 200 bytes, the start and the end are kept.
+    /// The error. Lists show 200 bytes of it, and history keeps 8 KiB together with `trace`.
     #[schema(min_length = 1)]
     pub error: String,
+    /// The stack trace. Unlike `error`, it does not affect the job's cause.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schema(required = false)]
+    pub trace: String,
+    /// Whether the framework retries the job by deleting it and sending a copy. Only the attempt
+    /// has then failed. Requires feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub will_retry: bool,
 }
 
 /// A job with the parameters of beanstalkd's `put`.

@@ -142,6 +142,9 @@ pub(crate) struct SearchParams {
     /// Only copies that were resent from history.
     #[param(required = false, pattern = "^true$")]
     resent: String,
+    /// Leave out the failed jobs that have been retried, dismissed or superseded.
+    #[param(required = false, pattern = "^true$")]
+    unresolved: String,
     /// The `next` value of the previous page.
     #[param(
         required = false,

@@ -76,6 +76,9 @@ pub struct Queue {
     /// has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// The failed jobs in history that have not been retried, dismissed or superseded.
+    #[serde(default)]
+    pub failed_jobs: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = LastFailure, required = false)]
@@ -145,6 +148,8 @@ pub enum Sort {
     LastFailure,
     /// Most dead letters first.
     Dead,
+    /// Most `failed_jobs` first.
+    FailedJobs,
 }
 
 /// A page of queues.
@@ -189,6 +194,9 @@ pub struct QueueTotals {
     /// The part of `ready` that is dead letters in dead-letter queues.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// The failed jobs in history that have not been retried, dismissed or superseded.
+    #[serde(default)]
+    pub failed_jobs: u64,
 }
 
 /// A summary of a queue or plain tube.
@@ -214,6 +222,11 @@ pub struct QueueSummary {
     pub pause_left_s: u64,
     /// Failures within the last hour; `null` for a plain tube, which does not count them.
     pub failures_last_hour: Option<u64>,
+    /// The attempts that failed within the last hour. Unlike `failures_last_hour`, it includes the
+    /// last attempt of a failed job, and no postponement. Omitted for a plain tube.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub failed_attempts_last_hour: Option<u64>,
     /// Messages dropped within the last hour. Omitted for a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
@@ -225,6 +238,9 @@ pub struct QueueSummary {
     /// has messages of its own.
     #[serde(default)]
     pub ready_dead_letters: u64,
+    /// The failed jobs in history that have not been retried, dismissed or superseded.
+    #[serde(default)]
+    pub failed_jobs: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = LastFailure, required = false)]

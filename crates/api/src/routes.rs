@@ -14,6 +14,7 @@ use crate::{
     consumer::{Consumer, NewConsumer, Rotation},
     delivery::{Pull, PulledMessages, Settle, Settled},
     error::ProblemBody,
+    failed_jobs::{FailedJobProgress, FailedJobSelection},
     history::{SearchQuery, SearchResults, Timeline},
     import::ImportedMessages,
     messages::{BodyFormat, InFlight, InFlightQuery, Message, Messages},
@@ -317,6 +318,41 @@ routes! {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
         200 (body = SentMessages)
+    }
+
+    /// Retry failed jobs
+    ///
+    /// Sends one copy of each selected job, unless a later job of the queue has the same framework
+    /// ID. One request handles up to 2,000 jobs, oldest first, and is safe to repeat.
+    RetryFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
+        post "/v1/queues/{queue}/failed-jobs/retry", Admin on Queue at QueueOwner;
+        retry_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)
+        200 (body = FailedJobProgress)
+    }
+
+    /// Dismiss failed jobs
+    ///
+    /// They stay in history, but are no longer counted or retried. Requires feature level 6.
+    DismissFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
+        post "/v1/queues/{queue}/failed-jobs/dismiss", Admin on Queue at QueueOwner;
+        dismiss_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)
+        200 (body = FailedJobProgress)
+    }
+
+    /// Count unresolved failed jobs by cause
+    ListFailureCauses(TubeName, (), ()) -> Causes {
+        get "/v1/queues/{queue}/failed-jobs/causes", Read on Queue at QueueOwner;
+        list_failure_causes(tag = "messages", params(QueuePath))
+        200 (body = Causes)
+    }
+
+    /// Report that a failed job's work is done
+    ///
+    /// For a framework that has retried the job outside this queue. Requires feature level 6.
+    SupersedeFailedJob((TubeName, String), (), ()) -> () {
+        post "/v1/queues/{queue}/messages/{id}/supersede", Consume on Queue at QueueOwner;
+        supersede_failed_job(tag = "messages", params(QueuePath, MessagePath))
+        204 (description = "The queue has no unresolved failed job with this ID anymore")
     }
 
     /// List the dead letters of a queue

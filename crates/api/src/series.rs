@@ -33,6 +33,29 @@ pub struct Counts {
     pub duplicates: u64,
     /// Metered operations: one per started 64 KiB of each message sent, delivered or settled.
     pub operations: u64,
+    /// Failed jobs: the part of `done` that its framework has given up on.
+    #[serde(default)]
+    pub given_up: u64,
+    /// The part of `done` that failed, and that its framework has replaced with a copy. The rest of
+    /// `done`, without `given_up`, has succeeded.
+    #[serde(default)]
+    pub retried_as_copy: u64,
+    /// The part of `failed` that a worker released without an error, in a queue without a retry
+    /// limit.
+    #[serde(default)]
+    pub postponed: u64,
+}
+
+impl Counts {
+    /// See [`Totals::succeeded`].
+    pub fn succeeded(self) -> u64 {
+        Totals::from(self).succeeded()
+    }
+
+    /// See [`Totals::failed_attempts`].
+    pub fn failed_attempts(self) -> u64 {
+        Totals::from(self).failed_attempts()
+    }
 }
 
 impl From<Totals> for Counts {
@@ -50,6 +73,9 @@ impl From<Totals> for Counts {
             moved_out: totals.moved_out,
             duplicates: totals.duplicates,
             operations: totals.operations,
+            given_up: totals.given_up,
+            retried_as_copy: totals.retried_as_copy,
+            postponed: totals.postponed,
         }
     }
 }
@@ -69,6 +95,9 @@ impl From<Counts> for Totals {
             moved_out: counts.moved_out,
             duplicates: counts.duplicates,
             operations: counts.operations,
+            given_up: counts.given_up,
+            retried_as_copy: counts.retried_as_copy,
+            postponed: counts.postponed,
         }
     }
 }

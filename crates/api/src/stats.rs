@@ -65,6 +65,15 @@ pub struct Rates {
     pub failed: f64,
     /// Messages that exhausted their retries or were rejected.
     pub died: f64,
+    /// As in the counters.
+    #[serde(default)]
+    pub given_up: f64,
+    /// As in the counters.
+    #[serde(default)]
+    pub retried_as_copy: f64,
+    /// As in the counters.
+    #[serde(default)]
+    pub postponed: f64,
 }
 
 /// The query of a list of keys.

@@ -48,7 +48,10 @@ pub enum QueueCondition {
     /// Messages are ready, and the workers have neither taken, settled nor extended one for longer
     /// than its timeout.
     Stalled,
-    /// Most of its recent deliveries failed.
+    /// A noticeable share of its recent jobs, or of those with one name, has failed and is
+    /// unresolved.
+    FailedJobs,
+    /// Most of its recent deliveries failed, or its workers have only postponed jobs for minutes.
     Failing,
     /// As many messages are in flight as `concurrency` allows.
     ConcurrencyLimited,
@@ -77,7 +80,7 @@ pub enum QueueCondition {
 
 impl QueueCondition {
     /// All conditions of this release.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Deleting,
         Self::Paused,
         Self::OutgoingPaused,
@@ -85,6 +88,7 @@ impl QueueCondition {
         Self::ReceiverFailing,
         Self::Dropping,
         Self::Stalled,
+        Self::FailedJobs,
         Self::Failing,
         Self::ConcurrencyLimited,
         Self::RateLimited,

@@ -171,6 +171,7 @@ impl Command {
             Self::Settle(settle) => managed_level([
                 (Feature::ProvisionalLeases, settle.is_confirmation()),
                 (Feature::FailureReports, settle.has_report()),
+                (Feature::FailedJobs, settle.tracks_failed_jobs()),
             ]),
             Self::ReplaceDocument(replace) => {
                 managed_level([(Feature::Sqs, replace.kind == DocumentKind::Task)])

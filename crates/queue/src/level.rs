@@ -157,6 +157,9 @@ features! {
     /// The state records a node's lag, and its waiters get the jobs for which no other worker waits
     /// without an entry of the leader.
     RecordedLag = 6,
+    /// A queue counts its failed jobs and postponements. Its history keeps whole errors, and how
+    /// each failed job was resolved (ADR 0032).
+    FailedJobs = 6,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use trellis_api::{
     Code, Params, PathParams, Problem, QueryParams as _, RawRequest, RawResponse, Route,
     bulk::Progress,
+    failed_jobs::{FailedJobProgress, FailedJobSelection},
     fields::parse_json,
     routes::OperationId,
     schedules::DryRun,
@@ -104,6 +105,9 @@ impl<'a> AuditEntry<'a> {
             OperationId::PutSchedule => {
                 DryRun::decode(raw.query()).is_ok_and(|query| query.dry_run)
             }
+            OperationId::RetryFailedJobs | OperationId::DismissFailedJobs => {
+                parse_json::<FailedJobSelection>(&raw.body).is_ok_and(|selection| selection.dry_run)
+            }
             _ => route.method.is_safe(),
         };
         if route.access != Access::Admin || is_read {
@@ -184,6 +188,9 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
         OperationId::RotateSecret => &["overlap_s"],
         OperationId::CreateToken => &["name", "rights", "kind"],
         OperationId::ActOnMessages => &["action", "to", "ids", "all", "in_flight", "selection"],
+        OperationId::RetryFailedJobs | OperationId::DismissFailedJobs => {
+            &["ids", "filter", "since", "until", "all", "force"]
+        }
         OperationId::PutConsumer => &["kind", "concurrency", "outage_grace_s"],
         OperationId::PutSchedule => &["cron", "zone", "at", "queue", "paused"],
         _ => return None,
@@ -205,6 +212,9 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
 fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
     match id {
         OperationId::ActOnMessages => Some(parse_json::<Progress>(response).ok()?.done),
+        OperationId::RetryFailedJobs | OperationId::DismissFailedJobs => {
+            Some(parse_json::<FailedJobProgress>(response).ok()?.done)
+        }
         OperationId::ImportMessages | OperationId::ResendMessage => {
             let sent = parse_json::<SentMessages>(response).ok()?.messages;
             Some(

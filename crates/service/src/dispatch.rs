@@ -9,7 +9,7 @@ use trellis_api::{
 use crate::{
     auth,
     context::{Context, Reply},
-    history, messages, outgoing, queues, schedules, stats,
+    failed_jobs, history, messages, outgoing, queues, schedules, stats,
 };
 
 /// Parses a request and executes it in this group.
@@ -54,6 +54,10 @@ pub(crate) fn execute<'a>(
         SearchMessages => history::search::search,
         ShowTimeline => history::timeline::show,
         ResendMessage => history::resend::resend,
+        RetryFailedJobs => failed_jobs::actions::retry,
+        DismissFailedJobs => failed_jobs::actions::dismiss,
+        SupersedeFailedJob => failed_jobs::actions::supersede,
+        ListFailureCauses => failed_jobs::causes::list,
         ListDeadLetters => messages::browse::dead_letters,
         ListCauses => messages::causes::list,
         SelectMessages => messages::selections::select,

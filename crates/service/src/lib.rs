@@ -12,6 +12,7 @@ mod calendar;
 mod context;
 mod dispatch;
 mod error;
+mod failed_jobs;
 mod history;
 mod idempotency;
 mod local;
@@ -36,6 +37,7 @@ pub use auth::{
 pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
 pub use calendar::Calendar;
 pub use error::command_problem;
+pub use failed_jobs::review::review_failed_jobs;
 pub use idempotency::hash;
 pub use local::{LocalQueues, StateView};
 pub use messages::{

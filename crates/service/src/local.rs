@@ -377,6 +377,14 @@ impl LocalQueues {
             .unwrap_or(false)
     }
 
+    /// Whether the queue's history would store the whole text of an error.
+    pub(crate) fn keeps_full_errors(&self, queue: &TubeName) -> bool {
+        let keeps = |view: &StateView<'_>| {
+            view.machine.has(Feature::FailedJobs) && view.machine.history(queue).is_some()
+        };
+        self.read_local(keeps).unwrap_or(false)
+    }
+
     /// Returns an error that names `subject` if the cluster lacks `feature`. It does not raise the
     /// level, because that would rule out a rollback as a side effect of a request.
     pub async fn require(&self, feature: Feature, subject: &str) -> Result<(), Problem> {

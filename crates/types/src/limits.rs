@@ -128,6 +128,10 @@ pub const LABELS_BYTES_MAX: usize = 512;
 /// The maximum stored length of the error text that a worker reports for a failed delivery.
 pub const ERROR_BYTES_MAX: usize = 200;
 
+/// The maximum size of an error with its trace, in bytes. Only history keeps this much, on disk. It
+/// holds a database error and about 50 stack frames.
+pub const FULL_ERROR_BYTES_MAX: usize = 8 * 1024;
+
 /// The longest name, token name or address that is stored for a worker.
 pub const WORKER_TEXT_BYTES_MAX: usize = 64;
 

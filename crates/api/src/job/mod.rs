@@ -29,6 +29,14 @@ const NAME_FIELDS: [&str; 7] = [
     "job",
 ];
 
+/// The fields with the name and the ID in Laravel, ActiveJob, Sidekiq and Dramatiq.
+const ID_FIELDS: [(&str, &str); 4] = [
+    ("displayName", "uuid"),
+    ("job_class", "job_id"),
+    ("class", "jid"),
+    ("actor_name", "message_id"),
+];
+
 /// Precedes the message in an envelope of Symfony's default serializer. Stamps have other
 /// properties called `message`.
 const SYMFONY_MESSAGE: &[u8] = b"Envelope\0message\";";
@@ -37,6 +45,12 @@ const SYMFONY_MESSAGE: &[u8] = b"Envelope\0message\";";
 pub fn name_of(body: &[u8]) -> Option<String> {
     let name = parse(body)?.name.replace(is_unprintable, "?");
     Some(name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned())
+}
+
+/// Returns the ID that the job's framework keeps across its retries. A field such as `uuid` counts
+/// only in that framework's format, because elsewhere it may identify an order or a user.
+pub fn framework_id_of(body: &[u8]) -> Option<String> {
+    parse(body)?.id.filter(|id| id.len() <= NAME_BYTES_MAX)
 }
 
 /// Whether a character controls a terminal, or changes the direction of the text after it.
@@ -56,6 +70,7 @@ pub fn arguments_of(body: &[u8]) -> Option<Box<RawValue>> {
 
 struct Job {
     name: String,
+    id: Option<String>,
     arguments: Option<Arguments>,
 }
 
@@ -103,6 +118,7 @@ fn parse(body: &[u8]) -> Option<Job> {
 fn parse_php(serialized: &[u8]) -> Option<Job> {
     Some(Job {
         name: php::class_of(serialized)?,
+        id: None,
         arguments: Some(Arguments::Php(serialized.to_vec())),
     })
 }
@@ -130,7 +146,12 @@ fn parse_envelope(envelope: &Object<'_>) -> Option<Job> {
         }
     };
     let arguments = Some(arguments);
-    Some(Job { name, arguments })
+    let id = header("task").and_then(|_| header("id"));
+    Some(Job {
+        name,
+        id,
+        arguments,
+    })
 }
 
 /// Parses a job of ActiveJob within the wrapper class of its adapter.
@@ -150,5 +171,12 @@ fn parse_fields(job: &Object<'_>) -> Option<Job> {
             .iter()
             .find_map(|field| job.json(field)),
     };
-    Some(Job { name, arguments })
+    let id = ID_FIELDS
+        .iter()
+        .find_map(|(name, id)| job.0.get(*name).and_then(|_| job.text(id)));
+    Some(Job {
+        name,
+        id,
+        arguments,
+    })
 }

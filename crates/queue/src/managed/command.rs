@@ -6,7 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName, limits};
 
-use super::{BodyRule, DeadLetterReason, Dedup, DedupMode, DocumentKind, Policy};
+use super::{
+    BodyRule, CheckedExit, DeadLetterReason, Dedup, DedupMode, DocumentKind, FailureResolution,
+    Policy,
+};
 use crate::{Feature, WorkerInfo, level::managed_level};
 
 /// Creates a queue, converts a tube to one, or replaces a queue's configuration.
@@ -304,8 +307,16 @@ impl SettleCommand {
     }
 
     pub(crate) fn has_report(&self) -> bool {
-        let is_report = |item: &Settlement| matches!(item.disposition, Disposition::Report { .. });
+        let is_report = |item: &Settlement| matches!(item.disposition, Disposition::Report(_));
         self.items.iter().any(is_report)
+    }
+
+    pub(crate) fn tracks_failed_jobs(&self) -> bool {
+        self.items.iter().any(|item| match &item.disposition {
+            Disposition::Resolve(..) | Disposition::FailingName(_) => true,
+            Disposition::Report(report) if report.will_retry || report.exit.is_some() => true,
+            _ => !item.full_error().is_empty(),
+        })
     }
 }
 
@@ -316,18 +327,28 @@ pub struct Settlement {
     /// The attempt number of the delivery.
     pub attempt: u32,
     pub disposition: Disposition,
-    /// The webhook's result, which is recorded in message history.
-    pub response: Option<WebhookResponse>,
+    /// What only message history records.
+    pub response: Option<WorkerResponse>,
 }
 
-/// The result of a webhook request.
+impl Settlement {
+    pub(crate) fn full_error(&self) -> &str {
+        self.response
+            .as_ref()
+            .map_or("", |response| &response.full_error)
+    }
+}
+
+/// The details of a worker's or a webhook receiver's result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WebhookResponse {
+pub struct WorkerResponse {
     /// The HTTP status, if the receiver responded.
     pub status: Option<u16>,
     /// The error to record in history if the message is released, so that the request does not
     /// count as a failure.
     pub error: String,
+    /// See [`Attempt::full_error`](super::Attempt::full_error) (level 6).
+    pub full_error: String,
 }
 
 /// What a settlement does with its message.
@@ -366,7 +387,22 @@ pub enum Disposition {
     Confirm,
     /// Records an error, and changes nothing else (level 5). The attempt 0 means the latest one of
     /// a message that still exists. Any other is that of a message in the queue's history.
-    Report { error: String },
+    Report(FailureReport),
+    /// Records that a failed job in the queue's history has been dealt with (level 6).
+    Resolve(FailureResolution, CheckedExit),
+    /// Sets [`Counters::failing_name`](super::Counters::failing_name), and concerns no single job
+    /// (level 6).
+    FailingName(Option<String>),
+}
+
+/// An error that a worker reports apart from a settlement.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FailureReport {
+    pub error: String,
+    /// Whether the framework tries the job again, even if the worker deletes it (level 6).
+    pub will_retry: bool,
+    /// Set if the job has so far counted as a success (level 6).
+    pub exit: Option<CheckedExit>,
 }
 
 /// Applies one operation to many messages, or to jobs of a plain tube.

@@ -19,6 +19,32 @@ pub struct HistoryRecord {
     pub exit: Option<MessageExit>,
 }
 
+impl HistoryRecord {
+    /// Returns the last attempt of a job that its worker has deleted, if an error was reported for
+    /// it. A later report counts only once the reader has joined it to this record.
+    pub fn deleted_with_error(&self) -> Option<&Attempt> {
+        let (attempt, exit) = self.attempt.as_ref().zip(self.exit.as_ref())?;
+        let is_deleted = exit.reason == ExitReason::Done
+            && matches!(
+                attempt.outcome,
+                AttemptOutcome::Done | AttemptOutcome::Reported
+            );
+        (is_deleted && !attempt.error.is_empty()).then_some(attempt)
+    }
+
+    /// Returns whether this is the exit of a job that its framework has given up on.
+    pub fn is_failed_job(&self) -> bool {
+        self.deleted_with_error()
+            .is_some_and(|attempt| !attempt.will_retry)
+    }
+
+    /// Returns the resolution that this event records.
+    pub fn resolution(&self) -> Option<FailureResolution> {
+        let outcome = self.attempt.as_ref()?.outcome;
+        (FailureResolution::ALL.into_iter()).find(|resolution| resolution.event() == outcome)
+    }
+}
+
 /// A delivery that has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
@@ -33,6 +59,70 @@ pub struct Attempt {
     pub error: String,
     /// The status with which a webhook receiver responded.
     pub http_status: Option<u16>,
+    /// The whole error with its trace, or an empty string if `error` has all of it.
+    pub full_error: String,
+    /// Whether the worker has reported that its framework tries the job again.
+    pub will_retry: bool,
+    /// For a report that makes a finished job a failed one, the location of that job's exit.
+    pub failed_exit: Option<RecordLocation>,
+}
+
+impl Attempt {
+    /// Creates an attempt or event without a worker or an error.
+    pub fn new(number: u32, started: Timestamp, outcome: AttemptOutcome) -> Self {
+        Self {
+            number,
+            started,
+            worker: None,
+            outcome,
+            error: String::new(),
+            http_status: None,
+            full_error: String::new(),
+            will_retry: false,
+            failed_exit: None,
+        }
+    }
+}
+
+/// Where a history record is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordLocation {
+    /// The segment's number.
+    pub segment: u64,
+    /// The record's index within the segment.
+    pub position: u64,
+}
+
+/// The exit record of a job, as a node has found it. `apply` cannot read history itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckedExit {
+    pub location: RecordLocation,
+    /// The cluster time at which the node read the job's records.
+    pub checked_at: Timestamp,
+}
+
+/// Why a failed job needs no more attention.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureResolution {
+    /// Trellis has sent a copy.
+    Resent,
+    /// An operator has decided against a retry.
+    Dismissed,
+    /// A later job does the same work.
+    Superseded,
+}
+
+impl FailureResolution {
+    pub const ALL: [Self; 3] = [Self::Resent, Self::Dismissed, Self::Superseded];
+
+    /// Returns the event that records this resolution.
+    pub fn event(self) -> AttemptOutcome {
+        match self {
+            Self::Resent => AttemptOutcome::Resent,
+            Self::Dismissed => AttemptOutcome::Dismissed,
+            Self::Superseded => AttemptOutcome::Superseded,
+        }
+    }
 }
 
 /// How a delivery ended. The numbers are part of the stored format and of the digest.
@@ -64,13 +154,30 @@ pub enum AttemptOutcome {
     Died = 12,
     /// An event: a kick or a retry made the message ready.
     Retried = 13,
+    /// A beanstalkd worker released the job without an error, in a queue without a retry limit
+    /// (level 6).
+    Postponed = 14,
+    /// An event: see [`FailureResolution::Resent`] (level 6).
+    Resent = 15,
+    /// An event: see [`FailureResolution::Dismissed`] (level 6).
+    Dismissed = 16,
+    /// An event: see [`FailureResolution::Superseded`] (level 6).
+    Superseded = 17,
 }
 
 impl AttemptOutcome {
     /// Returns whether the record is no delivery, but something that happened during or after the
     /// delivery with that number. Such records require feature level 5.
     pub fn is_event(self) -> bool {
-        matches!(self, Self::Reported | Self::Died | Self::Retried)
+        matches!(
+            self,
+            Self::Reported
+                | Self::Died
+                | Self::Retried
+                | Self::Resent
+                | Self::Dismissed
+                | Self::Superseded
+        )
     }
 }
 
@@ -144,6 +251,9 @@ pub struct HistorySegment {
     pub bytes: u64,
     /// The sum of the records' fingerprints, through which the state digest covers the records.
     pub hash: u64,
+    /// The number of unresolved failed jobs whose exit is in the segment. `None` if it began below
+    /// feature level 6, and so neither counts nor indexes them.
+    pub failed_jobs: Option<u64>,
 }
 
 impl HistorySegment {

@@ -15,14 +15,14 @@ mod view;
 
 pub use body_rule::{BodyRule, BodyValues, DedupRule};
 pub use command::{
-    BulkCommand, BulkOperation, Cutoff, Disposition, DropQueue, IdempotencyKey, ImportedDeadLetter,
-    ImportedState, Message, Phase, PullCommand, Purge, QueuePosition, ReplaceDocument, SendCommand,
-    SetQueue, SettleCommand, Settlement, WebhookResponse,
+    BulkCommand, BulkOperation, Cutoff, Disposition, DropQueue, FailureReport, IdempotencyKey,
+    ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, QueuePosition,
+    ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement, WorkerResponse,
 };
 pub use dedup::{Dedup, DedupMode, hash};
 pub use history::{
-    Attempt, AttemptOutcome, ExitReason, HistoryRecord, HistorySegment, HistorySegmentRow,
-    HistoryView, MessageExit, SegmentRecord,
+    Attempt, AttemptOutcome, CheckedExit, ExitReason, FailureResolution, HistoryRecord,
+    HistorySegment, HistorySegmentRow, HistoryView, MessageExit, RecordLocation, SegmentRecord,
 };
 pub use pointer::{Pointer, find_values};
 pub use policy::{ExhaustedAction, PerKeyPolicy, Policy, Rate};

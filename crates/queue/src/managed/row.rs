@@ -85,6 +85,9 @@ pub struct Counters {
     pub unmatched: u64,
     /// The number of new messages since the last one that had a key. 0 below feature level 5.
     pub keyless_streak: u64,
+    /// A job name of which a noticeable share has recently failed. The leader derives it from
+    /// history, because `apply` knows no names. `None` below feature level 6.
+    pub failing_name: Option<Arc<str>>,
 }
 
 /// The work that remains before a queue's settings apply to all its messages (ADR 0028). It has the
@@ -177,6 +180,13 @@ pub struct Totals {
     /// Metered operations. A send, delivery or settlement counts one per 64 KiB of body, rounded
     /// up. Extending a lease is free.
     pub operations: u64,
+    /// The part of `done` that its framework has given up on. This and the next two are 0 below
+    /// feature level 6.
+    pub given_up: u64,
+    /// The part of `done` that failed, and that its framework has replaced with a copy.
+    pub retried_as_copy: u64,
+    /// The part of `failed` that was [only released](super::AttemptOutcome::Postponed).
+    pub postponed: u64,
 }
 
 impl Totals {
@@ -185,22 +195,18 @@ impl Totals {
         self.sent.saturating_add(self.moved_in)
     }
 
-    /// Returns all counters, in the order of the fields.
-    pub fn values(&self) -> [u64; 12] {
-        [
-            self.sent,
-            self.moved_in,
-            self.delivered,
-            self.done,
-            self.failed,
-            self.died,
-            self.dropped,
-            self.expired,
-            self.deleted,
-            self.moved_out,
-            self.duplicates,
-            self.operations,
-        ]
+    /// Returns the number of messages that were acknowledged without an error.
+    pub fn succeeded(&self) -> u64 {
+        self.done.saturating_sub(self.deleted_with_error())
+    }
+
+    /// Returns the number of attempts that failed, including the last one of each failed job.
+    pub fn failed_attempts(&self) -> u64 {
+        (self.failed.saturating_sub(self.postponed)).saturating_add(self.deleted_with_error())
+    }
+
+    fn deleted_with_error(&self) -> u64 {
+        self.given_up.saturating_add(self.retried_as_copy)
     }
 
     /// Adds the two sets of counters field by field.
@@ -228,6 +234,9 @@ impl Totals {
             moved_out: operation(self.moved_out, other.moved_out),
             duplicates: operation(self.duplicates, other.duplicates),
             operations: operation(self.operations, other.operations),
+            given_up: operation(self.given_up, other.given_up),
+            retried_as_copy: operation(self.retried_as_copy, other.retried_as_copy),
+            postponed: operation(self.postponed, other.postponed),
         }
     }
 }
@@ -321,6 +330,8 @@ pub struct Attributes {
     pub error: String,
     /// The attempt for which a worker has reported `error`, or 0.
     pub reported_attempt: u32,
+    /// Whether that report has announced a retry by the framework.
+    pub will_retry: bool,
     /// Set if the message has a key.
     pub message_group: Option<MessageGroupId>,
     /// Name-value pairs for finding the message. They do not affect delivery.

@@ -51,6 +51,12 @@ pub struct QueueActivity {
     /// extends back to the minute of the last one, up to an hour. A quiet queue thus keeps its
     /// failures until it has shown that it works.
     pub recent: Totals,
+    /// The events of the last hour. They are summed only if the queue has had a failed job.
+    pub last_hour: Totals,
+    /// The failed jobs of the last hour that are not known to be resolved.
+    pub unresolved_last_hour: u64,
+    /// For how many minutes, up to now, workers have postponed jobs without finishing any.
+    pub postponing_minutes: u64,
     /// See [`DeadLetterCounts::ready`].
     pub ready_dead_letters: u64,
 }
@@ -103,6 +109,8 @@ pub struct ManagedView {
     pub unmatched: u64,
     /// See [`Counters::keyless_streak`](super::Counters::keyless_streak).
     pub keyless_streak: u64,
+    /// See [`Counters::failing_name`](super::Counters::failing_name).
+    pub failing_name: Option<Arc<str>>,
     /// The metered operations in the current day of cluster time.
     pub operations_today: u64,
     /// The number of queues that use this one as their dead-letter queue.

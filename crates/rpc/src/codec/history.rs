@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The second form is an index entry. When a message leaves its queue, the record gets one for the
-//! message's key and one for each label.
+//! message's key and one for each label. The exit of a failed job gets another, which a later
+//! report may add.
 //!
 //! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment
 //! returns the highest message IDs first.
@@ -20,7 +21,7 @@ use trellis_queue::{
     TubeId,
     managed::{
         Attempt, AttemptOutcome, ExitReason, HistoryRecord, HistorySegment, HistorySegmentRow,
-        MessageExit, SegmentRecord,
+        MessageExit, RecordLocation, SegmentRecord,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
@@ -70,6 +71,9 @@ impl RecordId {
 pub struct IndexTerm(u32);
 
 impl IndexTerm {
+    /// The term for the exits of failed jobs.
+    pub const FAILED: Self = Self(1);
+
     /// Returns the term for a message key.
     pub fn key(key: &str) -> Self {
         Self(crc32c::crc32c(key.as_bytes()))
@@ -113,6 +117,23 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
         body,
     };
     put(key(stored.segment, None, id), value.encode_to_vec());
+    if record.is_failed_job() {
+        put(key(stored.segment, Some(IndexTerm::FAILED), id), Vec::new());
+    }
+    if let Some(RecordLocation { segment, position }) = record
+        .attempt
+        .as_ref()
+        .and_then(|attempt| attempt.failed_exit)
+    {
+        put(
+            key(
+                segment,
+                Some(IndexTerm::FAILED),
+                RecordId { position, ..id },
+            ),
+            Vec::new(),
+        );
+    }
     if let Some(exit) = &record.exit {
         let labels = exit.labels.iter();
         let labels = labels.map(|(name, value)| IndexTerm::label(name, value));
@@ -149,6 +170,9 @@ fn encode_attempt(attempt: &Attempt) -> pb::history_record::Attempt {
         outcome: attempt.outcome as u32,
         error: attempt.error.clone(),
         http_status: attempt.http_status.map(u32::from),
+        full_error: attempt.full_error.clone(),
+        will_retry: attempt.will_retry,
+        failed_exit: attempt.failed_exit.map(Into::into),
     }
 }
 
@@ -167,6 +191,10 @@ fn decode_attempt(attempt: pb::history_record::Attempt) -> Option<Attempt> {
         AttemptOutcome::Reported,
         AttemptOutcome::Died,
         AttemptOutcome::Retried,
+        AttemptOutcome::Postponed,
+        AttemptOutcome::Resent,
+        AttemptOutcome::Dismissed,
+        AttemptOutcome::Superseded,
     ];
     Some(Attempt {
         number: attempt.number,
@@ -177,6 +205,9 @@ fn decode_attempt(attempt: pb::history_record::Attempt) -> Option<Attempt> {
             .find(|value| *value as u32 == attempt.outcome)?,
         error: attempt.error,
         http_status: attempt.http_status.and_then(|value| value.try_into().ok()),
+        full_error: attempt.full_error,
+        will_retry: attempt.will_retry,
+        failed_exit: attempt.failed_exit.map(Into::into),
     })
 }
 
@@ -247,6 +278,7 @@ impl From<&HistorySegmentRow> for pb::HistorySegmentRow {
             records: segment.records,
             bytes: segment.bytes,
             hash: segment.hash,
+            failed_jobs: segment.failed_jobs,
         }
     }
 }
@@ -263,6 +295,19 @@ pub(super) fn decode_segment_row(row: &pb::HistorySegmentRow) -> HistorySegmentR
             records: row.records,
             bytes: row.bytes,
             hash: row.hash,
+            failed_jobs: row.failed_jobs,
         },
+    }
+}
+
+impl From<RecordLocation> for pb::RecordLocation {
+    fn from(RecordLocation { segment, position }: RecordLocation) -> Self {
+        Self { segment, position }
+    }
+}
+
+impl From<pb::RecordLocation> for RecordLocation {
+    fn from(pb::RecordLocation { segment, position }: pb::RecordLocation) -> Self {
+        Self { segment, position }
     }
 }

@@ -2,7 +2,7 @@
 //! (ADR 0019).
 
 pub(crate) mod names;
-mod render;
+pub(crate) mod render;
 pub(crate) mod report;
 pub(crate) mod resend;
 pub(crate) mod search;

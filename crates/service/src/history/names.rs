@@ -21,6 +21,7 @@ use trellis_types::{JobId, Timestamp, TubeName};
 use super::report::report_in;
 use crate::{
     context::Context,
+    failed_jobs::scan::{FailedJob, QueueHistory, read_queue_history},
     local::{LocalQueues, StateView},
     messages::{
         render::{BODIES_PER_READ, READ_BYTES_MAX, read_cost, read_name},
@@ -63,17 +64,13 @@ pub(crate) async fn list(
 ) -> Result<JobNames, Problem> {
     let (queue, mut tally) = (request.path, Tally::default());
     tally.add_messages(cx.local, &queue).await?;
-    let read_state = move |replica: &StateView<'_>| {
-        let history = replica.machine.history(&queue);
-        let since = history.map(|history| history.complete_since);
-        (replica.machine.history_segments(&queue), since, replica.now)
+    let read = move |history: &QueueHistory<'_>| {
+        let cut_at = tally.add_history(history.reader, &history.segments)?;
+        tally.is_cut |= !history.visit_counted(&mut |job| tally.add_failed_job(job))?;
+        let since = cut_at.or(history.complete_since);
+        Ok(tally.finish(since.map(|since| history.now.seconds_since(since))))
     };
-    type State = (Vec<(u64, HistorySegment)>, Option<Timestamp>, Timestamp);
-    let read = move |(segments, since, now): State, reader: &MessageHistory| {
-        let cut_at = tally.add_history(reader, &segments)?;
-        Ok(tally.finish(cut_at.or(since).map(|since| now.seconds_since(since))))
-    };
-    cx.local.read_history(read_state, read).await
+    read_queue_history(cx.local, &queue, read).await
 }
 
 impl Tally {
@@ -85,6 +82,12 @@ impl Tally {
         });
         self.by_job.insert(job, index);
         &mut self.groups[index]
+    }
+
+    fn add_failed_job(&mut self, job: FailedJob) {
+        let group = self.group_of(job.id, job.name);
+        group.counts.failed_jobs += 1;
+        group.add_error(job.id, job.error, job.at);
     }
 
     async fn add_messages(&mut self, local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
@@ -144,7 +147,7 @@ impl Tally {
     }
 
     fn add_record(&mut self, StoredRecord { record, body, .. }: StoredRecord) {
-        use AttemptOutcome::{Buried, Disconnected, Done, Failed, Rejected, TimedOut};
+        use AttemptOutcome::{Buried, Disconnected, Done, Failed, Postponed, Rejected, TimedOut};
 
         let job = record.job;
         if let Some(report) = report_in(&record) {
@@ -164,6 +167,10 @@ impl Tally {
         match attempt.outcome {
             Done if error.is_empty() => group.counts.done += 1,
             Done | Failed | Rejected | Buried | TimedOut | Disconnected => group.counts.failed += 1,
+            Postponed => {
+                group.counts.failed += 1;
+                group.counts.postponed += u64::from(error.is_empty());
+            }
             _ => return,
         }
         group.add_error(job, error, record.at);
@@ -189,7 +196,11 @@ impl Tally {
         let mut names: Vec<_> = names.collect();
         names.sort_by_key(|job| {
             let others = job.ready + job.delayed + job.in_flight + job.done;
-            Reverse((job.failed + job.dead, others))
+            Reverse((
+                job.failed_jobs + job.dead,
+                job.failed - job.postponed,
+                others,
+            ))
         });
         let other_names = names.len().saturating_sub(NAMES_RETURNED_MAX) as u64;
         names.truncate(NAMES_RETURNED_MAX);

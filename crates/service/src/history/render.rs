@@ -11,9 +11,11 @@ use trellis_queue::{
     TubeId,
     managed::{
         Attempt,
-        AttemptOutcome::{Died, Disconnected, Done, Failed, Rejected, Retried, TimedOut},
-        DeadLetterInfo, DeadLetterReason, ExitReason, HistoryRecord, HistoryView, MessageExit,
-        MessageView, Phase,
+        AttemptOutcome::{
+            Died, Disconnected, Done, Failed, Postponed, Rejected, Retried, TimedOut,
+        },
+        DeadLetterInfo, DeadLetterReason, ExitReason, FailureResolution, HistoryRecord,
+        HistoryView, MessageExit, MessageView, Phase,
     },
 };
 use trellis_types::{Seconds, Timestamp, TubeName};
@@ -22,7 +24,7 @@ use crate::{calendar::Calendar, messages::render};
 
 /// Presents a message that has left its queue as a [`MessageView`], so that the filters for live
 /// messages can be applied to it. The `phase` is a placeholder.
-pub(super) fn message_view(
+pub(crate) fn message_view(
     queue: &TubeName,
     record: &HistoryRecord,
     exit: &MessageExit,
@@ -73,25 +75,20 @@ pub(super) fn message_view(
 pub(super) fn message(
     queue: &TubeName,
     stored: &StoredRecord,
+    resolution: Option<FailureResolution>,
     set_body: impl FnOnce(&mut Message, &[u8], &[u8]),
     now: Timestamp,
 ) -> Option<Message> {
     let (record, stored_exit) = (&stored.record, stored.record.exit.as_ref()?);
     let mut message = Message {
         state: None,
-        finished: exit(queue, record, now),
+        finished: exit(queue, record, resolution, now),
         ..render::message(&message_view(queue, record, stored_exit), None, now)
     };
     if stored_exit.keeps_body {
         set_body(&mut message, &stored.body, &stored.trailer);
     }
     Some(message)
-}
-
-/// Whether a message is done, although its attempt has an error, which only a report gives it.
-pub(super) fn has_failed(record: &HistoryRecord) -> bool {
-    (record.exit.as_ref()).is_some_and(|exit| exit.reason == ExitReason::Done)
-        && (record.attempt.as_ref()).is_some_and(|attempt| !attempt.error.is_empty())
 }
 
 pub(super) fn outcome(reason: &ExitReason) -> ExitOutcome {
@@ -105,7 +102,12 @@ pub(super) fn outcome(reason: &ExitReason) -> ExitOutcome {
     }
 }
 
-pub(super) fn exit(queue: &TubeName, record: &HistoryRecord, now: Timestamp) -> Option<exit::Exit> {
+pub(super) fn exit(
+    queue: &TubeName,
+    record: &HistoryRecord,
+    resolution: Option<FailureResolution>,
+    now: Timestamp,
+) -> Option<exit::Exit> {
     let exit = record.exit.as_ref()?;
     let moved_to = match &exit.reason {
         ExitReason::Moved(target) => Some(target.to_string()),
@@ -115,7 +117,13 @@ pub(super) fn exit(queue: &TubeName, record: &HistoryRecord, now: Timestamp) -> 
         queue: queue.to_string(),
         at: Calendar::at(now).format(record.at),
         outcome: outcome(&exit.reason),
-        failed: has_failed(record),
+        failed: record.is_failed_job(),
+        resolution: resolution
+            .filter(|_| record.is_failed_job())
+            .map(Into::into),
+        retried_as_copy: record
+            .deleted_with_error()
+            .is_some_and(|attempt| attempt.will_retry),
         attempts: exit.attempts,
         moved_to,
         replaced_by: match exit.reason {
@@ -143,6 +151,8 @@ pub(super) fn attempt(
         },
         worker: attempt.worker.as_deref().map(Into::into),
         error: attempt.error.clone(),
+        full_error: attempt.full_error.clone(),
+        postponed: attempt.outcome == Postponed && attempt.error.is_empty(),
         http_status: attempt.http_status,
     }
 }

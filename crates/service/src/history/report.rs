@@ -12,34 +12,50 @@ use trellis_node::{MessageHistory, StoredRecord};
 use trellis_queue::{
     Feature,
     managed::{
-        Attempt, AttemptOutcome, Disposition, HistoryRecord, HistorySegment, SettleCommand,
-        SettleOutcome, Settlement,
+        Attempt, AttemptOutcome, CheckedExit, Disposition, FailureReport, FailureResolution,
+        HistoryRecord, HistorySegment, RecordLocation, SettleCommand, SettleOutcome, Settlement,
     },
 };
-use trellis_types::JobId;
+use trellis_types::{JobId, Timestamp};
 
 use super::render::coverage;
-use crate::{context::Context, local::StateView, messages::error_text::shorten_error};
+use crate::{
+    context::Context,
+    local::StateView,
+    messages::error_text::{full_error, shorten_error, shorten_message},
+};
 
 pub(crate) async fn report(
     cx: &Context<'_>,
     request: Request<routes::ReportFailure>,
 ) -> Result<(), Problem> {
     let (queue, id) = request.path;
-    let (job, error) = (parse_id("id", &id)?, shorten_error(request.body.error));
+    let (job, body) = (parse_id("id", &id)?, request.body);
+    let error = match body.trace.as_str() {
+        "" => shorten_error(body.error.clone()),
+        _ => shorten_message(&body.error),
+    };
     if error.is_empty() {
         return Err(Problem::malformed("error", "the error is empty"));
     }
-    (cx.local
-        .require(Feature::FailureReports, "a failure report"))
-    .await?;
-    let report = async |attempt| {
+    cx.local
+        .require(Feature::FailureReports, "a failure report")
+        .await?;
+    if body.will_retry {
+        cx.local.require(Feature::FailedJobs, "will_retry").await?;
+    }
+    let submit = async |attempt, will_retry, exit| {
         let error = error.clone();
         let item = Settlement {
             job,
             attempt,
-            disposition: Disposition::Report { error },
-            response: None,
+            disposition: Disposition::Report(FailureReport {
+                error,
+                will_retry,
+                exit,
+            }),
+            response: full_error(&body.error, &body.trace)
+                .filter(|_| cx.local.keeps_full_errors(&queue)),
         };
         let command = SettleCommand {
             tube: queue.clone(),
@@ -47,24 +63,48 @@ pub(crate) async fn report(
             receipt_handles: false,
         };
         let outcomes = cx.local.execute(command).await?;
-        Ok::<_, Problem>(outcomes == [SettleOutcome::Applied])
+        Ok::<_, Problem>(matches!(
+            outcomes[..],
+            [SettleOutcome::Applied | SettleOutcome::Late]
+        ))
     };
-    if report(0).await? {
+    if submit(0, body.will_retry, None).await? {
         return Ok(());
     }
     // `apply` cannot read the history, so this node looks for the finished message.
     let name = queue.clone();
     let read_state = move |replica: &StateView<'_>| {
         let coverage = coverage(&name, replica.machine.history(&name), replica.now);
-        (replica.machine.history_segments(&name), coverage.summary)
+        (
+            replica.machine.history_segments(&name),
+            coverage.summary,
+            replica.now,
+        )
     };
-    let read = move |(segments, coverage): (Vec<_>, String), reader: &MessageHistory| {
-        let exit = last_exit(reader, &segments, job)?.and_then(|stored| stored.record.exit);
-        Ok((exit.map_or(0, |exit| exit.attempts), coverage))
+    let read = move |(segments, coverage, now): (Vec<_>, String, Timestamp),
+                     reader: &MessageHistory| {
+        Ok((amended_exit(reader, &segments, job)?, coverage, now))
     };
-    let (attempt, coverage) = cx.local.read_history(read_state, read).await?;
-    if attempt > 0 && report(attempt).await? {
-        return Ok(());
+    let (found, coverage, now) = cx.local.read_history(read_state, read).await?;
+    if let Some((mut stored, _)) = found
+        && let Some(attempt @ 1..) = stored.record.exit.as_ref().map(|exit| exit.attempts)
+    {
+        // The first report has been counted, so a further one replaces only its text.
+        let earlier = stored
+            .record
+            .deleted_with_error()
+            .map(|first| first.will_retry);
+        let event = Attempt {
+            error: error.clone(),
+            ..Attempt::new(attempt, now, AttemptOutcome::Reported)
+        };
+        amend(&mut stored.record, &event);
+        let is_first = earlier.is_none() && stored.record.deleted_with_error().is_some();
+        let exit =
+            (is_first && cx.local.has(Feature::FailedJobs)).then(|| checked_exit(&stored, now));
+        if submit(attempt, earlier.unwrap_or(body.will_retry), exit).await? {
+            return Ok(());
+        }
     }
     let id = message_id(job);
     let detail = format!("no delivery of {id} from {queue} is known: {coverage}");
@@ -89,27 +129,55 @@ pub(super) fn amend(record: &mut HistoryRecord, report: &Attempt) {
         && attempt.number == report.number
     {
         attempt.error.clone_from(&report.error);
+        attempt.full_error.clone_from(&report.full_error);
+        attempt.will_retry = report.will_retry;
     }
 }
 
-/// Amends a record with the latest report that follows it in these segments.
-pub(super) fn amend_from_history(
+/// Amends a record with the latest report that follows it in these segments. Returns the job's
+/// resolution, if it has one.
+pub(crate) fn amend_from_history(
     stored: &mut StoredRecord,
     reader: &MessageHistory,
     segments: &[(u64, HistorySegment)],
-) -> io::Result<()> {
-    let (job, position, mut found) = (stored.record.job, stored.sort_key(), None);
+) -> io::Result<Option<FailureResolution>> {
+    let (job, position) = (stored.record.job, stored.sort_key());
+    let (mut report, mut resolution) = (None, None);
     for (number, segment) in segments.iter().rev() {
-        if found.is_none() && *number >= stored.segment && segment.covers(job) {
+        if *number >= stored.segment && segment.covers(job) {
             reader.scan_message(*number, job, &mut |later| {
                 let is_later = later.sort_key() > position;
-                found = report_in(&later.record).filter(|_| is_later).cloned();
-                is_later && found.is_none()
+                if is_later && report.is_none() {
+                    report = report_in(&later.record).cloned();
+                }
+                resolution = resolution.or(later.record.resolution());
+                is_later
             })?;
         }
     }
-    found.inspect(|report| amend(&mut stored.record, report));
-    Ok(())
+    report.inspect(|report| amend(&mut stored.record, report));
+    Ok(resolution)
+}
+
+/// Combines [`last_exit`] and [`amend_from_history`].
+pub(crate) fn amended_exit(
+    reader: &MessageHistory,
+    segments: &[(u64, HistorySegment)],
+    job: JobId,
+) -> io::Result<Option<(StoredRecord, Option<FailureResolution>)>> {
+    let Some(mut stored) = last_exit(reader, segments, job)? else {
+        return Ok(None);
+    };
+    let resolution = amend_from_history(&mut stored, reader, segments)?;
+    Ok(Some((stored, resolution)))
+}
+
+pub(crate) fn checked_exit(stored: &StoredRecord, checked_at: Timestamp) -> CheckedExit {
+    let (segment, position) = stored.sort_key();
+    CheckedExit {
+        location: RecordLocation { segment, position },
+        checked_at,
+    }
 }
 
 /// Finds the record of a message's latest exit from the queue that these segments belong to.

@@ -9,16 +9,17 @@ use trellis_api::{
     routes,
     send::SentMessages,
 };
-use trellis_node::MessageHistory;
-use trellis_queue::managed::{Message, QueuePosition, SendCommand};
+use trellis_node::{MessageHistory, StoredRecord};
+use trellis_queue::managed::{FailureResolution, Message, QueuePosition, SendCommand};
 
 use super::{
     render::coverage,
-    report::last_exit,
+    report::amended_exit,
     timeline::{never_assigned, was_assigned},
 };
 use crate::{
     context::Context,
+    failed_jobs::resolve::resolve_id,
     idempotency::request_id,
     local::StateView,
     messages::send::{check_labels, respond},
@@ -50,26 +51,41 @@ pub(crate) async fn resend(
     };
     let read = move |state: Result<(Vec<_>, String), Problem>, reader: &MessageHistory| match state
     {
-        Ok((segments, coverage)) => Ok(Ok((last_exit(reader, &segments, job)?, coverage))),
+        Ok((segments, coverage)) => Ok(Ok((amended_exit(reader, &segments, job)?, coverage))),
         Err(problem) => Ok(Err(problem)),
     };
     let (stored, coverage) = cx.local.read_history(read_state, read).await??;
-    let Some((exit, body)) =
-        stored.and_then(|found| Some((found.record.exit?, [found.body, found.trailer].concat())))
-    else {
+    let Some((stored, resolution)) = stored else {
         let detail = format!("{id} is not in the history of {queue}: {coverage}");
         return Err(Problem::new(Code::NotKept, detail));
     };
-    if !exit.keeps_body {
+    let is_unresolved = stored.record.is_failed_job() && resolution.is_none();
+    let Some(message) = copy_of(stored) else {
         let detail = format!(
             "the body of {id} was not kept, because it was too large or part of a mass deletion"
         );
         return Err(Problem::new(Code::NotKept, detail));
+    };
+    let send = SendCommand {
+        tube: queue.clone(),
+        idempotency_key,
+        messages: vec![message],
+    };
+    let sent = respond(cx.local, &queue, &cx.local.execute(send).await?)?;
+    if is_unresolved {
+        // The copy exists, so the request has succeeded. After an error, the review finds the copy.
+        drop(resolve_id(cx.local, &queue, job, FailureResolution::Resent).await);
     }
+    Ok(sent)
+}
+
+/// Returns a new message like the one that has left with this record, if its body was kept.
+pub(crate) fn copy_of(stored: StoredRecord) -> Option<Message> {
+    let exit = stored.record.exit.filter(|exit| exit.keeps_body)?;
     let mut labels: BTreeMap<_, _> = exit.labels.iter().cloned().collect();
-    labels.insert(RESENT_FROM.to_owned(), id);
-    let message = Message {
-        body: body.into(),
+    labels.insert(RESENT_FROM.to_owned(), message_id(stored.record.job));
+    Some(Message {
+        body: [stored.body, stored.trailer].concat().into(),
         priority: exit.priority,
         delay_ms: 0,
         position: QueuePosition::Default,
@@ -81,11 +97,5 @@ pub(crate) async fn resend(
         keeps_key_order: false,
         is_copy: true,
         ttr: Some(exit.ttr).filter(|ttr| ttr.0 > 0),
-    };
-    let send = SendCommand {
-        tube: queue.clone(),
-        idempotency_key,
-        messages: vec![message],
-    };
-    respond(cx.local, &queue, &cx.local.execute(send).await?)
+    })
 }

@@ -118,7 +118,7 @@ pub(crate) async fn search(
         next: cursor.or(Some(SearchCursor::Live(0, SearchPosition::default()))),
     };
     let local = cx.local.clone();
-    let period = parse_period(&query)?;
+    let period = parse_period(query.since.as_deref(), query.until.as_deref())?;
     let started = local.catch_up().await?;
     let has_reports = local.read_local(|replica| {
         let managed = replica
@@ -176,7 +176,11 @@ pub(crate) async fn search(
     })
 }
 
-fn parse_period(query: &SearchQuery) -> Result<Range<u64>, Problem> {
+/// Returns the period between two RFC 3339 times, in milliseconds since 1970.
+pub(crate) fn parse_period(
+    since: Option<&str>,
+    until: Option<&str>,
+) -> Result<Range<u64>, Problem> {
     let parse = |field: &str, text: &str| match text.parse::<jiff::Timestamp>() {
         Ok(time) => Ok(u64::try_from(time.as_millisecond()).unwrap_or_default()),
         Err(_) => {
@@ -185,14 +189,8 @@ fn parse_period(query: &SearchQuery) -> Result<Range<u64>, Problem> {
             Err(Problem::malformed(field, detail))
         }
     };
-    let since = query
-        .since
-        .as_deref()
-        .map_or(Ok(0), |text| parse("since", text))?;
-    let until = query
-        .until
-        .as_deref()
-        .map_or(Ok(u64::MAX), |text| parse("until", text))?;
+    let since = since.map_or(Ok(0), |text| parse("since", text))?;
+    let until = until.map_or(Ok(u64::MAX), |text| parse("until", text))?;
     if since <= until {
         Ok(since..until)
     } else {
@@ -315,11 +313,16 @@ impl Search {
                 self.examine(page, reader, segments, stored_exit, now)
             });
         }
-        for &(number, _) in segments
+        for &(number, segment) in segments
             .iter()
             .rev()
             .filter(|(number, segment)| *number <= start.0 && self.overlaps(segment))
         {
+            let term = match segment.failed_jobs.filter(|_| self.query.only_failed) {
+                Some(0) if self.query.only_unresolved => continue,
+                Some(_) => Some(IndexTerm::FAILED),
+                None => term,
+            };
             let from = if number == start.0 {
                 start.1
             } else {
@@ -363,17 +366,22 @@ impl Search {
         if !(is_body_missing || list.filter.matches_body(&stored.body)) {
             return Ok(());
         }
+        let mut resolution = None;
         if self.has_reports {
             page.bytes += SEEK_COST_BYTES;
-            amend_from_history(&mut stored, reader, segments)?;
+            resolution = amend_from_history(&mut stored, reader, segments)?;
         }
         let record = &stored.record;
         let Some(exit) = &record.exit else {
             return Ok(());
         };
-        let (outcome, has_failed) = (render::outcome(&exit.reason), render::has_failed(record));
-        if (self.query.only_failed && !has_failed)
-            || (self.query.outcome).is_some_and(|wanted| wanted != outcome || has_failed)
+        let (outcome, has_error) = (
+            render::outcome(&exit.reason),
+            record.deleted_with_error().is_some(),
+        );
+        if (self.query.only_failed && !record.is_failed_job())
+            || (self.query.only_unresolved && resolution.is_some())
+            || (self.query.outcome).is_some_and(|wanted| wanted != outcome || has_error)
             || !self.matches(
                 &render::message_view(&self.queue, record, exit),
                 record.at,
@@ -407,7 +415,7 @@ impl Search {
         let set_body = |message: &mut Message, body: &[u8], trailer: &[u8]| {
             message.set_summary(body, trailer, list.encoding)
         };
-        if let Some(message) = render::message(&self.queue, &stored, set_body, now) {
+        if let Some(message) = render::message(&self.queue, &stored, resolution, set_body, now) {
             page.add(message);
         }
         Ok(())

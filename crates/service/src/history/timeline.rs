@@ -5,7 +5,7 @@ use std::{cmp::Reverse, io};
 
 use trellis_api::{
     Code, Problem, Request,
-    exit::{Exit, ExitOutcome},
+    exit::{Exit, ExitOutcome, Resolution},
     fields::{message_id, parse_id},
     history::{Timeline, TimelineStatus},
     messages::{Message, MessageState},
@@ -29,6 +29,8 @@ use crate::{
 
 /// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
 const RECORDS_MAX: usize = 1_000;
+/// The most records that keep their whole error, which bounds the size of the response.
+const FULL_ERRORS_MAX: usize = 20;
 
 /// What the state machine contributes to a timeline.
 struct TimelineState {
@@ -55,6 +57,9 @@ pub(crate) async fn show(
         return Err(never_assigned(&id));
     }
     let now = state.now;
+    let resolution = records
+        .iter()
+        .find_map(|(_, entry)| entry.record.resolution());
     let last_exit = records
         .iter()
         .rfind(|(_, entry)| entry.record.exit.is_some());
@@ -76,7 +81,8 @@ pub(crate) async fn show(
             let set_body = |message: &mut Message, body: &[u8], trailer: &[u8]| {
                 message.set_details(body, trailer, encoding)
             };
-            last_exit.and_then(|(queue, entry)| render::message(queue, entry, set_body, now))
+            last_exit
+                .and_then(|(queue, entry)| render::message(queue, entry, resolution, set_body, now))
         }
     };
     let message = message.map(|message| Message { queue, ..message });
@@ -96,7 +102,8 @@ pub(crate) async fn show(
         .collect();
     attempts.sort_by_key(|attempt| attempt.number);
     let exits = records.iter();
-    let exits = exits.filter_map(|(queue, entry)| render::exit(queue, &entry.record, now));
+    let exits =
+        exits.filter_map(|(queue, entry)| render::exit(queue, &entry.record, resolution, now));
     let ended_attempts = message.as_ref().map_or(0, |message| {
         let is_running = message.state == Some(MessageState::InFlight);
         message.attempt.saturating_sub(is_running.into())
@@ -197,12 +204,27 @@ fn read_records(
         exits
             .skip(1)
             .for_each(|(_, older)| older.body = Default::default());
+        let attempts = records
+            .iter_mut()
+            .filter_map(|(_, stored)| stored.record.attempt.as_mut());
+        (attempts
+            .filter(|attempt| !attempt.full_error.is_empty())
+            .skip(FULL_ERRORS_MAX))
+        .for_each(|older| older.full_error = String::new());
     }
     records.reverse();
     for index in 0..records.len() {
         if let Some(report) = report_in(&records[index].1.record).cloned() {
             for (_, earlier) in &mut records[..index] {
                 amend(&mut earlier.record, &report);
+            }
+            // An attempt that ends after its report has taken only the short error from it.
+            let later = records[index..].iter_mut();
+            for attempt in later.filter_map(|(_, stored)| stored.record.attempt.as_mut()) {
+                let is_same = (attempt.number, &attempt.error) == (report.number, &report.error);
+                if is_same && attempt.full_error.is_empty() && !attempt.outcome.is_event() {
+                    attempt.full_error.clone_from(&report.full_error);
+                }
             }
         }
     }
@@ -228,6 +250,8 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
     let Some(Exit {
         outcome,
         failed,
+        resolution,
+        retried_as_copy,
         at,
         moved_to,
         replaced_by,
@@ -245,6 +269,9 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
     };
     let verb = match outcome {
         ExitOutcome::Done if *failed => "failed, and its worker deleted it from",
+        ExitOutcome::Done if *retried_as_copy => {
+            "failed an attempt, and its framework replaced it with a copy in"
+        }
         ExitOutcome::Done => "was acknowledged in",
         ExitOutcome::Dropped => "failed and was dropped from",
         ExitOutcome::Expired => "expired in",
@@ -259,8 +286,14 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
             return (TimelineStatus::Gap, summary);
         }
     };
+    let since = match resolution {
+        None => "",
+        Some(Resolution::Retried) => "; it has since been retried",
+        Some(Resolution::Dismissed) => "; it has since been dismissed",
+        Some(Resolution::Superseded) => "; a later job has superseded it",
+    };
     (
         TimelineStatus::Finished,
-        format!("{id} {verb} {queue} at {at}"),
+        format!("{id} {verb} {queue} at {at}{since}"),
     )
 }

@@ -11,7 +11,7 @@ use trellis_api::{
     messages::MessageState,
     routes,
 };
-use trellis_queue::managed::MessageView;
+use trellis_types::JobId;
 
 use super::{
     render::{BODIES_PER_READ, read_name},
@@ -48,7 +48,7 @@ pub(crate) async fn list(
                 "" => Some(read_name(body).await?.unwrap_or_else(|| NO_NAME.to_owned())),
                 _ => None,
             };
-            counts.add(message, name);
+            counts.add(message.job, message.error, name);
         }
     }
     Ok(counts.finish(next.is_some()))
@@ -57,15 +57,15 @@ pub(crate) async fn list(
 /// Counts messages by cause, in bounded memory. Once there are [`CAUSES_COUNTED_MAX`] causes, a
 /// message with a new one is counted only in the total.
 #[derive(Default)]
-struct CauseCounts {
+pub(crate) struct CauseCounts {
     causes: BTreeMap<String, Cause>,
     total: u64,
 }
 
 impl CauseCounts {
-    fn add(&mut self, message: MessageView, name: Option<String>) {
+    pub(crate) fn add(&mut self, job: JobId, error: String, name: Option<String>) {
         self.total += 1;
-        let cause = cause_of(&message.error);
+        let cause = cause_of(&error);
         if self.causes.len() >= CAUSES_COUNTED_MAX && !self.causes.contains_key(&cause) {
             return;
         }
@@ -73,8 +73,8 @@ impl CauseCounts {
             cause,
             names: BTreeMap::new(),
             count: 0,
-            example_id: message_id(message.job),
-            example_error: message.error,
+            example_id: message_id(job),
+            example_error: error,
         });
         counted.count += 1;
         let names = &mut counted.names;
@@ -85,7 +85,7 @@ impl CauseCounts {
         }
     }
 
-    fn finish(self, at_least: bool) -> Causes {
+    pub(crate) fn finish(self, at_least: bool) -> Causes {
         let mut causes: Vec<_> = self.causes.into_values().collect();
         causes.sort_by_key(|cause| Reverse(cause.count));
         causes.truncate(CAUSES_RETURNED_MAX);

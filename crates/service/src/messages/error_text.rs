@@ -1,6 +1,7 @@
-//! Shortens a worker's error text to the length that is stored with a message.
+//! Shortens a worker's error text to the lengths that a message and the history store.
 
-use trellis_types::limits::ERROR_BYTES_MAX;
+use trellis_queue::managed::WorkerResponse;
+use trellis_types::limits::{ERROR_BYTES_MAX, FULL_ERROR_BYTES_MAX};
 
 const ELLIPSIS: &str = " … ";
 
@@ -34,6 +35,43 @@ pub(crate) fn shorten_error(text: String) -> String {
     }
 }
 
+/// Keeps the beginning of an error that has no trace in it. The end of a long one tends to quote
+/// data, which would give each job a cause of its own.
+pub(crate) fn shorten_message(text: &str) -> String {
+    if text.len() <= ERROR_BYTES_MAX {
+        return text.to_owned();
+    }
+    [
+        head(text, ERROR_BYTES_MAX - ELLIPSIS.len()),
+        ELLIPSIS.trim_end(),
+    ]
+    .concat()
+}
+
+/// Returns what history keeps of an error and its trace, unless the short error has all of it.
+pub(crate) fn full_error(error: &str, trace: &str) -> Option<WorkerResponse> {
+    if trace.is_empty() && error.len() <= ERROR_BYTES_MAX {
+        return None;
+    }
+    let trace_share = trace.len().min(FULL_ERROR_BYTES_MAX / 2);
+    let mut text = both_ends(error, FULL_ERROR_BYTES_MAX - trace_share);
+    if !trace.is_empty() {
+        text = both_ends(&format!("{text}\n{trace}"), FULL_ERROR_BYTES_MAX);
+    }
+    Some(WorkerResponse {
+        full_error: text,
+        ..WorkerResponse::default()
+    })
+}
+
+fn both_ends(text: &str, bytes: usize) -> String {
+    if text.len() <= bytes {
+        return text.to_owned();
+    }
+    let end = tail(text, bytes / 4);
+    [head(text, bytes - end.len() - ELLIPSIS.len()), end].join(ELLIPSIS)
+}
+
 fn head(text: &str, bytes: usize) -> &str {
     let head = &text[..text.floor_char_boundary(bytes)];
     match head.rsplit_once(char::is_whitespace) {
@@ -57,6 +95,16 @@ fn tail(text: &str, bytes: usize) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_error_leaves_room_for_its_trace() {
+        let long = |start| format!("{start}{}", "注".repeat(9_000));
+        let text = full_error(&long("reason"), &long("#0 frame"))
+            .unwrap()
+            .full_error;
+        assert!(text.len() <= FULL_ERROR_BYTES_MAX);
+        assert!(text.starts_with("reason") && text.contains("\n#0 frame"));
+    }
 
     #[test]
     fn both_ends_of_a_long_error_are_kept() {

@@ -99,7 +99,10 @@ pub async fn settle_receipt_handles(
     local.execute(command).await
 }
 
-fn settle_command(queue: &TubeName, outcomes: Vec<(LeaseId, Disposition)>) -> SettleCommand {
+pub(super) fn settle_command(
+    queue: &TubeName,
+    outcomes: Vec<(LeaseId, Disposition)>,
+) -> SettleCommand {
     let items = outcomes
         .into_iter()
         .map(|(LeaseId { job, attempt }, disposition)| Settlement {

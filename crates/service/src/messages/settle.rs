@@ -9,7 +9,10 @@ use trellis_api::{
 use trellis_queue::managed::{Disposition, QueuePosition};
 use trellis_types::{Seconds, limits};
 
-use super::{error_text::shorten_error, leases};
+use super::{
+    error_text::{full_error, shorten_error},
+    leases,
+};
 use crate::context::Context;
 
 pub(crate) async fn settle(
@@ -28,7 +31,16 @@ pub(crate) async fn settle(
     }
     let outcomes = parse_outcomes(body)?;
     let ids: Vec<_> = outcomes.iter().map(|(lease, _)| *lease).collect();
-    let results = leases::settle(cx.local, &queue, outcomes).await?;
+    let mut command = leases::settle_command(&queue, outcomes);
+    for item in &mut command.items {
+        if let Disposition::Fail { error, .. } | Disposition::Reject { error } =
+            &mut item.disposition
+        {
+            item.response = full_error(error, "").filter(|_| cx.local.keeps_full_errors(&queue));
+            *error = shorten_error(std::mem::take(error));
+        }
+    }
+    let results = cx.local.execute(command).await?;
     Ok(Settled::new(ids.into_iter(), results))
 }
 
@@ -53,7 +65,7 @@ fn parse_outcomes(body: Settle) -> Result<Vec<(LeaseId, Disposition)>, Problem> 
     for failed in body.fail {
         let disposition = Disposition::Fail {
             delay_ms: delay_ms("fail.delay_s", failed.delay_s)?,
-            error: shorten_error(failed.error),
+            error: failed.error,
         };
         add("fail.lease_id", &failed.lease_id, disposition)?;
     }
@@ -73,7 +85,7 @@ fn parse_outcomes(body: Settle) -> Result<Vec<(LeaseId, Disposition)>, Problem> 
         add("extend.lease_id", &extended.lease_id, disposition)?;
     }
     for rejected in body.dead {
-        let error = shorten_error(rejected.error);
+        let error = rejected.error;
         add(
             "dead.lease_id",
             &rejected.lease_id,

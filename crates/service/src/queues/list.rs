@@ -27,6 +27,7 @@ pub(crate) async fn list(
         Some(Sort::Backlog) => QueueOrder::Backlog,
         Some(Sort::Oldest) => QueueOrder::Oldest,
         Some(Sort::Failures) => QueueOrder::Failures,
+        Some(Sort::FailedJobs) => QueueOrder::FailedJobs,
         Some(Sort::Dead) => QueueOrder::Dead,
         Some(Sort::LastFailure) => QueueOrder::LastFailure,
     };

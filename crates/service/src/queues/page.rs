@@ -27,6 +27,8 @@ pub enum QueueOrder {
     LastFailure,
     /// Most dead letters first.
     Dead,
+    /// Most unresolved failed jobs first.
+    FailedJobs,
 }
 
 impl QueueOrder {
@@ -39,6 +41,7 @@ impl QueueOrder {
             Self::Name => queues.sort_by(|a, b| a.name.cmp(&b.name)),
             Self::Backlog => queues.sort_by_key(|queue| Reverse(queue.ready)),
             Self::Dead => queues.sort_by_key(|queue| Reverse(queue.dead)),
+            Self::FailedJobs => queues.sort_by_key(|queue| Reverse(queue.failed_jobs)),
             Self::Oldest => queues.sort_by_key(|queue| Reverse(queue.oldest_age_s)),
             Self::Failures => queues.sort_by_key(|queue| Reverse(queue.failures_last_hour)),
             Self::LastFailure => queues.sort_by_cached_key(|queue| {
@@ -60,6 +63,7 @@ fn add_totals(totals: &mut QueueTotals, other: &QueueTotals) {
     totals.in_flight += other.in_flight;
     totals.buried += other.buried;
     totals.waiting += other.waiting;
+    totals.failed_jobs += other.failed_jobs;
     totals.sent += other.sent;
     totals.ready_dead_letters += other.ready_dead_letters;
 }
@@ -73,6 +77,7 @@ fn totals_of(machine: &Machine, view: &TubeView) -> QueueTotals {
         buried: view.buried,
         waiting: view.waiting,
         sent: view.total_jobs,
+        failed_jobs: machine.failed_jobs(&view.name, Timestamp(0)),
         ready_dead_letters: machine.dead_letter_counts(&view.name).ready,
     }
 }
@@ -266,6 +271,8 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
             .map(|since| now.seconds_since(since)),
         pause_left_s: view.pause_left_seconds,
         failures_last_hour: None,
+        failed_attempts_last_hour: None,
+        failed_jobs: machine.failed_jobs(tube, Timestamp(0)),
         dropped_last_hour: None,
         last_failure: None,
         dead: view.buried + dead_letters.elsewhere,
@@ -281,6 +288,7 @@ fn with_failures(machine: &Machine, mut queue: QueueSummary, now: Timestamp) -> 
     if let Ok(name) = TubeName::parse(queue.name.as_bytes()) {
         let totals = machine.totals_last_hour(&name, now);
         queue.failures_last_hour = totals.map(|totals| totals.failed);
+        queue.failed_attempts_last_hour = totals.map(|totals| totals.failed_attempts());
         queue.dropped_last_hour = totals.map(|totals| totals.dropped);
         queue.last_failure = machine
             .last_failure(&name)
@@ -299,6 +307,10 @@ fn totals(machine: &Machine) -> QueueTotals {
         buried: server.buried,
         waiting: server.waiting,
         sent: server.total_jobs,
+        failed_jobs: machine
+            .queues_with_failures()
+            .map(|queue| machine.failed_jobs(queue, Timestamp(0)))
+            .sum(),
         ready_dead_letters: machine.ready_dead_letters(),
     }
 }

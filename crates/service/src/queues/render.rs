@@ -73,6 +73,9 @@ pub(crate) fn queue(
         bytes: view.bytes,
         oldest_age_s: view.oldest.map(|since| now.seconds_since(since)),
         pause_left_s: view.paused.unwrap_or(0),
+        failed_jobs: local
+            .read_local(|replica| replica.machine.failed_jobs(&view.name, Timestamp(0)))
+            .unwrap_or_default(),
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
         last_failure: managed

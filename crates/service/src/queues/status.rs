@@ -18,7 +18,7 @@ use trellis_queue::{
 };
 use trellis_types::{Timestamp, TubeName};
 
-use crate::calendar::Calendar;
+use crate::{calendar::Calendar, failed_jobs::alarm::is_noticeable};
 
 /// The number of queues per read, which limits how long a read blocks `apply`.
 const QUEUES_PER_READ: usize = 200;
@@ -37,6 +37,8 @@ const RECOVERY_STREAK: u64 = 5;
 /// After this many seconds, a failure no longer affects the status of a queue that has nothing to
 /// deliver.
 const FAILURE_AGE_MAX_S: u64 = 3_600;
+/// A queue is failing once its workers have only postponed jobs for this many minutes.
+const POSTPONING_MINUTES: u64 = 3;
 /// This many consecutive messages without a key show that the per-key settings do nothing.
 const KEYLESS_STREAK: u64 = 100;
 /// A pause of at least this length, a year, is reported as lasting until the queue is resumed.
@@ -155,11 +157,13 @@ fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp
     }
     let stopped = pause_status(activity).or_else(|| webhook_status(activity, webhook_state));
     let dropping = dropping_status(activity, stopped.is_none());
+    let failed_jobs = failed_jobs_status(activity);
     let delivery = match (&stopped, &dropping) {
         (Some(_), _) => None,
         (None, Some(_)) => obstacle_status(activity, now).filter(|status| status.needs_attention),
         (None, None) => match obstacle_status(activity, now) {
             Some(obstacle) if obstacle.needs_attention => Some(obstacle),
+            _ if failed_jobs.is_some() => None,
             obstacle => failing_status(activity, now).or(obstacle),
         },
     };
@@ -168,6 +172,7 @@ fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp
         stopped,
         dropping,
         delivery,
+        failed_jobs,
         expiry_status(activity),
         refused,
         missing_keys_status(queue),
@@ -270,10 +275,48 @@ fn expiry_status(activity: &QueueActivity) -> Option<QueueStatus> {
     })
 }
 
+fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
+    let (managed, unresolved) = (
+        activity.queue.managed.as_ref()?,
+        activity.unresolved_last_hour,
+    );
+    let [hour, recent] = [activity.last_hour, activity.recent]
+        .map(|totals| (totals.given_up.min(unresolved), totals.done));
+    // The last minutes of a quiet queue may contain nothing but one failed job.
+    let share = Some(hour)
+        .filter(|(failed, done)| is_noticeable(*failed, *done))
+        .or(Some(recent).filter(|(failed, done)| {
+            *failed >= FAILING_COUNT_MIN && is_noticeable(*failed, *done)
+        }));
+    let summary = match (share, &managed.failing_name) {
+        (Some((failed, done)), _) => {
+            format!("{failed} of {} recent jobs failed.", done.max(failed))
+        }
+        (None, Some(name)) if unresolved > 0 => {
+            format!("A noticeable share of the jobs named {name} failed.")
+        }
+        (None, _) => return None,
+    };
+    Some(new_status(
+        QueueCondition::FailedJobs,
+        true,
+        summary + &latest_error(managed),
+    ))
+}
+
 fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
     let (managed, recent) = (activity.queue.managed.as_ref()?, activity.recent);
+    let queue = &activity.queue;
+    // Without a retry limit, a failed attempt harms only a job that still exists. One that its
+    // framework has given up on counts as a failed job instead.
+    let has_jobs = queue.ready + queue.delayed + queue.in_flight + queue.buried > 0;
+    if managed.policy.max_retries.is_none() && !has_jobs && recent.died == 0 {
+        return None;
+    }
     // A rejection is counted only in `died`.
-    let failures = recent.failed.max(recent.died);
+    let failures = (recent.failed_attempts() - recent.given_up).max(recent.died);
+    // The attempts of failed jobs that have been resolved cannot be told from the others.
+    let is_resolved = recent.given_up > 0 && activity.unresolved_last_hour == 0;
     let has_recovered = managed
         .last_failure
         .as_ref()
@@ -282,11 +325,21 @@ fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
         Some(failure) if failure.streak >= FAILING_STREAK => {
             format!("The last {} deliveries failed.", failure.streak)
         }
-        _ if failures >= FAILING_COUNT_MIN.max(recent.done) && !has_recovered => {
+        _ if failures >= FAILING_COUNT_MIN.max(recent.succeeded())
+            && !has_recovered
+            && !is_resolved =>
+        {
             format!(
                 "{failures} of {} recent deliveries failed.",
-                failures + recent.done
+                failures + recent.succeeded()
             )
+        }
+        _ if activity.postponing_minutes >= POSTPONING_MINUTES => {
+            let detail = format!(
+                "For {} minutes, workers have released jobs and finished none.",
+                activity.postponing_minutes
+            );
+            return Some(new_status(QueueCondition::Failing, true, detail));
         }
         _ => return None,
     };

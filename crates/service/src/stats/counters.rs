@@ -93,6 +93,9 @@ pub(crate) async fn stats(
             done: sum(|totals| totals.done),
             failed: sum(|totals| totals.failed),
             died: sum(|totals| totals.died),
+            given_up: sum(|totals| totals.given_up),
+            retried_as_copy: sum(|totals| totals.retried_as_copy),
+            postponed: sum(|totals| totals.postponed),
         }),
         queue: render::queue(cx.local, cx.caller, &view, now),
     })

@@ -1,7 +1,7 @@
 //! The figures that alerts are based on. Unlike per-queue metrics, they cover all queues of a
 //! group.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap};
 
 use trellis_api::{queues::QueueSummary, status::QueueCondition};
 use trellis_node::{Node, UnusedTubes};
@@ -27,6 +27,10 @@ pub struct QueueHealth {
     pub backlog_age_s: u64,
     /// Buried messages, and the dead letters that are ready in dead-letter queues.
     pub dead_letters: u64,
+    /// The unresolved failed jobs of all queues.
+    pub failed_jobs: u64,
+    /// The same for the queues that have the most.
+    pub failed_jobs_by_queue: Vec<(String, u64)>,
     /// See [`Schedule::has_missed_run`].
     pub missed_schedules: u64,
     /// Whether webhooks and schedules are paused while at least one of them exists.
@@ -71,13 +75,20 @@ impl QueueHealth {
         });
         let (documents, now) = (documents.unwrap_or_default(), push.unix_time());
         let schedules = documents.iter().filter_map(|value| Schedule::read(value));
-        let health = health.into_inner();
+        let mut health = health.into_inner();
+        health
+            .failed_jobs_by_queue
+            .sort_by_key(|(_, count)| Reverse(*count));
+        health
+            .failed_jobs_by_queue
+            .truncate(NAMED_PER_CONDITION_MAX);
         let has_webhooks = health
             .conditions
             .iter()
             .any(|(condition, count)| *condition == QueueCondition::OutgoingPaused && *count > 0);
         Self {
             dead_letters: totals.buried + totals.ready_dead_letters,
+            failed_jobs: totals.failed_jobs,
             missed_schedules: schedules
                 .filter(|schedule| schedule.has_missed_run(now))
                 .count() as u64,
@@ -95,6 +106,10 @@ impl QueueHealth {
             .find(|(condition, _)| Some(*condition) == code)
         {
             *count += 1;
+        }
+        if queue.failed_jobs > 0 {
+            self.failed_jobs_by_queue
+                .push((queue.name.clone(), queue.failed_jobs));
         }
         if queue.pause_left_s == 0 && queue.ready > queue.ready_dead_letters {
             self.backlog_age_s = self

@@ -2,6 +2,7 @@
 
 mod bulk;
 mod errors;
+mod failed_jobs;
 mod fixture;
 mod idempotency;
 mod keys;

@@ -204,6 +204,7 @@ impl ManagedMetadata {
             first_delivered: _,
             // These concern leases and receipt handles, which are valid only in the source.
             reported_attempt: _,
+            will_retry: _,
             sqs_redeliveries: _,
         } = stored.cloned().unwrap_or_default();
         // The values are compared because, below feature level 3, every message stored a copy of
@@ -274,6 +275,7 @@ impl ManagedMetadata {
                 arrival: _,
                 first_delivered: _,
                 reported_attempt: _,
+                will_retry: _,
                 sqs_redeliveries: _,
             } = attributes;
             let plain = !uses_api(job);

@@ -177,6 +177,7 @@ pub(super) async fn run(
         price,
         trellis_service::Capacity::for_memory(settings.memory_bytes_max),
     );
+    requests.spawn(trellis_service::review_failed_jobs(service.local().clone()));
     requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     let peer_service = trellis_sqs::PeerService {
         service,

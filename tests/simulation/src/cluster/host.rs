@@ -349,6 +349,7 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
     };
     let node = Arc::new(OnceLock::from(node.clone()));
     let service = QueueService::new(node.clone(), settings.push.clone(), None, settings.capacity);
+    tokio::spawn(trellis_service::review_failed_jobs(service.local().clone()));
     tokio::spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     tokio::spawn(serve_api_streams(
         net.listen(host, Port::Api),

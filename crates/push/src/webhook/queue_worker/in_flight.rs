@@ -10,7 +10,7 @@ use tokio::{
 use trellis_api::trace::{TRACEPARENT, is_traceparent};
 use trellis_node::{CommandError, DataPlane, DeliveredMessage, SubmitError, Worker, load_body};
 use trellis_queue::managed::{
-    Disposition, QueuePosition, SetQueue, SettleCommand, Settlement, WebhookResponse,
+    Disposition, QueuePosition, SetQueue, SettleCommand, Settlement, WorkerResponse,
 };
 use trellis_types::{JobId, TubeName, limits};
 
@@ -153,7 +153,14 @@ impl QueueWorker {
         if !matches!(disposition, Disposition::Release { .. }) {
             error.clear();
         }
-        settlement(disposition, Some(WebhookResponse { status, error }))
+        settlement(
+            disposition,
+            Some(WorkerResponse {
+                status,
+                error,
+                full_error: String::new(),
+            }),
+        )
     }
 
     fn adapt_concurrency(&self, job: JobId, sent: Instant, outcome: &DeliveryOutcome) {

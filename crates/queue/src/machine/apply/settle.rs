@@ -99,7 +99,7 @@ impl Machine {
                 delay_ms: delay.as_ms(),
                 ..Failure::default()
             };
-            self.record_attempt(id, AttemptOutcome::Failed);
+            self.record_release(tube, id);
             self.fail_delivery(id, failure, update, out);
             return CommandReply::Released;
         }

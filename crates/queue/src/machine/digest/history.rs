@@ -20,6 +20,7 @@ pub(super) fn segment(row: &HistorySegmentRow) -> u64 {
         records,
         bytes,
         hash: records_hash,
+        failed_jobs,
     } = segment;
     let mut hash = RowHasher::new(14);
     hash.write_u64(tube.0);
@@ -31,6 +32,7 @@ pub(super) fn segment(row: &HistorySegmentRow) -> u64 {
     hash.write_u64(records);
     hash.write_u64(bytes);
     hash.write_u64(records_hash);
+    hash.write_tagged_option(1, failed_jobs);
     hash.finish()
 }
 
@@ -62,12 +64,21 @@ fn hash_attempt(attempt: &Attempt, hash: &mut RowHasher) {
         outcome,
         error,
         http_status,
+        full_error,
+        will_retry,
+        failed_exit,
     } = attempt;
     hash.write_pair(*number, *outcome as u32);
     hash.write_u64(started.0);
     hash.write_worker(worker.as_deref());
     hash.write_str(error);
     hash.write_tagged_option(1, http_status.map(u64::from));
+    if !full_error.is_empty() {
+        hash.write_str(full_error);
+    }
+    hash.write_tagged(2, (*will_retry).into());
+    hash.write_tagged_option(3, failed_exit.map(|exit| exit.segment));
+    hash.write_tagged_option(4, failed_exit.map(|exit| exit.position));
 }
 
 fn hash_exit(exit: &MessageExit, hash: &mut RowHasher) {

@@ -14,6 +14,7 @@ pub(super) fn attributes(row: &AttributesRow) -> u64 {
         failures,
         ref error,
         reported_attempt,
+        will_retry,
         message_group,
         ref labels,
         dedup,
@@ -49,6 +50,7 @@ pub(super) fn attributes(row: &AttributesRow) -> u64 {
         hash.write_u64(last.into());
     }
     hash.write_tagged(10, reported_attempt.into());
+    hash.write_tagged(12, will_retry.into());
     hash.finish()
 }
 

@@ -141,6 +141,7 @@ pub(super) fn counters(row: &CountersRow) -> u64 {
         reported,
         unmatched,
         keyless_streak,
+        ref failing_name,
     } = *counters;
     let TokenBucket {
         full_at_us,
@@ -164,6 +165,10 @@ pub(super) fn counters(row: &CountersRow) -> u64 {
     hash.write_tagged(9, reported);
     hash.write_tagged(10, unmatched);
     hash.write_tagged(11, keyless_streak);
+    if let Some(name) = failing_name {
+        hash.write_u64(12);
+        hash.write_str(name);
+    }
     hash.finish()
 }
 
@@ -247,9 +252,15 @@ fn hash_totals(totals: &Totals, hash: &mut RowHasher) {
         moved_out,
         duplicates,
         operations,
+        given_up,
+        retried_as_copy,
+        postponed,
     } = *totals;
     hash.write_words([
         sent, moved_in, delivered, done, failed, died, dropped, expired, deleted, moved_out,
         duplicates, operations,
     ]);
+    hash.write_tagged(20, given_up);
+    hash.write_tagged(21, retried_as_copy);
+    hash.write_tagged(22, postponed);
 }

@@ -39,7 +39,20 @@ impl Machine {
                 })
         });
         let next = self.peek_ready(name).and_then(|job| self.jobs.get(job));
+        let last_hour = (tube.managed.as_ref())
+            .filter(|managed| managed.counters.totals.given_up > 0)
+            .and_then(|_| self.totals_last_hour(name, now))
+            .unwrap_or_default();
+        let unresolved = match self.history(name) {
+            Some(history) if !history.is_suspended => {
+                self.failed_jobs(name, now.before_ms(Resolution::Hour.ms()))
+            }
+            _ => last_hour.given_up,
+        };
         Some(QueueActivity {
+            last_hour,
+            unresolved_last_hour: unresolved.min(last_hour.given_up),
+            postponing_minutes: self.postponing_minutes(name, now).unwrap_or_default(),
             queue: self.queue(name, now)?,
             blocker,
             send_error: self.check_admission(*self.tube_ids.get(name)?, 1).err(),
@@ -78,6 +91,17 @@ impl Machine {
         } else {
             wanted.max(tube.reserved)
         })
+    }
+
+    fn postponing_minutes(&self, name: &TubeName, now: Timestamp) -> Option<u64> {
+        let buckets = self.time_buckets(name, Resolution::Minute, 60, now)?;
+        let mut minutes = buckets
+            .take_while(|bucket| bucket.totals.done == 0)
+            .filter(|bucket| bucket.totals.postponed > 0)
+            .map(|bucket| bucket.number);
+        let (newest, oldest) = (minutes.next()?, minutes.last()?);
+        let is_current = Resolution::Minute.bucket_at(now).saturating_sub(newest) <= RECENT_MINUTES;
+        is_current.then(|| newest.saturating_sub(oldest))
     }
 
     fn recent_totals(&self, name: &TubeName, now: Timestamp) -> Option<Totals> {

@@ -22,6 +22,26 @@ impl Machine {
         })
     }
 
+    /// Counts a queue's unresolved failed jobs, in the segments that have a record at or after
+    /// `since`.
+    pub fn failed_jobs(&self, name: &TubeName, since: Timestamp) -> u64 {
+        let managed = self.queue_named(name).and_then(|tube| self.managed(tube));
+        let managed = managed.filter(|managed| managed.counters.totals.given_up > 0);
+        (managed.into_iter())
+            .flat_map(|managed| managed.history.segments.values())
+            .filter(|segment| segment.last_at >= since)
+            .filter_map(|segment| segment.failed_jobs)
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Returns the queues that have history records, and have ever had a failed job.
+    pub fn queues_with_failures(&self) -> impl Iterator<Item = &TubeName> {
+        self.timers.history_expiries.iter().filter_map(|(_, tube)| {
+            let tube = self.tubes.get(*tube)?;
+            (tube.managed.as_ref()?.counters.totals.given_up > 0).then_some(&tube.name)
+        })
+    }
+
     /// See [`Setting::HistoryClusterId`](crate::Setting::HistoryClusterId).
     pub fn history_cluster_id(&self) -> u64 {
         self.meta.history_cluster_id

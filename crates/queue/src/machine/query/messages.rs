@@ -15,6 +15,19 @@ use crate::{
 };
 
 impl Machine {
+    /// Returns the IDs of all jobs after `id` in order, each with whether it is a message or a dead
+    /// letter of `queue`. Unlike a search by state, this misses no job that changes its state
+    /// between two calls.
+    pub fn jobs_after(&self, id: JobId, queue: &TubeName) -> impl Iterator<Item = (JobId, bool)> {
+        let queue = self.tube_id(queue);
+        self.jobs.after(id).map(move |job| {
+            (
+                job.id,
+                queue.is_some_and(|queue| self.locate_message(queue, job.id).is_some()),
+            )
+        })
+    }
+
     /// Returns the state of a message, or of a job in a plain tube.
     pub fn message(&self, id: JobId) -> Option<MessageView> {
         let job = self.jobs.get(id)?;

@@ -33,6 +33,7 @@ impl Machine {
                 reported: managed.counters.reported,
                 unmatched: managed.counters.unmatched,
                 keyless_streak: managed.counters.keyless_streak,
+                failing_name: managed.counters.failing_name.clone(),
                 operations_today: self.operations_today(id, now),
                 dead_letter_sources: managed.dead_letter_sources,
                 deleting: managed.config.deleting,

@@ -234,6 +234,12 @@ impl Jobs {
         page.get(index)
     }
 
+    /// Returns the jobs with a higher ID than `id`, in order.
+    pub(crate) fn after(&self, id: JobId) -> impl Iterator<Item = &Job> {
+        let jobs = self.pages.range(page_of(id)..).flat_map(|(_, page)| page);
+        jobs.skip_while(move |job| job.id <= id)
+    }
+
     pub(crate) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         let page = self.pages.get_mut(&page_of(id))?;
         let index = position(page, id)?;

@@ -49,6 +49,7 @@ pub(crate) fn attribute_bytes(attributes: &Attributes) -> u64 {
         failures: _,
         error: _,
         reported_attempt: _,
+        will_retry: _,
         dedup: _,
         arrival: _,
         dead_letter: _,

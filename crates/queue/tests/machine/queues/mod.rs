@@ -31,9 +31,10 @@ use bytes::Bytes;
 use trellis_queue::{
     Command, CommandReply, CommandStatus, Setting, UndeliveredJobs,
     managed::{
-        BulkCommand, BulkOperation, Cutoff, Disposition, DropQueue, ManagedReply, Message,
-        MessageView, Phase, Policy, PullCommand, PulledMessage, QueueError, QueuePosition,
-        SendCommand, SendOutcome, SetQueue, SettleCommand, SettleOutcome, Settlement, Totals,
+        BulkCommand, BulkOperation, CheckedExit, Cutoff, Disposition, DropQueue, FailureReport,
+        FailureResolution, ManagedReply, Message, MessageView, Phase, Policy, PullCommand,
+        PulledMessage, QueueError, QueuePosition, RecordLocation, SendCommand, SendOutcome,
+        SetQueue, SettleCommand, SettleOutcome, Settlement, Totals,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp};

@@ -198,14 +198,30 @@ fn send() -> impl Strategy<Value = SendCommand> {
     })
 }
 
+fn checked_exit() -> impl Strategy<Value = CheckedExit> {
+    (0..20_u64).prop_map(|segment| CheckedExit {
+        location: RecordLocation {
+            segment,
+            position: 0,
+        },
+        checked_at: trellis_types::Timestamp(u64::MAX),
+    })
+}
+
 fn disposition() -> impl Strategy<Value = Disposition> {
     let error = || "why".to_owned();
     prop_oneof![
         Just(Disposition::Ack),
         Just(Disposition::Confirm),
-        Just(Disposition::Report {
-            error: "reported".to_owned()
+        (any::<bool>(), option::of(checked_exit())).prop_map(|(will_retry, exit)| {
+            Disposition::Report(FailureReport {
+                error: "reported".to_owned(),
+                will_retry,
+                exit,
+            })
         }),
+        checked_exit().prop_map(|exit| Disposition::Resolve(FailureResolution::Dismissed, exit)),
+        option::of(Just("Charge".to_owned())).prop_map(Disposition::FailingName),
         (0..2_000_u64).prop_map(move |delay_ms| Disposition::Fail {
             delay_ms,
             error: error()

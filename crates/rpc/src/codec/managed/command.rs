@@ -1,9 +1,10 @@
 //! Converts the commands of managed queues to and from protobuf.
 
 use trellis_queue::managed::{
-    BulkCommand, BulkOperation, Cutoff, Dedup, Disposition, DropQueue, IdempotencyKey,
-    ImportedDeadLetter, ImportedState, Message, Phase, PullCommand, Purge, ReplaceDocument,
-    SendCommand, SetQueue, SettleCommand, Settlement, WebhookResponse,
+    BulkCommand, BulkOperation, CheckedExit, Cutoff, Dedup, Disposition, DropQueue, FailureReport,
+    FailureResolution, IdempotencyKey, ImportedDeadLetter, ImportedState, Message, Phase,
+    PullCommand, Purge, ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement,
+    WorkerResponse,
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
 
@@ -234,9 +235,10 @@ impl From<&SettleCommand> for pb::SettleCommand {
             response: item
                 .response
                 .as_ref()
-                .map(|response| pb::settle_command::WebhookResponse {
+                .map(|response| pb::settle_command::WorkerResponse {
                     status: response.status.map(u32::from),
                     error: response.error.clone(),
+                    full_error: response.full_error.clone(),
                 }),
         };
         Self {
@@ -249,14 +251,22 @@ impl From<&SettleCommand> for pb::SettleCommand {
 
 fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settlement::Disposition {
     use pb::settle_command::{
-        Ack, Confirm, Extend, Fail, Reject, Release, Report, settlement::Disposition as Proto,
+        Ack, Confirm, Extend, Fail, FailingName, Reject, Release, Report, Resolve,
+        settlement::Disposition as Proto,
     };
     match disposition {
         Disposition::Ack => Proto::Ack(Ack {}),
         Disposition::Confirm => Proto::Confirm(Confirm {}),
-        Disposition::Report { error } => Proto::Report(Report {
-            error: error.clone(),
+        Disposition::Report(report) => Proto::Report(Report {
+            error: report.error.clone(),
+            will_retry: report.will_retry,
+            exit: report.exit.map(encode_checked_exit),
         }),
+        Disposition::Resolve(resolution, exit) => Proto::Resolve(Resolve {
+            event: resolution.event() as u32,
+            exit: Some(encode_checked_exit(*exit)),
+        }),
+        Disposition::FailingName(name) => Proto::FailingName(FailingName { name: name.clone() }),
         Disposition::Fail { delay_ms, error } => Proto::Fail(Fail {
             delay_ms: *delay_ms,
             error: error.clone(),
@@ -277,15 +287,37 @@ fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settleme
     }
 }
 
+fn encode_checked_exit(exit: CheckedExit) -> pb::settle_command::CheckedExit {
+    pb::settle_command::CheckedExit {
+        location: Some(exit.location.into()),
+        checked_at: exit.checked_at.0,
+    }
+}
+
+fn decode_checked_exit(exit: pb::settle_command::CheckedExit) -> CheckedExit {
+    CheckedExit {
+        location: exit.location.unwrap_or_default().into(),
+        checked_at: Timestamp(exit.checked_at),
+    }
+}
+
 pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<SettleCommand> {
     use pb::settle_command::settlement::Disposition as Proto;
     let disposition = |disposition: Proto| {
         Some(match disposition {
             Proto::Ack(_) => Disposition::Ack,
             Proto::Confirm(_) => Disposition::Confirm,
-            Proto::Report(report) => Disposition::Report {
+            Proto::Report(report) => Disposition::Report(FailureReport {
                 error: report.error,
-            },
+                will_retry: report.will_retry,
+                exit: report.exit.map(decode_checked_exit),
+            }),
+            Proto::Resolve(resolve) => {
+                let mut all = FailureResolution::ALL.into_iter();
+                let resolution = all.find(|known| known.event() as u32 == resolve.event)?;
+                Disposition::Resolve(resolution, decode_checked_exit(resolve.exit?))
+            }
+            Proto::FailingName(failing) => Disposition::FailingName(failing.name),
             Proto::Fail(fail) => Disposition::Fail {
                 delay_ms: fail.delay_ms,
                 error: fail.error,
@@ -304,9 +336,10 @@ pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<Settl
             job: JobId(item.job),
             attempt: item.attempt,
             disposition: disposition(item.disposition?)?,
-            response: item.response.map(|response| WebhookResponse {
+            response: item.response.map(|response| WorkerResponse {
                 status: response.status.and_then(|status| status.try_into().ok()),
                 error: response.error,
+                full_error: response.full_error,
             }),
         })
     };

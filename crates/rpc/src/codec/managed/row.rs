@@ -66,6 +66,9 @@ impl From<&Totals> for pb::Totals {
             moved_out: totals.moved_out,
             duplicates: totals.duplicates,
             operations: totals.operations,
+            given_up: totals.given_up,
+            retried_as_copy: totals.retried_as_copy,
+            postponed: totals.postponed,
         }
     }
 }
@@ -84,6 +87,9 @@ fn decode_totals(totals: Option<&pb::Totals>) -> Totals {
         moved_out: totals.moved_out,
         duplicates: totals.duplicates,
         operations: totals.operations,
+        given_up: totals.given_up,
+        retried_as_copy: totals.retried_as_copy,
+        postponed: totals.postponed,
     })
 }
 
@@ -115,6 +121,7 @@ impl From<&CountersRow> for pb::CountersRow {
             reported: row.counters.reported,
             unmatched: row.counters.unmatched,
             keyless_streak: row.counters.keyless_streak,
+            failing_name: row.counters.failing_name.as_deref().map(Into::into),
             reindexing_steps: row.counters.reindexing.steps,
             reindexing_messages: row.counters.reindexing.messages,
             key_change: row.counters.reindexing.keys.map(encode_key_change),
@@ -182,6 +189,7 @@ pub(in super::super) fn decode_counters_row(row: &pb::CountersRow) -> CountersRo
             reported: row.reported,
             unmatched: row.unmatched,
             keyless_streak: row.keyless_streak,
+            failing_name: row.failing_name.as_deref().map(Into::into),
             reindexing: Reindexing {
                 steps: row.reindexing_steps,
                 messages: row.reindexing_messages,
@@ -268,6 +276,7 @@ impl From<&AttributesRow> for pb::AttributesRow {
             failures: value.failures,
             first_delivered: value.first_delivered.0,
             reported_attempt: value.reported_attempt,
+            will_retry: value.will_retry,
             sqs_redeliveries: value.sqs_redeliveries.map(|run| {
                 pb::attributes_row::SqsRedeliveries {
                     tube: run.tube.0,
@@ -308,6 +317,7 @@ pub(in super::super) fn decode_attributes_row(row: pb::AttributesRow) -> Option<
             failures: row.failures,
             first_delivered: Timestamp(row.first_delivered),
             reported_attempt: row.reported_attempt,
+            will_retry: row.will_retry,
             sqs_redeliveries: row.sqs_redeliveries.map(|run| SqsRedeliveries {
                 tube: TubeId(run.tube),
                 first: run.first,

@@ -5,10 +5,10 @@ use trellis_queue::{Batch, EntryContent, LeaderCommand};
 use trellis_queue::{
     BatchItem, Command, Entry, Machine, Setting, TubeId,
     managed::{
-        BodyRule, BulkCommand, BulkOperation, Cutoff, Dedup, DedupMode, DedupRule, Disposition,
-        DocumentKind, DropQueue, ExhaustedAction, IdempotencyKey, Message, PerKeyPolicy, Phase,
-        Pointer, Policy, PullCommand, QueuePosition, Rate, ReplaceDocument, SendCommand, SetQueue,
-        SettleCommand, Settlement,
+        BodyRule, BulkCommand, BulkOperation, CheckedExit, Cutoff, Dedup, DedupMode, DedupRule,
+        Disposition, DocumentKind, DropQueue, ExhaustedAction, FailureReport, FailureResolution,
+        IdempotencyKey, Message, PerKeyPolicy, Phase, Pointer, Policy, PullCommand, QueuePosition,
+        Rate, RecordLocation, ReplaceDocument, SendCommand, SetQueue, SettleCommand, Settlement,
     },
 };
 use trellis_types::{
@@ -16,6 +16,14 @@ use trellis_types::{
 };
 
 use crate::codec::{decode_batch, decode_row, encode_batch, encode_row};
+
+const EXIT: CheckedExit = CheckedExit {
+    location: RecordLocation {
+        segment: 4,
+        position: 5,
+    },
+    checked_at: trellis_types::Timestamp(6),
+};
 
 fn name(text: &str) -> TubeName {
     TubeName::parse(text.as_bytes()).expect("a name")
@@ -125,9 +133,13 @@ fn commands() -> Vec<Command> {
         },
         Disposition::Extend(Seconds(3)),
         Disposition::Confirm,
-        Disposition::Report {
+        Disposition::Report(FailureReport {
             error: "why".to_owned(),
-        },
+            will_retry: true,
+            exit: Some(EXIT),
+        }),
+        Disposition::Resolve(FailureResolution::Dismissed, EXIT),
+        Disposition::FailingName(Some("Charge".to_owned())),
         Disposition::Reject {
             error: "no".to_owned(),
         },
@@ -169,7 +181,8 @@ fn commands() -> Vec<Command> {
             items: dispositions
                 .into_iter()
                 .map(|disposition| Settlement {
-                    response: Some(trellis_queue::managed::WebhookResponse {
+                    response: Some(trellis_queue::managed::WorkerResponse {
+                        full_error: "trace".to_owned(),
                         status: Some(503),
                         error: "HTTP 503".to_owned(),
                     }),

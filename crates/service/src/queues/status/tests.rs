@@ -19,6 +19,7 @@ fn empty_queue() -> QueueActivity {
             managed: Some(ManagedView {
                 unmatched: 0,
                 keyless_streak: 0,
+                failing_name: None,
                 has_failed_message: true,
                 reported: 0,
                 version: 1,
@@ -46,6 +47,9 @@ fn empty_queue() -> QueueActivity {
         last_progress: NOW,
         timeout: Seconds(30),
         recent: Totals::default(),
+        last_hour: Totals::default(),
+        unresolved_last_hour: 0,
+        postponing_minutes: 0,
         ready_dead_letters: 0,
     }
 }
@@ -173,4 +177,44 @@ fn a_receiver_error_ends_with_a_success_or_with_time() {
     assert_eq!(receiver_error(&queue, later), None);
     queue.delayed = 1;
     assert!(receiver_error(&queue, later).is_some());
+}
+
+#[test]
+fn failed_jobs_need_attention_while_a_noticeable_share_is_unresolved() {
+    for (given_up, unresolved, done, expected) in [
+        (20, 20, 20, true),
+        (20, 0, 20, false),
+        (1, 1, 1, true),
+        (1, 1, 10, false),
+        (5, 5, 100, true),
+        (5, 5, 101, false),
+    ] {
+        let activity = QueueActivity {
+            last_hour: Totals {
+                given_up,
+                done,
+                ..Totals::default()
+            },
+            unresolved_last_hour: unresolved,
+            ..empty_queue()
+        };
+        assert_eq!(
+            status_of(&activity).needs_attention,
+            expected,
+            "{unresolved} of {done}"
+        );
+    }
+}
+
+#[test]
+fn postponed_jobs_need_attention_only_after_minutes_without_a_result() {
+    let mut activity = empty_queue();
+    (
+        activity.recent.failed,
+        activity.recent.postponed,
+        activity.queue.delayed,
+    ) = (50, 50, 1);
+    assert!(!status_of(&activity).needs_attention);
+    activity.postponing_minutes = POSTPONING_MINUTES;
+    assert_eq!(status_of(&activity).code, QueueCondition::Failing);
 }

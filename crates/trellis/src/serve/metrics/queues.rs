@@ -63,6 +63,19 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
         health.dead_letters,
     );
     metrics.gauge(
+        "failed_jobs",
+        "Jobs that their framework has given up on, and that have not been retried, dismissed or superseded",
+        health.failed_jobs,
+    );
+    metrics.gauge_family(
+        "queue_failed_jobs",
+        "Unresolved failed jobs of a queue; reported for up to 100 queues that have any",
+        health
+            .failed_jobs_by_queue
+            .iter()
+            .map(|(queue, count)| ([("queue", queue.as_str())], *count)),
+    );
+    metrics.gauge(
         "schedules_missed",
         "Schedules with a run that is overdue, or was late or skipped within the last hour",
         health.missed_schedules,
@@ -182,7 +195,7 @@ impl QueueScan {
 }
 
 /// Returns each value of the label `event`, with its number of messages.
-fn events(totals: &Totals) -> [(&'static str, u64); 9] {
+fn events(totals: &Totals) -> [(&'static str, u64); 12] {
     [
         ("sent", totals.sent),
         ("delivered", totals.delivered),
@@ -193,5 +206,8 @@ fn events(totals: &Totals) -> [(&'static str, u64); 9] {
         ("expired", totals.expired),
         ("deleted", totals.deleted),
         ("duplicates", totals.duplicates),
+        ("given_up", totals.given_up),
+        ("retried_as_copy", totals.retried_as_copy),
+        ("postponed", totals.postponed),
     ]
 }

@@ -6,7 +6,7 @@ use trellis_types::JobId;
 use crate::{
     Feature, Key, TubeId,
     machine::Machine,
-    managed::{AttemptOutcome, SettleOutcome},
+    managed::{Attempt, AttemptOutcome, FailureReport, SettleOutcome, Settlement},
 };
 
 impl Machine {
@@ -14,15 +14,21 @@ impl Machine {
     pub(super) fn report_failure(
         &mut self,
         queue: TubeId,
-        id: JobId,
-        attempt: u32,
-        error: &str,
+        item: &Settlement,
+        report: &FailureReport,
     ) -> SettleOutcome {
         if !self.has(Feature::FailureReports) {
             return SettleOutcome::Unknown;
         }
+        let (id, error) = (item.job, &report.error);
+        let will_retry = report.will_retry && self.has(Feature::FailedJobs);
+        let mut failed_exit = None;
         let is_in_flight = self.reservations.contains_key(&id);
-        let attempt = match (attempt, self.locate_message(queue, id), self.jobs.get(id)) {
+        let attempt = match (
+            item.attempt,
+            self.locate_message(queue, id),
+            self.jobs.get(id),
+        ) {
             // A delivery from the dead-letter queue is not the caller's.
             (0, Some(tube), Some(job)) if job.reserves > 0 && (tube == queue || !is_in_flight) => {
                 let attempt = job.reserves;
@@ -30,10 +36,19 @@ impl Machine {
                     let attributes = self.attributes_mut(id);
                     error.clone_into(&mut attributes.error);
                     attributes.reported_attempt = attempt;
+                    attributes.will_retry = will_retry;
                 }
                 attempt
             }
-            (1.., None, _) if self.keeps_history(queue) => attempt,
+            (1.., None, _) if self.keeps_history(queue) => {
+                if let Some(exit) = report.exit.filter(|_| self.has(Feature::FailedJobs)) {
+                    if let Err(outcome) = self.count_late_report(queue, id, exit, will_retry) {
+                        return outcome;
+                    }
+                    failed_exit = (!will_retry).then_some(exit.location);
+                }
+                item.attempt
+            }
             _ => return SettleOutcome::Unknown,
         };
         self.mark_dirty(Key::Counters(queue));
@@ -44,7 +59,14 @@ impl Machine {
         if !is_in_flight {
             self.record_failure(queue, id, AttemptOutcome::Reported, error);
         }
-        self.record_event(queue, id, attempt, AttemptOutcome::Reported, error);
+        let event = Attempt {
+            error: error.clone(),
+            full_error: self.full_error(item.response.as_ref()),
+            will_retry,
+            failed_exit,
+            ..Attempt::new(attempt, self.meta.now, AttemptOutcome::Reported)
+        };
+        self.push_record(queue, id, event);
         SettleOutcome::Applied
     }
 

@@ -93,7 +93,10 @@ impl Machine {
         let (age_max, bytes_max) = self.history_limits(tube)?;
         let bytes_max = bytes_max.min(self.meta.history_bytes_max.unwrap_or(u64::MAX));
         let segments = &self.managed(tube)?.history.segments;
-        let open_segment = segments.last_key_value().filter(|(_, last)| {
+        let failed_jobs = self.has(Feature::FailedJobs).then_some(0);
+        let last = segments.last_key_value();
+        let last = last.filter(|(_, last)| last.failed_jobs.is_some() == failed_jobs.is_some());
+        let open_segment = last.filter(|(_, last)| {
             let duration_max = (age_max / SEGMENTS_PER_LIMIT).max(SEGMENT_MS_MIN);
             segments.len() >= SEGMENTS_MAX
                 || (record.at.ms_since(last.first_at) < duration_max
@@ -115,6 +118,7 @@ impl Machine {
         let segment = history.segments.entry(number).or_insert(HistorySegment {
             first_at: record.at,
             lowest_job: u64::MAX,
+            failed_jobs,
             ..HistorySegment::default()
         });
         let position = segment.records;
@@ -124,6 +128,9 @@ impl Machine {
         segment.records = position.saturating_add(1);
         segment.bytes = segment.bytes.saturating_add(bytes);
         segment.hash = segment.hash.wrapping_add(record_fingerprint(&record));
+        if let Some(count) = &mut segment.failed_jobs {
+            *count = count.saturating_add(record.is_failed_job().into());
+        }
         Some(SegmentRecord {
             segment: number,
             position,
@@ -264,11 +271,14 @@ fn attempt_bytes(attempt: &Attempt) -> usize {
     let Attempt {
         worker,
         error,
+        full_error,
         // `RECORD_BYTES` covers these.
         number: _,
         started: _,
         outcome: _,
         http_status: _,
+        will_retry: _,
+        failed_exit: _,
     } = attempt;
     let worker_texts = worker.iter().flat_map(|worker| {
         let WorkerInfo {
@@ -280,6 +290,7 @@ fn attempt_bytes(attempt: &Attempt) -> usize {
         [address, name, token]
     });
     worker_texts
+        .chain([full_error])
         .map(String::len)
         .fold(error.len(), usize::saturating_add)
 }

@@ -36,6 +36,8 @@ impl Machine {
         };
         let error = error.get(..error.floor_char_boundary(limits::ERROR_BYTES_MAX));
         let at = self.meta.now;
+        // A failed job has a status of its own, which ends when the job is resolved.
+        let is_finished = self.has(Feature::FailedJobs) && self.jobs.get(job).is_none();
         self.mark_dirty(Key::Counters(tube));
         let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) else {
             return;
@@ -45,7 +47,7 @@ impl Machine {
         let previous = previous.filter(|failure| failure.done == done);
         // The end of the delivery has already been counted.
         let is_counted = outcome == AttemptOutcome::Reported
-            && previous.is_some_and(|failure| failure.job == job);
+            && (is_finished || previous.is_some_and(|failure| failure.job == job));
         let streak = previous.map_or(0, |failure| failure.streak);
         counters.last_failure = Some(Arc::new(FailureRecord {
             job,

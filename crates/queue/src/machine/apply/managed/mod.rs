@@ -26,6 +26,7 @@ mod deliver;
 mod documents;
 mod expiry;
 pub(super) mod fail;
+mod failed_jobs;
 mod failure_reports;
 pub(super) mod faults;
 mod history;

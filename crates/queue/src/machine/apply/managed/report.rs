@@ -9,7 +9,7 @@ use trellis_types::{JobId, Seconds, Timestamp};
 use crate::{
     Feature, Timing, TimingKind, TubeId,
     machine::Machine,
-    managed::{Attempt, AttemptOutcome, ExitReason, HistoryRecord, MessageExit},
+    managed::{Attempt, AttemptOutcome, ExitReason, HistoryRecord, MessageExit, WorkerResponse},
 };
 
 impl Machine {
@@ -18,13 +18,13 @@ impl Machine {
         self.record_response(id, outcome, "", None);
     }
 
-    /// Like [`Self::record_attempt`], with the worker's error text and a webhook's HTTP status.
+    /// Like [`Self::record_attempt`], with the worker's error text and the details of its result.
     pub(super) fn record_response(
         &mut self,
         id: JobId,
         outcome: AttemptOutcome,
         error: &str,
-        http_status: Option<u16>,
+        response: Option<&WorkerResponse>,
     ) {
         let Some(tube) = self.queue_of(id) else {
             return;
@@ -47,11 +47,20 @@ impl Machine {
         let reported = self.reported_error(id).filter(|_| error.is_empty());
         let reported = reported.map(str::to_owned);
         let error = reported.as_deref().unwrap_or(error);
+        let will_retry = reported.is_some()
+            && self
+                .attributes
+                .get(&id)
+                .is_some_and(|attributes| attributes.will_retry);
+        if outcome == AttemptOutcome::Done && reported.is_some() {
+            self.count_deletion_with_error(tube, will_retry);
+        }
         self.record_failure(tube, id, outcome, error);
         let has_run = matches!(
             outcome,
             AttemptOutcome::Done
                 | AttemptOutcome::Failed
+                | AttemptOutcome::Postponed
                 | AttemptOutcome::Rejected
                 | AttemptOutcome::Buried
                 | AttemptOutcome::TimedOut
@@ -62,21 +71,22 @@ impl Machine {
         }
         if self.keeps_history(tube) {
             let attempt = Attempt {
-                number,
-                started,
                 worker: self.worker_of(id).cloned(),
-                outcome,
                 error: error.to_owned(),
-                http_status,
+                http_status: response.and_then(|response| response.status),
+                full_error: self.full_error(response),
+                will_retry,
+                ..Attempt::new(number, started, outcome)
             };
-            let record = HistoryRecord {
-                job: id,
-                at,
-                attempt: Some(attempt),
-                exit: None,
-            };
-            self.report.records.push((tube, record));
+            self.push_record(tube, id, attempt);
         }
+    }
+
+    pub(super) fn full_error(&self, response: Option<&WorkerResponse>) -> String {
+        let response = response.filter(|_| self.has(Feature::FailedJobs));
+        response
+            .map(|response| response.full_error.clone())
+            .unwrap_or_default()
     }
 
     /// Records an [event](AttemptOutcome::is_event) that follows the message's latest attempt.
@@ -84,34 +94,22 @@ impl Machine {
         if self.has(Feature::HistoryEvents)
             && let Some(job) = self.jobs.get(id)
         {
-            self.record_event(job.tube, id, job.reserves, event, "");
+            self.push_record(
+                job.tube,
+                id,
+                Attempt::new(job.reserves, self.meta.now, event),
+            );
         }
     }
 
-    pub(super) fn record_event(
-        &mut self,
-        tube: TubeId,
-        job: JobId,
-        number: u32,
-        outcome: AttemptOutcome,
-        error: &str,
-    ) {
+    pub(super) fn push_record(&mut self, tube: TubeId, job: JobId, attempt: Attempt) {
         if !self.keeps_history(tube) {
             return;
         }
-        let at = self.meta.now;
-        let attempt = Some(Attempt {
-            number,
-            started: at,
-            worker: None,
-            outcome,
-            error: error.to_owned(),
-            http_status: None,
-        });
         let record = HistoryRecord {
             job,
-            at,
-            attempt,
+            at: self.meta.now,
+            attempt: Some(attempt),
             exit: None,
         };
         self.report.records.push((tube, record));
@@ -143,11 +141,22 @@ impl Machine {
             trailer_bytes: message.trailer_bytes,
             keeps_body: false,
         });
+        // A report for an attempt that has ended must not make this exit that of a failed job.
+        let last_attempt = self
+            .report
+            .records
+            .last()
+            .and_then(|(_, last)| last.attempt.as_ref());
+        let follows_report = self.has(Feature::FailedJobs)
+            && last_attempt.is_some_and(|attempt| attempt.outcome == AttemptOutcome::Reported);
         match self.report.records.last_mut() {
             // Add the exit to the record of the attempt that has just ended, so that a message
             // acknowledged on its first delivery needs only one record.
             Some((last_tube, last))
-                if *last_tube == tube && last.job == id && last.exit.is_none() =>
+                if *last_tube == tube
+                    && last.job == id
+                    && last.exit.is_none()
+                    && !follows_report =>
             {
                 last.exit = exit;
             }

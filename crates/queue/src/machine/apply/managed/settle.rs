@@ -59,8 +59,13 @@ impl Machine {
         out: &mut Outcome,
     ) -> SettleOutcome {
         let id = item.job;
-        if let Disposition::Report { error } = &item.disposition {
-            return self.report_failure(queue, id, item.attempt, error);
+        match &item.disposition {
+            Disposition::Report(report) => return self.report_failure(queue, item, report),
+            Disposition::Resolve(resolution, exit) => {
+                return self.resolve_failed_job(queue, item, *resolution, *exit);
+            }
+            Disposition::FailingName(name) => return self.set_failing_name(queue, name.as_deref()),
+            _ => {}
         }
         let Some(tube) = self.locate_message(queue, id) else {
             return SettleOutcome::Unknown;
@@ -132,7 +137,10 @@ impl Machine {
                 error.clone_into(&mut self.attributes_mut(id).error);
                 self.dead_letter(id, DeadLetterReason::Rejected, |_| {}, out);
             }
-            Disposition::Confirm | Disposition::Report { .. } => return SettleOutcome::Unknown,
+            Disposition::Confirm
+            | Disposition::Report(_)
+            | Disposition::Resolve(..)
+            | Disposition::FailingName(_) => return SettleOutcome::Unknown,
             Disposition::Extend(timeout) => {
                 let timeout = timeout.0.min(limits::LEASE_SECONDS_MAX);
                 let timeout = match timeout {
@@ -166,7 +174,11 @@ impl Machine {
     fn record_settlement(&mut self, item: &Settlement) {
         let response = item.response.as_ref();
         let (outcome, error) = match &item.disposition {
-            Disposition::Extend(_) | Disposition::Confirm | Disposition::Report { .. } => return,
+            Disposition::Extend(_)
+            | Disposition::Confirm
+            | Disposition::Report(_)
+            | Disposition::Resolve(..)
+            | Disposition::FailingName(_) => return,
             Disposition::Ack => (AttemptOutcome::Done, None),
             Disposition::Fail { error, .. } => (AttemptOutcome::Failed, Some(error)),
             Disposition::Reject { error } => (AttemptOutcome::Rejected, Some(error)),
@@ -175,13 +187,17 @@ impl Machine {
                 response.map(|webhook| &webhook.error),
             ),
         };
-        let status = response.and_then(|response| response.status);
-        self.record_response(item.job, outcome, error.map_or("", String::as_str), status);
+        self.record_response(
+            item.job,
+            outcome,
+            error.map_or("", String::as_str),
+            response,
+        );
     }
 
     /// Returns the tube that contains the message, if that is `queue` or the message is a dead
     /// letter from `queue`.
-    pub(super) fn locate_message(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
+    pub(crate) fn locate_message(&self, queue: TubeId, job: JobId) -> Option<TubeId> {
         let tube = self.jobs.get(job)?.tube;
         (tube == queue || self.dead_letter_source(job) == Some(queue)).then_some(tube)
     }

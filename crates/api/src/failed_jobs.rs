@@ -1,0 +1,100 @@
+//! Retrying and dismissing the jobs that their framework has given up on.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    bulk::MessageIdSchema,
+    fields::present,
+    search::{Filter, FilterSchema},
+};
+
+/// The most IDs in a [`FailedJobSelection`].
+pub const IDS_MAX: usize = 250;
+
+/// Unresolved failed jobs that meet all given conditions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FailedJobSelection {
+    /// Only the jobs with these IDs.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = Vec<MessageIdSchema>, inline, required = false, max_items = 250)]
+    pub ids: Option<Vec<String>>,
+    /// Conditions on the jobs.
+    #[serde(default)]
+    #[schema(value_type = FilterSchema, required = false)]
+    pub filter: Filter,
+    /// Only jobs that failed at or after this time.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = String, required = false, format = DateTime)]
+    pub since: Option<String>,
+    /// As `since`, but before this time.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = String, required = false, format = DateTime)]
+    pub until: Option<String>,
+    /// Confirms that there is intentionally no condition.
+    #[serde(default)]
+    pub all: bool,
+    /// Only count the jobs.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// For a retry: also send the jobs that are counted as `unchecked`.
+    #[serde(default)]
+    pub force: bool,
+    /// The `next` or `start` value of an earlier response.
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schema(value_type = String, required = false, pattern = "^[0-9]{1,19}(-[0-9]{1,19}){3}$")]
+    pub cursor: Option<String>,
+}
+
+/// What one request has done with failed jobs, or in a dry run would do.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct FailedJobProgress {
+    /// The jobs that were retried or dismissed.
+    pub done: u64,
+    /// The jobs that were not retried, because a later job does the same work. They are resolved.
+    pub superseded: u64,
+    /// The jobs that were not retried, because Trellis cannot tell whether they have run since.
+    /// With `force`, they are part of `done` instead.
+    pub unchecked: u64,
+    /// An explanation of `unchecked` for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub unchecked_reason: Option<String>,
+    /// The jobs that cannot be retried, because history lacks their body.
+    pub without_body: u64,
+    /// The copies that this request has sent, oldest first.
+    pub copies: Vec<JobCopy>,
+    /// The `cursor` that begins the same selection again, without the jobs that have failed since.
+    /// Use it after a dry run.
+    pub start: String,
+    /// The `cursor` of the remaining jobs. Omitted if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub next: Option<String>,
+}
+
+/// The copy of a failed job.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct JobCopy {
+    /// The ID of the failed job.
+    pub original: String,
+    /// The ID of the copy.
+    pub id: String,
+}

@@ -1,0 +1,234 @@
+//! Retrying, dismissing and superseding failed jobs.
+//!
+//! A retry first sends a copy, and then resolves the original. If the node fails in between, the
+//! next retry or review finds the copy by its label. Concurrent retries of a job share an
+//! idempotency key.
+
+use std::{collections::BTreeSet, io};
+
+use futures::future::join_all;
+use trellis_api::{
+    Problem, Request,
+    failed_jobs::{FailedJobProgress, FailedJobSelection, IDS_MAX, JobCopy},
+    fields::{check_range, message_id, parse_id},
+    routes,
+};
+use trellis_queue::{
+    Feature,
+    managed::{FailureResolution, IdempotencyKey, Message, SendCommand, hash},
+};
+use trellis_types::{JobId, Timestamp, TubeName};
+
+use super::{
+    resolve::{resolve, resolve_id},
+    scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
+    successors::{Finding, Successors},
+};
+use crate::{
+    context::Context,
+    history::{resend::copy_of, search::parse_period},
+    local::LocalQueues,
+};
+
+/// The most copies that are sent at once, and the most bytes of their bodies.
+const BATCH_JOBS_MAX: usize = 25;
+const BATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+pub(crate) async fn retry(
+    cx: &Context<'_>,
+    request: Request<routes::RetryFailedJobs>,
+) -> Result<FailedJobProgress, Problem> {
+    let (local, queue, selection) = (cx.local, &request.path, &request.body);
+    let (jobs, mut progress) = select(local, queue, selection).await?;
+    let mut successors = Successors::of(&jobs);
+    successors.add_live(local, queue).await?;
+    let read = move |history: &QueueHistory<'_>| {
+        successors
+            .add_finished(history, Timestamp(0))
+            .map(|()| successors)
+    };
+    let successors = read_queue_history(local, queue, read).await?;
+
+    let (mut superseded, mut to_send) = (Vec::new(), Vec::new());
+    for job in &jobs {
+        match successors.finding(job) {
+            Finding::Resolved(resolution) => superseded.push((job, resolution)),
+            _ if job.body_bytes.is_none() => progress.without_body += 1,
+            Finding::Unchecked(reason) if !selection.force => {
+                progress.unchecked += 1;
+                progress.unchecked_reason = Some(reason.to_owned());
+            }
+            Finding::Unchecked(_) | Finding::NoSuccessor => to_send.push(job),
+        }
+    }
+    progress.superseded = superseded.len() as u64;
+    if selection.dry_run {
+        progress.done = to_send.len() as u64;
+        return Ok(progress);
+    }
+    let largest = to_send
+        .iter()
+        .filter_map(|job| job.body_bytes)
+        .fold(1, u32::max);
+    for batch in to_send.chunks((BATCH_BYTES_MAX / largest as usize).clamp(1, BATCH_JOBS_MAX)) {
+        if let Err(problem) = send_copies(local, queue, batch, &mut progress.copies).await {
+            if progress.copies.is_empty() {
+                return Err(problem);
+            }
+            // The client learns of these copies, and gets a lasting error with its next request.
+            progress.next = selection
+                .cursor
+                .clone()
+                .or_else(|| Some(progress.start.clone()));
+            (
+                progress.superseded,
+                progress.unchecked,
+                progress.without_body,
+            ) = (0, 0, 0);
+            superseded.clear();
+            break;
+        }
+    }
+    resolve(local, queue, &superseded).await?;
+    progress.done = progress.copies.len() as u64;
+    Ok(progress)
+}
+
+pub(crate) async fn dismiss(
+    cx: &Context<'_>,
+    request: Request<routes::DismissFailedJobs>,
+) -> Result<FailedJobProgress, Problem> {
+    cx.local
+        .require(Feature::FailedJobs, "dismissing a failed job")
+        .await?;
+    let (jobs, progress) = select(cx.local, &request.path, &request.body).await?;
+    let done = if request.body.dry_run {
+        jobs.len() as u64
+    } else {
+        let jobs: Vec<_> = jobs
+            .iter()
+            .map(|job| (job, FailureResolution::Dismissed))
+            .collect();
+        resolve(cx.local, &request.path, &jobs).await?
+    };
+    Ok(FailedJobProgress { done, ..progress })
+}
+
+pub(crate) async fn supersede(
+    cx: &Context<'_>,
+    request: Request<routes::SupersedeFailedJob>,
+) -> Result<(), Problem> {
+    let (queue, id) = request.path;
+    let job = parse_id("id", &id)?;
+    cx.local
+        .require(Feature::FailedJobs, "superseding a failed job")
+        .await?;
+    resolve_id(cx.local, &queue, job, FailureResolution::Superseded).await
+}
+
+/// Returns one page of the selected jobs, and a response that has only its cursors.
+async fn select(
+    local: &LocalQueues,
+    queue: &TubeName,
+    selection: &FailedJobSelection,
+) -> Result<(Vec<FailedJob>, FailedJobProgress), Problem> {
+    let (since, until) = (selection.since.as_deref(), selection.until.as_deref());
+    let conditions = Conditions {
+        filter: selection.filter.clone().check()?,
+        period: Some(parse_period(since, until)?),
+    };
+    let ids = selection.ids.as_deref().map(parse_ids).transpose()?;
+    let has_condition = ids.is_some() || !conditions.filter.is_empty() || since.or(until).is_some();
+    if !has_condition && !selection.all {
+        return Err(Problem::contradiction(
+            "all",
+            "specify ids, a filter or a period, or select every failed job with \"all\": true",
+        ));
+    }
+    let cursor: Option<Cursor> = selection.cursor.as_deref().map(str::parse).transpose()?;
+    let read = move |history: &QueueHistory<'_>| {
+        let cursor = cursor.unwrap_or_else(|| history.start());
+        let (jobs, next) = match ids {
+            Some(ids) => {
+                let found = ids
+                    .into_iter()
+                    .filter_map(|id| history.find(id, &conditions).transpose());
+                (found.collect::<io::Result<_>>()?, None)
+            }
+            None => history.page(&conditions, cursor)?,
+        };
+        let progress = FailedJobProgress {
+            start: cursor.rewound().to_string(),
+            next: next.map(|next| next.to_string()),
+            ..FailedJobProgress::default()
+        };
+        Ok((jobs, progress))
+    };
+    read_queue_history(local, queue, read).await
+}
+
+fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
+    check_range("the number of ids", ids.len(), 0..=IDS_MAX)
+        .map_err(|problem| problem.with_field("ids"))?;
+    ids.iter().map(|id| parse_id("ids", id)).collect()
+}
+
+/// Sends a copy of each job that is still unresolved, adds it to `copies`, and resolves the job.
+async fn send_copies(
+    local: &LocalQueues,
+    queue: &TubeName,
+    jobs: &[&FailedJob],
+    copies: &mut Vec<JobCopy>,
+) -> Result<(), Problem> {
+    let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
+    let read = move |history: &QueueHistory<'_>| {
+        let messages = ids
+            .into_iter()
+            .map(|id| Ok(history.unresolved_exit(id)?.and_then(copy_of)));
+        messages.collect::<io::Result<Vec<_>>>()
+    };
+    let mut sends = Vec::new();
+    for (job, message) in jobs
+        .iter()
+        .zip(read_queue_history(local, queue, read).await?)
+    {
+        if let Some(message) = message {
+            sends.push(async move { (*job, send_copy(local, queue, job.id, message).await) });
+        }
+    }
+    let (mut sent, mut result) = (Vec::new(), Ok(()));
+    for (job, outcome) in join_all(sends).await {
+        match outcome {
+            Ok(copy) => {
+                copies.push(JobCopy {
+                    original: message_id(job.id),
+                    id: message_id(copy),
+                });
+                sent.push((job, FailureResolution::Resent));
+            }
+            Err(problem) => result = Err(problem),
+        }
+    }
+    resolve(local, queue, &sent).await?;
+    result
+}
+
+async fn send_copy(
+    local: &LocalQueues,
+    queue: &TubeName,
+    original: JobId,
+    message: Message,
+) -> Result<JobId, Problem> {
+    let key = IdempotencyKey {
+        hash: hash("retry", &original.0.to_be_bytes()),
+        scoped_hash: None,
+        fingerprint: 0,
+    };
+    let send = SendCommand {
+        tube: queue.clone(),
+        idempotency_key: Some(key),
+        messages: vec![message],
+    };
+    let outcomes = local.execute(send).await?;
+    Ok(outcomes.first().ok_or_else(Problem::unexpected)?.job()?)
+}

@@ -1,0 +1,78 @@
+//! Decides when failed jobs need attention.
+
+use std::{collections::BTreeMap, io};
+
+use trellis_api::job::name_of;
+use trellis_node::RecordId;
+use trellis_queue::managed::{ExitReason, Resolution};
+
+use super::scan::QueueHistory;
+use crate::messages::render::READ_BYTES_MAX;
+
+/// Failed jobs are noticeable from this number and percentage on. Fewer must be at least half.
+const FAILED_MIN: u64 = 3;
+const PERCENT_MIN: u64 = 5;
+
+/// The most records from which the finished jobs of a name are estimated.
+const SAMPLE_RECORDS_MAX: u64 = 50_000;
+
+/// Whether `failed` jobs are a noticeable share of the `finished` ones, which include them.
+pub(crate) fn is_noticeable(failed: u64, finished: u64) -> bool {
+    match failed {
+        0 => false,
+        1..FAILED_MIN => failed * 2 >= finished,
+        _ => failed * 100 >= finished * PERCENT_MIN,
+    }
+}
+
+/// Returns the name with the most unresolved failed jobs in the last hour, among those for which
+/// they are noticeable. `done` is the number of jobs that the queue has finished in that time.
+pub(super) fn failing_name(history: &QueueHistory<'_>, done: u64) -> io::Result<Option<String>> {
+    #[derive(Default)]
+    struct Counts {
+        failed: u64,
+        sampled: u64,
+    }
+
+    let since = history.now.before_ms(Resolution::Hour.ms());
+    let mut names = BTreeMap::<String, Counts>::new();
+    history.visit_counted(&mut |job| {
+        if let Some(name) = job.name.filter(|_| job.at >= since) {
+            names.entry(name).or_default().failed += 1;
+        }
+    })?;
+    let (mut records, mut bytes, mut sampled, mut wants_more) = (0, 0, 0, !names.is_empty());
+    for (number, segment) in history.segments.iter().rev() {
+        if !wants_more || segment.last_at < since {
+            break;
+        }
+        history
+            .reader
+            .scan(*number, None, RecordId::FIRST, &mut |stored| {
+                let is_done = stored
+                    .record
+                    .exit
+                    .is_some_and(|exit| exit.reason == ExitReason::Done);
+                if is_done && stored.record.at >= since {
+                    sampled += 1;
+                    if let Some(counts) =
+                        name_of(&stored.body).and_then(|name| names.get_mut(&name))
+                    {
+                        counts.sampled += 1;
+                    }
+                }
+                (records, bytes) = (records + 1, bytes + stored.body.len());
+                wants_more = records < SAMPLE_RECORDS_MAX && bytes < READ_BYTES_MAX;
+                wants_more
+            })?;
+    }
+    let failing = names.into_iter().filter(|(_, counts)| {
+        // The failed jobs are counted in full, so only the others are extrapolated.
+        let succeeded =
+            counts.sampled.saturating_sub(counts.failed) * done.max(sampled) / sampled.max(1);
+        is_noticeable(counts.failed, counts.failed + succeeded)
+    });
+    Ok(failing
+        .max_by_key(|(_, counts)| counts.failed)
+        .map(|(name, _)| name))
+}

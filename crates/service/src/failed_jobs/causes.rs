@@ -1,0 +1,23 @@
+//! Counts a queue's unresolved failed jobs by cause.
+
+use trellis_api::{Problem, Request, causes::Causes, routes};
+
+use super::scan::{QueueHistory, read_queue_history};
+use crate::{context::Context, messages::causes::CauseCounts};
+
+pub(crate) async fn list(
+    cx: &Context<'_>,
+    request: Request<routes::ListFailureCauses>,
+) -> Result<Causes, Problem> {
+    let read = |history: &QueueHistory<'_>| {
+        let mut counts = CauseCounts::default();
+        let is_complete =
+            history.visit_counted(&mut |job| counts.add(job.id, job.error, job.name))?;
+        let has_uncounted = history
+            .segments
+            .iter()
+            .any(|(_, segment)| segment.failed_jobs.is_none());
+        Ok(counts.finish(!is_complete || has_uncounted))
+    };
+    read_queue_history(cx.local, &request.path, read).await
+}

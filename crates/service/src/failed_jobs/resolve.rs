@@ -1,0 +1,61 @@
+//! Records that failed jobs need no more attention.
+
+use trellis_api::{Code, Problem};
+use trellis_queue::{
+    Feature,
+    managed::{Disposition, FailureResolution, SettleCommand, SettleOutcome, Settlement},
+};
+use trellis_types::{JobId, TubeName, limits};
+
+use super::scan::{Conditions, FailedJob, read_queue_history};
+use crate::local::LocalQueues;
+
+/// Returns the number of jobs that nobody else has resolved first. Below feature level 6, nothing
+/// is recorded.
+pub(super) async fn resolve(
+    local: &LocalQueues,
+    queue: &TubeName,
+    jobs: &[(&FailedJob, FailureResolution)],
+) -> Result<u64, Problem> {
+    if !local.has(Feature::FailedJobs) {
+        return Ok(0);
+    }
+    let mut resolved = 0;
+    for jobs in jobs.chunks(limits::MESSAGES_PER_COMMAND_MAX) {
+        let items = jobs.iter().map(|(job, resolution)| Settlement {
+            job: job.id,
+            attempt: job.attempts,
+            disposition: Disposition::Resolve(*resolution, job.exit),
+            response: None,
+        });
+        let command = SettleCommand {
+            tube: queue.clone(),
+            items: items.collect(),
+            receipt_handles: false,
+        };
+        for outcome in local.execute(command).await? {
+            if outcome == SettleOutcome::Unknown {
+                let detail = "not all jobs were marked as resolved, because the cluster is too slow or its memory is full; the request is safe to repeat";
+                return Err(Problem::new(Code::OutcomeUnknown, detail));
+            }
+            resolved += u64::from(outcome == SettleOutcome::Applied);
+        }
+    }
+    Ok(resolved)
+}
+
+/// Resolves the job with this ID, if it is an unresolved failed job.
+pub(crate) async fn resolve_id(
+    local: &LocalQueues,
+    queue: &TubeName,
+    id: JobId,
+    resolution: FailureResolution,
+) -> Result<(), Problem> {
+    let found = read_queue_history(local, queue, move |history| {
+        history.find(id, &Conditions::default())
+    });
+    if let Some(job) = found.await? {
+        resolve(local, queue, &[(&job, resolution)]).await?;
+    }
+    Ok(())
+}

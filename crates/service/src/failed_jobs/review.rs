@@ -1,0 +1,169 @@
+//! The leader's review of failed jobs, which does what `apply` cannot do without reading bodies.
+//!
+//! It resolves the jobs that their framework has run again, and records which name is failing. A
+//! retry does not rely on it, and two leaders may review at once.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, sleep_until};
+use trellis_api::{Problem, fields::LeaseId};
+use trellis_node::time;
+use trellis_queue::managed::Disposition;
+use trellis_types::{JobId, Timestamp, TubeName};
+
+use super::{
+    alarm::failing_name,
+    resolve::resolve,
+    scan::{Conditions, QueueHistory, read_queue_history},
+    successors::{Finding, Successors},
+};
+use crate::{
+    local::{LocalQueues, StateView},
+    messages::leases::settle,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A round that takes longer than [`QUICK_ROUND`] is followed by this many times the excess as a
+/// pause. Reviews then use about 2% of a core.
+const PAUSE_FACTOR: u32 = 50;
+const QUICK_ROUND: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(120);
+
+/// A queue's state. While it is unchanged, another review would find nothing new.
+#[derive(Clone, Default, PartialEq)]
+struct QueueState {
+    unresolved: u64,
+    given_up: u64,
+    given_up_last_hour: u64,
+    done: u64,
+    failing_name: Option<Arc<str>>,
+}
+
+/// A queue's last complete review.
+#[derive(Default)]
+struct Review {
+    state: QueueState,
+    began_at: Timestamp,
+}
+
+/// Reviews the queues that have failed jobs while this node is the leader. It never returns.
+pub async fn review_failed_jobs(local: LocalQueues) {
+    let mut reviews = BTreeMap::<TubeName, Review>::new();
+    loop {
+        sleep_until(time::next_tick(POLL_INTERVAL)).await;
+        if !local.node().is_ok_and(|node| node.data_plane().is_leader()) {
+            continue;
+        }
+        let queues = local.read_local(|replica| {
+            replica
+                .machine
+                .queues_with_failures()
+                .cloned()
+                .collect::<Vec<_>>()
+        });
+        let (mut earlier, mut busy) = (std::mem::take(&mut reviews), Duration::ZERO);
+        for queue in queues.unwrap_or_default() {
+            tokio::task::coop::consume_budget().await;
+            let Ok(Some(next)) = local.read_local(|replica| begin_review(replica, &queue)) else {
+                continue;
+            };
+            let mut last = earlier.remove(&queue).unwrap_or_default();
+            if next.state != last.state {
+                let start = Instant::now();
+                match review(&local, &queue, &next.state, &last).await {
+                    Ok(()) => last = next,
+                    Err(problem) => {
+                        tracing::debug!(%queue, "cannot review failed jobs: {}", problem.detail())
+                    }
+                }
+                busy += start.elapsed();
+            }
+            reviews.insert(queue, last);
+        }
+        if busy > QUICK_ROUND {
+            sleep(PAUSE_MAX.min((busy - QUICK_ROUND) * PAUSE_FACTOR)).await;
+        }
+    }
+}
+
+/// Returns `None` if the queue has nothing to review.
+fn begin_review(replica: &StateView<'_>, queue: &TubeName) -> Option<Review> {
+    let machine = replica.machine;
+    let managed = machine.queue(queue, replica.now)?.managed?;
+    let unresolved = machine.failed_jobs(queue, Timestamp(0));
+    if unresolved == 0 && managed.failing_name.is_none() {
+        return None;
+    }
+    let state = QueueState {
+        unresolved,
+        given_up: managed.totals.given_up,
+        given_up_last_hour: machine.totals_last_hour(queue, replica.now)?.given_up,
+        done: managed.totals.done,
+        failing_name: managed.failing_name,
+    };
+    Some(Review {
+        state,
+        began_at: machine.now(),
+    })
+}
+
+async fn review(
+    local: &LocalQueues,
+    queue: &TubeName,
+    state: &QueueState,
+    last: &Review,
+) -> Result<(), Problem> {
+    resolve_superseded(local, queue, last.began_at).await?;
+    // Successes alone cannot make a name fail.
+    if state.given_up == last.state.given_up && state.failing_name.is_none() {
+        return Ok(());
+    }
+    let totals =
+        local.read_local(|replica| replica.machine.totals_last_hour(queue, replica.now))?;
+    let done = totals.unwrap_or_default().done;
+    let name = read_queue_history(local, queue, move |history| failing_name(history, done)).await?;
+    if name.as_deref() != state.failing_name.as_deref() {
+        let no_lease = LeaseId {
+            job: JobId(0),
+            attempt: 0,
+        };
+        settle(
+            local,
+            queue,
+            vec![(no_lease, Disposition::FailingName(name))],
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Resolves the failed jobs whose successor has finished at or after `since`.
+async fn resolve_superseded(
+    local: &LocalQueues,
+    queue: &TubeName,
+    since: Timestamp,
+) -> Result<(), Problem> {
+    let mut cursor = None;
+    loop {
+        let read = move |history: &QueueHistory<'_>| {
+            let start = cursor.unwrap_or_else(|| history.start_of_counted());
+            let (jobs, next) = history.page(&Conditions::default(), start)?;
+            let mut successors = Successors::of(&jobs);
+            successors.add_finished(history, since)?;
+            Ok((jobs, successors, next))
+        };
+        let (jobs, successors, next) = read_queue_history(local, queue, read).await?;
+        let mut superseded = Vec::new();
+        for job in &jobs {
+            if let Finding::Resolved(resolution) = successors.finding(job) {
+                superseded.push((job, resolution));
+            }
+        }
+        resolve(local, queue, &superseded).await?;
+        cursor = next;
+        if cursor.is_none() {
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Finds the unresolved failed jobs in a queue's history.
+
+use std::{collections::VecDeque, fmt, io, ops::Range, str::FromStr};
+
+use trellis_api::{Problem, job, search::Filter};
+use trellis_node::{IndexTerm, MessageHistory, RecordId, StoredRecord};
+use trellis_queue::managed::{CheckedExit, HistorySegment};
+use trellis_types::{JobId, Timestamp, TubeName};
+
+use crate::{
+    calendar::Calendar,
+    history::{
+        render::message_view,
+        report::{amend_from_history, amended_exit, checked_exit},
+    },
+    local::{LocalQueues, StateView},
+    messages::render::{READ_BYTES_MAX, SEEK_COST_BYTES},
+};
+
+/// The most jobs in a page. Each page costs a scan for later jobs, so pages are large.
+const PAGE_JOBS_MAX: usize = 2_000;
+
+/// A failed job without its body.
+pub(crate) struct FailedJob {
+    pub(crate) id: JobId,
+    pub(crate) at: Timestamp,
+    pub(crate) name: Option<String>,
+    pub(crate) error: String,
+    pub(super) framework_id: Option<String>,
+    pub(super) attempts: u32,
+    pub(super) exit: CheckedExit,
+    /// `None` if history lacks the body.
+    pub(super) body_bytes: Option<u32>,
+}
+
+/// Conditions on failed jobs.
+#[derive(Default)]
+pub(super) struct Conditions {
+    pub(super) filter: Filter,
+    /// When the jobs have failed, in milliseconds since 1970.
+    pub(super) period: Option<Range<u64>>,
+}
+
+/// The rest of a scan, which proceeds by segment and then by ID.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Cursor {
+    segment: u64,
+    after: u64,
+    /// The segment and position at which history ended when the scan began. A copy that fails
+    /// during a retry is therefore not retried too.
+    end: (u64, u64),
+}
+
+/// A queue's history at one point in time. Its methods read from disk.
+pub(crate) struct QueueHistory<'a> {
+    queue: &'a TubeName,
+    calendar: Calendar,
+    pub(crate) reader: &'a MessageHistory,
+    pub(crate) segments: Vec<(u64, HistorySegment)>,
+    /// `None` if the queue keeps no history.
+    pub(crate) complete_since: Option<Timestamp>,
+    pub(crate) now: Timestamp,
+}
+
+/// Runs `read` on a thread that may block, after a linearizable read of the queue's segments.
+pub(crate) async fn read_queue_history<R: Send + 'static>(
+    local: &LocalQueues,
+    queue: &TubeName,
+    read: impl FnOnce(&QueueHistory<'_>) -> io::Result<R> + Send + 'static,
+) -> Result<R, Problem> {
+    let name = queue.clone();
+    let read_state = move |replica: &StateView<'_>| {
+        let machine = replica.machine;
+        machine.tube_id(&name)?;
+        let since = machine.history(&name).map(|history| history.complete_since);
+        Some((machine.history_segments(&name), since, replica.now, name))
+    };
+    let found = local.read_history(read_state, move |state, reader| {
+        let Some((segments, complete_since, now, queue)) = state else {
+            return Ok(None);
+        };
+        read(&QueueHistory {
+            queue: &queue,
+            calendar: Calendar::at(now),
+            reader,
+            segments,
+            complete_since,
+            now,
+        })
+        .map(Some)
+    });
+    found
+        .await?
+        .ok_or_else(|| Problem::no_queue(queue.as_str()))
+}
+
+impl QueueHistory<'_> {
+    /// Returns the cursor of a scan of everything that history has now.
+    pub(super) fn start(&self) -> Cursor {
+        let end = self
+            .segments
+            .last()
+            .map(|(number, last)| (*number, last.records));
+        Cursor {
+            end: end.unwrap_or_default(),
+            ..Cursor::default()
+        }
+    }
+
+    /// Like [`Self::start`], but it leaves out the segments that do not count their failed jobs.
+    pub(super) fn start_of_counted(&self) -> Cursor {
+        let first = self
+            .segments
+            .iter()
+            .find(|(_, segment)| segment.failed_jobs.is_some());
+        Cursor {
+            segment: first.map_or(u64::MAX, |(number, _)| *number),
+            ..self.start()
+        }
+    }
+
+    /// Returns the oldest matching jobs from `cursor` on, and the cursor of the rest.
+    pub(super) fn page(
+        &self,
+        conditions: &Conditions,
+        cursor: Cursor,
+    ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
+        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        for &(segment, summary) in self
+            .segments
+            .iter()
+            .filter(|(number, _)| *number >= cursor.segment)
+        {
+            let mut after = if segment == cursor.segment {
+                cursor.after
+            } else {
+                0
+            };
+            // A segment is stored from its highest ID down, so only its end has the oldest jobs.
+            let (mut oldest, mut has_more) = (VecDeque::new(), false);
+            self.scan_candidates(segment, summary, &mut |stored| {
+                let id = stored.record.job;
+                if id.0 > after && stored.sort_key() < cursor.end {
+                    oldest.push_front(id);
+                    has_more |= oldest.len() > READ_BYTES_MAX / SEEK_COST_BYTES;
+                    oldest.truncate(READ_BYTES_MAX / SEEK_COST_BYTES);
+                }
+                id.0 > after
+            })?;
+            for id in oldest {
+                if jobs.len() >= PAGE_JOBS_MAX || bytes >= READ_BYTES_MAX {
+                    has_more = true;
+                    break;
+                }
+                jobs.extend(self.find(id, conditions)?);
+                (after, bytes) = (id.0, bytes + SEEK_COST_BYTES);
+            }
+            if has_more {
+                return Ok((
+                    jobs,
+                    Some(Cursor {
+                        segment,
+                        after,
+                        ..cursor
+                    }),
+                ));
+            }
+        }
+        Ok((jobs, None))
+    }
+
+    /// Visits the jobs that the queue counts as failed, newest first. Returns false if it stopped
+    /// at its limit.
+    pub(crate) fn visit_counted(&self, visit: &mut dyn FnMut(FailedJob)) -> io::Result<bool> {
+        let mut bytes = 0;
+        for &(number, segment) in self
+            .segments
+            .iter()
+            .rev()
+            .filter(|(_, segment)| segment.failed_jobs.is_some())
+        {
+            let mut result = Ok(None);
+            self.scan_candidates(number, segment, &mut |mut stored| {
+                bytes += SEEK_COST_BYTES + stored.body.len();
+                result = amend_from_history(&mut stored, self.reader, &self.segments);
+                if let Ok(None) = result
+                    && let Some(job) = self.select(stored, &Conditions::default())
+                {
+                    visit(job);
+                }
+                result.is_ok() && bytes < READ_BYTES_MAX
+            })?;
+            result?;
+            if bytes >= READ_BYTES_MAX {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the job with this ID if it has failed, is unresolved and matches.
+    pub(super) fn find(&self, id: JobId, conditions: &Conditions) -> io::Result<Option<FailedJob>> {
+        Ok(self
+            .unresolved_exit(id)?
+            .and_then(|stored| self.select(stored, conditions)))
+    }
+
+    /// Returns the exit record of a job that has no resolution.
+    pub(super) fn unresolved_exit(&self, id: JobId) -> io::Result<Option<StoredRecord>> {
+        let found = amended_exit(self.reader, &self.segments, id)?;
+        Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
+    }
+
+    /// Visits the exits in a segment that may be those of unresolved failed jobs.
+    fn scan_candidates(
+        &self,
+        number: u64,
+        segment: HistorySegment,
+        visit: &mut dyn FnMut(StoredRecord) -> bool,
+    ) -> io::Result<()> {
+        if segment.failed_jobs == Some(0) {
+            return Ok(());
+        }
+        let term = segment.failed_jobs.map(|_| IndexTerm::FAILED);
+        self.reader
+            .scan(number, term, RecordId::FIRST, &mut |stored| {
+                !stored.is_final() || visit(stored)
+            })
+    }
+
+    fn select(
+        &self,
+        stored: StoredRecord,
+        Conditions { filter, period }: &Conditions,
+    ) -> Option<FailedJob> {
+        let record = &stored.record;
+        let exit = record.exit.as_ref().filter(|_| record.is_failed_job())?;
+        let is_in = |period: &Range<u64>| period.contains(&self.calendar.unix_ms(record.at));
+        let matches = period.as_ref().is_none_or(is_in)
+            && filter.matches(&message_view(self.queue, record, exit), self.now)
+            && filter.matches_body(&stored.body);
+        matches.then(|| FailedJob {
+            id: record.job,
+            at: record.at,
+            name: job::name_of(&stored.body),
+            error: exit.error.clone(),
+            framework_id: job::framework_id_of(&stored.body),
+            attempts: exit.attempts,
+            exit: checked_exit(&stored, self.now),
+            body_bytes: exit.keeps_body.then_some(exit.body_bytes),
+        })
+    }
+}
+
+impl Cursor {
+    /// Returns the cursor with which this scan began.
+    pub(super) fn rewound(self) -> Self {
+        Self {
+            end: self.end,
+            ..Self::default()
+        }
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}-{}-{}-{}",
+            self.segment, self.after, self.end.0, self.end.1
+        )
+    }
+}
+
+impl FromStr for Cursor {
+    type Err = Problem;
+
+    fn from_str(text: &str) -> Result<Self, Problem> {
+        let numbers: Option<Vec<u64>> = text
+            .splitn(4, '-')
+            .map(|number| number.parse().ok())
+            .collect();
+        match numbers.as_deref() {
+            Some(&[segment, after, last, records]) => Ok(Self {
+                segment,
+                after,
+                end: (last, records),
+            }),
+            _ => Err(Problem::malformed(
+                "cursor",
+                "expected the `next` or `start` value of an earlier response",
+            )),
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Finds the *successors* of failed jobs: later jobs with the same framework ID, and their copies.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use tokio::time::Instant;
+use trellis_api::{Problem, fields::parse_id, history::RESENT_FROM, job};
+use trellis_node::{RecordId, StoredRecord};
+use trellis_queue::managed::{ExitReason, FailureResolution};
+use trellis_types::{JobId, Timestamp, TubeName, limits};
+
+use super::scan::{FailedJob, QueueHistory};
+use crate::{
+    local::{LocalQueues, StateView},
+    messages::{
+        render::{BODIES_PER_READ, read_content},
+        search::EXAMINED_MAX,
+    },
+};
+
+/// The longest search among the jobs that are still in the queue.
+const LIVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The most history that one search reads.
+const HISTORY_BYTES_MAX: u64 = 2 * limits::HISTORY_BYTES_DEFAULT;
+
+const TOO_MANY: &str = "there are too many later jobs to check whether they have run since";
+const INCOMPLETE: &str = "the history since then is incomplete, so they may have run since";
+const NO_ID: &str = "they have no framework ID, so a retry by their framework cannot be recognized";
+
+/// What the search says about one failed job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    NoSuccessor,
+    Resolved(FailureResolution),
+    /// It may have a successor, for this reason.
+    Unchecked(&'static str),
+}
+
+/// A search for the successors of some jobs. Its size does not depend on the jobs that it examines.
+#[derive(Default)]
+pub(super) struct Successors {
+    /// Whether each job has a copy.
+    has_copy: BTreeMap<JobId, bool>,
+    /// The latest job for each of their framework IDs.
+    latest: BTreeMap<String, JobId>,
+    largest_body: u32,
+    /// The latest job whose body is missing, and small enough for a successor.
+    latest_unreadable: Option<JobId>,
+    complete_since: Timestamp,
+    is_cut: bool,
+}
+
+impl Successors {
+    pub(super) fn of(jobs: &[FailedJob]) -> Self {
+        let mut search = Self::default();
+        for job in jobs {
+            search.has_copy.insert(job.id, false);
+            search.largest_body = search.largest_body.max(job.body_bytes.unwrap_or(0));
+            if let Some(id) = &job.framework_id {
+                let latest = search.latest.entry(id.clone()).or_insert(job.id);
+                *latest = job.id.max(*latest);
+            }
+        }
+        search
+    }
+
+    pub(super) fn finding(&self, job: &FailedJob) -> Finding {
+        match job.framework_id.as_ref().and_then(|id| self.latest.get(id)) {
+            _ if self.has_copy.get(&job.id) == Some(&true) => {
+                Finding::Resolved(FailureResolution::Resent)
+            }
+            Some(latest) if *latest > job.id => Finding::Resolved(FailureResolution::Superseded),
+            None => Finding::Unchecked(NO_ID),
+            Some(_) if self.is_cut => Finding::Unchecked(TOO_MANY),
+            Some(_) if self.complete_since > job.at || self.latest_unreadable > Some(job.id) => {
+                Finding::Unchecked(INCOMPLETE)
+            }
+            Some(_) => Finding::NoSuccessor,
+        }
+    }
+
+    /// Examines the jobs in the queue. This must precede [`Self::add_finished`], which then finds
+    /// those that finish meanwhile.
+    pub(super) async fn add_live(
+        &mut self,
+        local: &LocalQueues,
+        queue: &TubeName,
+    ) -> Result<(), Problem> {
+        let deadline = Instant::now() + LIVE_TIMEOUT;
+        let (at, mut next) = (local.catch_up().await?, self.oldest());
+        while let Some(after) = next.filter(|_| Instant::now() < deadline) {
+            let queue = queue.clone();
+            let read = move |replica: &StateView<'_>| {
+                let (mut views, mut jobs) = (
+                    Vec::new(),
+                    replica.machine.jobs_after(after, &queue).enumerate(),
+                );
+                let last = jobs.find_map(|(examined, (id, is_own))| {
+                    views.extend(is_own.then(|| replica.machine.message(id)).flatten());
+                    (views.len() >= BODIES_PER_READ || examined >= EXAMINED_MAX).then_some(id)
+                });
+                (replica.with_bodies(views), last)
+            };
+            let messages;
+            (messages, next) = local.read_after(at, read).await?;
+            for (view, body) in messages {
+                self.add_labels(&view.labels);
+                if !self.latest.is_empty() && body.bytes() as usize <= job::BODY_BYTES_MAX {
+                    self.add_body(view.job, &read_content(body).await?.0);
+                }
+            }
+        }
+        self.is_cut |= next.is_some();
+        Ok(())
+    }
+
+    /// Examines the jobs that have finished at or after `since`.
+    pub(super) fn add_finished(
+        &mut self,
+        history: &QueueHistory<'_>,
+        since: Timestamp,
+    ) -> io::Result<()> {
+        self.complete_since = history.complete_since.unwrap_or(Timestamp(u64::MAX));
+        let Some(oldest) = self.oldest() else {
+            return Ok(());
+        };
+        let mut bytes = 0;
+        for (number, segment) in history.segments.iter().rev() {
+            if segment.last_at < since || segment.highest_job <= oldest.0 {
+                continue;
+            }
+            if bytes > HISTORY_BYTES_MAX {
+                self.is_cut = true;
+                break;
+            }
+            bytes += segment.bytes;
+            history
+                .reader
+                .scan(*number, None, RecordId::FIRST, &mut |stored| {
+                    if stored.record.at >= since {
+                        self.add_record(&stored);
+                    }
+                    stored.record.job > oldest
+                })?;
+        }
+        Ok(())
+    }
+
+    fn oldest(&self) -> Option<JobId> {
+        self.has_copy.keys().next().copied()
+    }
+
+    fn add_record(&mut self, StoredRecord { record, body, .. }: &StoredRecord) {
+        let Some(exit) = &record.exit else { return };
+        match exit.reason {
+            ExitReason::Done | ExitReason::Moved(_) | ExitReason::Replaced(_) => {}
+            // A worker's `delete` after its reservation has ended looks like an operator's.
+            ExitReason::Deleted if exit.attempts > 0 => {}
+            ExitReason::Deleted | ExitReason::Dropped | ExitReason::Expired => return,
+        }
+        self.add_labels(&exit.labels);
+        if exit.keeps_body {
+            self.add_body(record.job, body);
+        } else if exit.body_bytes / 2 <= self.largest_body {
+            self.latest_unreadable = self.latest_unreadable.max(Some(record.job));
+        }
+    }
+
+    fn add_labels(&mut self, labels: &[(String, String)]) {
+        if let Some((_, original)) = labels.iter().find(|(name, _)| name == RESENT_FROM)
+            && let Ok(original) = parse_id(RESENT_FROM, original)
+        {
+            self.has_copy
+                .entry(original)
+                .and_modify(|has_copy| *has_copy = true);
+        }
+    }
+
+    fn add_body(&mut self, job: JobId, body: &[u8]) {
+        if !self.latest.is_empty()
+            && let Some(latest) = job::framework_id_of(body).and_then(|id| self.latest.get_mut(&id))
+        {
+            *latest = job.max(*latest);
+        }
+    }
+}

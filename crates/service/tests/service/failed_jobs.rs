@@ -1,0 +1,268 @@
+//! Failed jobs: their counts, their retry and the leader's review.
+
+use serde_json::{Value, json};
+use trellis_api::{RawRequest, fields::parse_json};
+use trellis_service::{Caller, review_failed_jobs};
+
+use crate::fixture::Group;
+
+/// A converted tube. In a pair of groups, it belongs to the other one.
+struct Tube<'a>(&'a Group);
+
+fn job(class: &str, uuid: impl ToString) -> Value {
+    json!({"displayName": class, "uuid": uuid.to_string()})
+}
+
+fn request(method: &str, path: &str, body: &Value) -> RawRequest {
+    let prefix = if path.starts_with("/v1") {
+        ""
+    } else {
+        "/v1/queues/far"
+    };
+    RawRequest {
+        method: method.parse().expect("a method"),
+        body: body.to_string().into(),
+        ..RawRequest::get(format!("{prefix}{path}"))
+    }
+}
+
+impl<'a> Tube<'a> {
+    fn new(group: &'a Group) -> Self {
+        let tube = Self(group);
+        tube.call(
+            "PUT",
+            "",
+            json!({"history_s": 3_600, "max_retries": null, "retry_delay_s": 0}),
+        );
+        tube
+    }
+
+    fn call(&self, method: &str, path: &str, body: Value) -> Value {
+        let response = self
+            .0
+            .call_raw(&Caller::node(), &request(method, path, &body));
+        assert!(response.status().is_success(), "{path}: {response:?}");
+        parse_json(response.body()).unwrap_or_default()
+    }
+
+    fn get(&self, path: &str) -> Value {
+        self.call("GET", path, json!({}))
+    }
+
+    fn send(&self, body: Value) {
+        self.call("POST", "/messages", json!({"body": body}));
+    }
+
+    /// Deletes the next job as its worker, after an optional report. Returns its ID.
+    fn work(&self, report: Option<Value>) -> String {
+        let message = &self.call("POST", "/pull", json!({}))["messages"][0];
+        let id = message["id"].as_str().expect("a job");
+        if let Some(report) = report {
+            self.call("POST", &format!("/messages/{id}/report"), report);
+        }
+        self.call("POST", "/settle", json!({"ack": [message["lease_id"]]}));
+        id.to_owned()
+    }
+
+    fn succeed(&self, body: Value) -> String {
+        self.send(body);
+        self.work(None)
+    }
+
+    /// Reports twice after the deletion, like a worker that has tried a second node.
+    fn fail(&self, body: Value) -> String {
+        let id = self.succeed(body);
+        for _ in 0..2 {
+            self.call(
+                "POST",
+                &format!("/messages/{id}/report"),
+                json!({"error": "declined", "trace": "#0 pay"}),
+            );
+        }
+        id
+    }
+
+    /// Returns the numbers of jobs that are sent, superseded and unchecked.
+    fn retry(&self, selection: Value) -> Value {
+        let progress = self.call("POST", "/failed-jobs/retry", selection);
+        json!([
+            progress["done"],
+            progress["superseded"],
+            progress["unchecked"]
+        ])
+    }
+
+    fn assert_unresolved(&self, expected: u64) {
+        let sum = |path, list: &str, field: &str| {
+            let response = self.get(path);
+            let rows = response[list].as_array().expect("a list").iter();
+            rows.map(|row| row[field].as_u64().expect("a count"))
+                .sum::<u64>()
+        };
+        let views = json!([
+            self.get("")["failed_jobs"],
+            self.get("/v1/queues")["totals"]["failed_jobs"],
+            sum("/names", "names", "failed_jobs"),
+            sum("/failed-jobs/causes", "causes", "count"),
+            self.get("/search?state=failed&unresolved=true")["messages"]
+                .as_array()
+                .map(Vec::len),
+        ]);
+        assert_eq!(views, json!(vec![expected; 5]));
+    }
+}
+
+#[test]
+fn a_retry_sends_one_copy_of_each_job_that_has_no_successor() {
+    let [group, _owner] = Group::pair();
+    let tube = Tube::new(&group);
+    tube.succeed(job("Charge", "done before"));
+    for uuid in [
+        "done",
+        "running",
+        "waiting",
+        "twice",
+        "twice",
+        "done before",
+    ] {
+        tube.fail(job("Charge", uuid));
+    }
+    tube.fail(json!({"type": "Charge", "uuid": "done"}));
+    tube.succeed(job("Charge", "done"));
+    tube.send(job("Charge", "running"));
+    tube.call("POST", "/pull", json!({"timeout_s": 3_600}));
+    tube.send(job("Charge", "waiting"));
+
+    assert_eq!(
+        tube.retry(json!({"all": true, "dry_run": true})),
+        json!([2, 4, 1])
+    );
+    tube.assert_unresolved(7);
+    assert_eq!(tube.get("")["status"]["code"], "failed_jobs");
+    assert_eq!(tube.retry(json!({"all": true})), json!([2, 4, 1]));
+    tube.assert_unresolved(1);
+    assert_eq!(
+        tube.retry(json!({"all": true, "force": true})),
+        json!([1, 0, 0])
+    );
+    tube.assert_unresolved(0);
+    assert_eq!(tube.get("")["ready"], 4);
+}
+
+#[test]
+fn concurrent_retries_send_one_copy_and_leave_later_failures_alone() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.fail(job("Charge", 1));
+    let preview = tube.call(
+        "POST",
+        "/failed-jobs/retry",
+        json!({"all": true, "dry_run": true}),
+    );
+    tube.fail(job("Charge", 2));
+    let retry = request(
+        "POST",
+        "/failed-jobs/retry",
+        &json!({"all": true, "cursor": preview["start"]}),
+    );
+    let caller = Caller::node();
+    group.run(futures::future::join_all(
+        [(); 3].map(|()| group.service.call_raw(&caller, &retry)),
+    ));
+    assert_eq!(tube.get("")["ready"], 1);
+    tube.assert_unresolved(1);
+}
+
+#[test]
+fn a_full_queue_interrupts_a_retry_without_losing_a_job() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    for uuid in 0..3 {
+        tube.fail(job("Charge", uuid));
+    }
+    tube.call("PATCH", "", json!({"max_messages": 2}));
+    let progress = tube.call("POST", "/failed-jobs/retry", json!({"all": true}));
+    assert_eq!(progress["done"], 2);
+    tube.assert_unresolved(1);
+    tube.call("PATCH", "", json!({"max_messages": 9}));
+    assert_eq!(
+        tube.retry(json!({"all": true, "cursor": progress["next"]})),
+        json!([1, 0, 0])
+    );
+}
+
+#[test]
+fn a_job_keeps_its_trace_and_shows_how_it_was_resolved() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let [copied, dismissed] = [true, false].map(|will_retry| {
+        tube.send(json!(1));
+        tube.work(Some(
+            json!({"error": "declined", "trace": "#0 pay", "will_retry": will_retry}),
+        ))
+    });
+    let [superseded, resent] = [2, 3].map(|body| tube.fail(json!(body)));
+    tube.assert_unresolved(3);
+    let progress = tube.call(
+        "POST",
+        "/failed-jobs/dismiss",
+        json!({"ids": [copied, dismissed]}),
+    );
+    assert_eq!(progress["done"], 1);
+    tube.call(
+        "POST",
+        &format!("/messages/{superseded}/supersede"),
+        json!({}),
+    );
+    tube.call("POST", &format!("/messages/{resent}/resend"), json!({}));
+    tube.assert_unresolved(0);
+    for (id, resolution) in [
+        (copied, None),
+        (dismissed, Some("dismissed")),
+        (superseded, Some("superseded")),
+        (resent, Some("retried")),
+    ] {
+        let timeline = tube.get(&format!("/v1/messages/{id}"));
+        assert_eq!(
+            timeline["message"]["finished"]["resolution"].as_str(),
+            resolution
+        );
+        assert_eq!(timeline["attempts"][0]["full_error"], "declined\n#0 pay");
+    }
+    let totals = &tube.get("/stats")["totals"];
+    assert_eq!(
+        json!([
+            totals["done"],
+            totals["given_up"],
+            totals["retried_as_copy"]
+        ]),
+        json!([4, 3, 1])
+    );
+}
+
+#[test]
+fn a_rare_class_that_fails_needs_attention_until_its_framework_has_retried_it() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    for uuid in 0..9 {
+        tube.succeed(job("Mail", uuid));
+    }
+    tube.fail(job("Mail", "one of many"));
+    tube.fail(job("Charge", "the only one"));
+    let review_until = |what, is_reached: &dyn Fn(Value) -> bool| {
+        let review = review_failed_jobs(group.service.local().clone());
+        let task = group.run(async { tokio::spawn(review).abort_handle() });
+        group.wait(what, || is_reached(tube.get("")));
+        task.abort();
+    };
+    review_until("the alarm", &|queue| {
+        queue["status"]["detail"]
+            .to_string()
+            .contains("named Charge")
+    });
+    tube.succeed(job("Charge", "the only one"));
+    review_until("the end of the alarm", &|queue| {
+        queue["status"]["code"] == "idle"
+    });
+    tube.assert_unresolved(1);
+}
