@@ -8,6 +8,7 @@
 
 mod callers;
 mod context;
+mod failed_jobs;
 mod history;
 mod http;
 mod keys;
@@ -102,9 +103,16 @@ impl Load {
                 let context =
                     ScenarioContext::start(shared.clone(), number, scenario, level, self.nodes);
                 running.spawn(async move {
-                    let results =
-                        tokio::join!(biased; operator::run(&context), url_schedule::run(&context), sqs::run(&context), long_leases::run(&context));
-                    for response in [results.0, results.1, results.2, results.3].into_iter().filter_map(Result::err) {
+                    let results: [_; 5] = tokio::join!(
+                        biased;
+                        operator::run(&context),
+                        url_schedule::run(&context),
+                        sqs::run(&context),
+                        long_leases::run(&context),
+                        failed_jobs::run(&context),
+                    )
+                    .into();
+                    for response in results.into_iter().filter_map(Result::err) {
                         context.record(Event::Unexpected { response });
                     }
                     context.record(Event::Ended);

@@ -1,0 +1,143 @@
+//! Lets jobs fail as in a framework, and then retries them through two nodes at once (ADR 0032).
+//!
+//! Only the jobs that still need it may get a copy, and only one. Failed jobs are part of history,
+//! so a missing copy is recorded as a gap in it.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use trellis_checker::history::managed::Event;
+
+use super::{
+    Environment,
+    context::ScenarioContext,
+    http::{Request, messages},
+};
+
+/// The framework IDs of the jobs that fail, and of those that must be in the queue at the end.
+const FAILING: [&str; 6] = ["dismissed", "repaired", "waiting", "twice", "twice", "once"];
+const EXPECTED: [&str; 3] = ["once", "twice", "waiting"];
+/// Spreads the steps over time, so that faults fall between them.
+const STEP_PAUSE: Duration = Duration::from_millis(300);
+
+struct Tube<'a, P> {
+    context: &'a ScenarioContext<P>,
+    name: String,
+}
+
+/// Runs in every fourth scenario, from feature level 6.
+pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
+    if context.level < 6 || context.number % 4 != 2 {
+        return Ok(());
+    }
+    // The name must be valid in SQS, which deletes a queue and its messages with one request.
+    let tube = Tube {
+        context,
+        name: context.name("failed").replace('.', "-"),
+    };
+    let settings = json!({"history_s": 3_600, "max_retries": null, "retry_delay_s": 0});
+    context
+        .expect_ok(Request::queue("PUT", &tube.name, "").json(&settings), &[])
+        .await?;
+    context.record(Event::UnplannedSends {
+        messages: 2 * FAILING.len() as u64,
+    });
+
+    let mut ids = Vec::new();
+    for (step, uuid) in FAILING.iter().enumerate() {
+        ids.push(tube.send(step, uuid).await?);
+    }
+    tube.work().await?;
+    for id in ids.iter().chain(&ids[..2]) {
+        tube.post(
+            &format!("/messages/{id}/report"),
+            json!({"error": "declined", "trace": "#0 pay"}),
+        )
+        .await?;
+    }
+    tube.send(ids.len(), "repaired").await?;
+    tube.work().await?;
+    tube.send(ids.len() + 1, "waiting").await?;
+    tube.post("/failed-jobs/dismiss", json!({"ids": [ids[0]]}))
+        .await?;
+    let (first, second) = tokio::join!(biased; tube.retry(), tube.retry());
+    first.and(second)?;
+    tube.audit().await?;
+    context
+        .send_retrying(&Request::sqs("DeleteQueue").json(&json!({"QueueUrl": tube.name})))
+        .await;
+    Ok(())
+}
+
+impl<P: Environment> Tube<'_, P> {
+    async fn post(&self, path: &str, body: Value) -> Result<Value, String> {
+        sleep(STEP_PAUSE).await;
+        let request = Request::queue("POST", &self.name, path).json(&body);
+        Ok(self.context.expect_ok(request, &["not_kept"]).await?.body)
+    }
+
+    async fn send(&self, step: usize, uuid: &str) -> Result<String, String> {
+        let request = Request::queue("POST", &self.name, "/messages")
+            .header("idempotency-key", &step.to_string())
+            .json(&json!({"body": {"displayName": "Charge", "uuid": uuid}}));
+        let sent = self.context.expect_ok(request, &[]).await?.body;
+        Ok(sent["messages"][0]["id"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned())
+    }
+
+    /// Acknowledges jobs until none is left.
+    async fn work(&self) -> Result<(), String> {
+        while self.context.get(&self.name, "/stats").await?["backlog"] != 0 {
+            let pulled = self
+                .post("/pull", json!({"max": FAILING.len(), "timeout_s": 2}))
+                .await?;
+            let leases: Vec<_> = messages(&pulled)
+                .iter()
+                .map(|job| &job["lease_id"])
+                .collect();
+            self.post("/settle", json!({"ack": leases})).await?;
+        }
+        Ok(())
+    }
+
+    async fn retry(&self) -> Result<(), String> {
+        while self
+            .post("/failed-jobs/retry", json!({"all": true}))
+            .await?["next"]
+            .is_string()
+        {}
+        Ok(())
+    }
+
+    async fn audit(&self) -> Result<(), String> {
+        let listed = self.context.get(&self.name, "/messages").await?;
+        let mut queued: Vec<_> = messages(&listed)
+            .iter()
+            .filter_map(|job| job["body"]["uuid"].as_str())
+            .collect();
+        queued.sort_unstable();
+        let stats = self.context.get(&self.name, "/stats").await?;
+        let (given_up, unresolved) = (&stats["totals"]["given_up"], &stats["queue"]["failed_jobs"]);
+        let description = format!(
+            "after a retry, {} has {queued:?}, and {unresolved} of {given_up} failed jobs are unresolved",
+            self.name
+        );
+        let has_surplus = queued.windows(2).any(|pair| pair[0] == pair[1])
+            || queued.iter().any(|uuid| !EXPECTED.contains(uuid))
+            || given_up.as_u64() > Some(FAILING.len() as u64);
+        let is_complete = queued == EXPECTED && *given_up == FAILING.len() && *unresolved == 0;
+        self.context.record(Event::HistoryRead {
+            attempts: 0,
+            gaps: (!is_complete)
+                .then(|| description.clone())
+                .into_iter()
+                .collect(),
+            is_short: false,
+            contradiction: has_surplus.then_some(description),
+        });
+        Ok(())
+    }
+}
