@@ -291,6 +291,7 @@ tests:
       - {series: 'trellis_queue_status{job="q", instance="a", queue="video", status="stalled"}', values: 1x9 stale}
       - {series: 'trellis_queue_status{job="q", instance="a", queue="video", status="no_workers"}', values: _x10 1x20}
       - {series: 'trellis_queue_status{job="q", instance="a", queue="reports", status="paused"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="payments", status="failed_jobs"}', values: _x10 1x20}
     alert_rule_test:
       - alertname: TrellisQueueDropping
         eval_time: 1m
@@ -307,3 +308,4 @@ tests:
           - {labels: '{alertname="TrellisQueueDropping", queue="invoices"}', value: 1}
           - {labels: '{alertname="TrellisQueueFailing", queue="emails"}', value: 1}
           - {labels: '{alertname="TrellisQueueStalled", queue="video"}', value: 1}
+          - {labels: '{alertname="TrellisJobsFailed", queue="payments"}', value: 1}

@@ -169,6 +169,13 @@ groups:
         annotations:
           summary: Deliveries of queue {{ $labels.queue }} in {{ $labels.job }} are failing
           runbook_url: docs/runbooks/TrellisQueueFailing.md
+      - alert: TrellisJobsFailed
+        expr: max by (namespace, job, queue) (trellis_queue_status{status="failed_jobs"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A noticeable share of the jobs of queue {{ $labels.queue }} in {{ $labels.job }} has failed
+          runbook_url: docs/runbooks/TrellisJobsFailed.md
       - alert: TrellisQueueStalled
         expr: max by (namespace, job, queue) (trellis_queue_status{status=~"stalled|no_workers"}) == 1
         for: 15m
