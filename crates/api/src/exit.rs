@@ -14,7 +14,7 @@ pub struct Exit {
     pub at: String,
     /// How it left.
     pub outcome: ExitOutcome,
-    /// Whether the outcome is `done`, but the framework has given up on the job. Omitted if false.
+    /// Whether the worker deleted the job because its framework gave up on it. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub failed: bool,

@@ -223,6 +223,11 @@ fn command_bytes(command: &Command) -> usize {
             value + replace.send.as_ref().map_or(0, send_bytes)
         }
         Command::SetQueue(set) => 3 * OVERHEAD_BYTES + set.annotations.len(),
+        Command::Settle(settle) => {
+            let responses = settle.items.iter().flat_map(|item| &item.response);
+            let errors: usize = responses.map(|response| response.full_error.len()).sum();
+            errors + 32 * command.properties().weight
+        }
         Command::Numbered(numbered) => command_bytes(&numbered.command),
         Command::Reserve { .. }
         | Command::ReserveJob { .. }
@@ -241,7 +246,6 @@ fn command_bytes(command: &Command) -> usize {
         | Command::TubeRef { .. }
         | Command::DropQueue(_)
         | Command::Pull(_)
-        | Command::Settle(_)
         | Command::Bulk(_)
         | Command::Identify(_)
         | Command::Resume(_)

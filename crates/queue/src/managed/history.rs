@@ -24,7 +24,8 @@ impl HistoryRecord {
     /// it. A later report counts only once the reader has joined it to this record.
     pub fn deleted_with_error(&self) -> Option<&Attempt> {
         let (attempt, exit) = self.attempt.as_ref().zip(self.exit.as_ref())?;
-        let is_deleted = exit.reason == ExitReason::Done
+        // A worker's `delete` after its time to run is recorded like an operator's.
+        let is_deleted = matches!(exit.reason, ExitReason::Done | ExitReason::Deleted)
             && matches!(
                 attempt.outcome,
                 AttemptOutcome::Done | AttemptOutcome::Reported

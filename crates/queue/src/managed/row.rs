@@ -135,7 +135,7 @@ pub struct FailureRecord {
     /// [`Totals::done`] at that time.
     pub done: u64,
     /// The number of failures since the last acknowledgement before this one. A change of the
-    /// consumer resets it to 0.
+    /// consumer resets it to 0, as does the resolution of a failed job.
     pub streak: u64,
 }
 

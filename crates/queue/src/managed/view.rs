@@ -57,6 +57,8 @@ pub struct QueueActivity {
     pub unresolved_last_hour: u64,
     /// For how many minutes, up to now, workers have postponed jobs without finishing any.
     pub postponing_minutes: u64,
+    /// False below feature level 6.
+    pub counts_failed_jobs: bool,
     /// See [`DeadLetterCounts::ready`].
     pub ready_dead_letters: u64,
 }

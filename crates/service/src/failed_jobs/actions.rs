@@ -15,7 +15,7 @@ use trellis_api::{
 };
 use trellis_queue::{
     Feature,
-    managed::{FailureResolution, IdempotencyKey, Message, SendCommand, hash},
+    managed::{FailureResolution, IdempotencyKey, Message, SendCommand, SendOutcome, hash},
 };
 use trellis_types::{JobId, Timestamp, TubeName};
 
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    history::{resend::copy_of, search::parse_period},
+    history::{report::amended_exit, resend::copy_of, search::parse_period},
     local::LocalQueues,
 };
 
@@ -49,10 +49,10 @@ pub(crate) async fn retry(
     };
     let successors = read_queue_history(local, queue, read).await?;
 
-    let (mut superseded, mut to_send) = (Vec::new(), Vec::new());
+    let (mut resolved, mut to_send) = (Vec::new(), Vec::new());
     for job in &jobs {
         match successors.finding(job) {
-            Finding::Resolved(resolution) => superseded.push((job, resolution)),
+            Finding::Resolved(resolution) => resolved.push((job, resolution)),
             _ if job.body_bytes.is_none() => progress.without_body += 1,
             Finding::Unchecked(reason) if !selection.force => {
                 progress.unchecked += 1;
@@ -61,7 +61,7 @@ pub(crate) async fn retry(
             Finding::Unchecked(_) | Finding::NoSuccessor => to_send.push(job),
         }
     }
-    progress.superseded = superseded.len() as u64;
+    progress.superseded = resolved.len() as u64;
     if selection.dry_run {
         progress.done = to_send.len() as u64;
         return Ok(progress);
@@ -70,27 +70,35 @@ pub(crate) async fn retry(
         .iter()
         .filter_map(|job| job.body_bytes)
         .fold(1, u32::max);
+    let mut sends = Sends::default();
     for batch in to_send.chunks((BATCH_BYTES_MAX / largest as usize).clamp(1, BATCH_JOBS_MAX)) {
-        if let Err(problem) = send_copies(local, queue, batch, &mut progress.copies).await {
-            if progress.copies.is_empty() {
-                return Err(problem);
-            }
-            // The client learns of these copies, and gets a lasting error with its next request.
-            progress.next = selection
-                .cursor
-                .clone()
-                .or_else(|| Some(progress.start.clone()));
-            (
-                progress.superseded,
-                progress.unchecked,
-                progress.without_body,
-            ) = (0, 0, 0);
-            superseded.clear();
+        if let Err(problem) = sends.add(local, queue, batch).await {
+            sends.problem = Some(problem);
             break;
         }
     }
-    resolve(local, queue, &superseded).await?;
-    progress.done = progress.copies.len() as u64;
+    if let Some(problem) = sends.problem {
+        if sends.copies.is_empty() {
+            return Err(problem);
+        }
+        // The client learns of the copies, and repeats this page. A lasting error reaches it then.
+        progress.next = selection
+            .cursor
+            .clone()
+            .or_else(|| Some(progress.start.clone()));
+        (progress.unchecked, progress.without_body) = (0, 0);
+    }
+    progress.without_body += sends.expired;
+    progress.done = sends.copies.len() as u64;
+    for (job, copy) in sends.copies {
+        resolved.push((job, FailureResolution::Resent));
+        progress.copies.push(JobCopy {
+            original: message_id(job.id),
+            id: message_id(copy),
+        });
+    }
+    // This comes last, because its records may push the oldest jobs out of a full history.
+    resolve(local, queue, &resolved).await?;
     Ok(progress)
 }
 
@@ -173,44 +181,54 @@ fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
     ids.iter().map(|id| parse_id("ids", id)).collect()
 }
 
-/// Sends a copy of each job that is still unresolved, adds it to `copies`, and resolves the job.
-async fn send_copies(
-    local: &LocalQueues,
-    queue: &TubeName,
-    jobs: &[&FailedJob],
-    copies: &mut Vec<JobCopy>,
-) -> Result<(), Problem> {
-    let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
-    let read = move |history: &QueueHistory<'_>| {
-        let messages = ids
-            .into_iter()
-            .map(|id| Ok(history.unresolved_exit(id)?.and_then(copy_of)));
-        messages.collect::<io::Result<Vec<_>>>()
-    };
-    let mut sends = Vec::new();
-    for (job, message) in jobs
-        .iter()
-        .zip(read_queue_history(local, queue, read).await?)
-    {
-        if let Some(message) = message {
-            sends.push(async move { (*job, send_copy(local, queue, job.id, message).await) });
-        }
-    }
-    let (mut sent, mut result) = (Vec::new(), Ok(()));
-    for (job, outcome) in join_all(sends).await {
-        match outcome {
-            Ok(copy) => {
-                copies.push(JobCopy {
-                    original: message_id(job.id),
-                    id: message_id(copy),
-                });
-                sent.push((job, FailureResolution::Resent));
+/// The results of sending copies.
+#[derive(Default)]
+struct Sends<'a> {
+    copies: Vec<(&'a FailedJob, JobId)>,
+    /// The jobs that have left history since they were selected.
+    expired: u64,
+    /// Why some job has no copy.
+    problem: Option<Problem>,
+}
+
+impl<'a> Sends<'a> {
+    /// Sends a copy of each job that is still unresolved. A refusal is no error, because it may
+    /// concern only one key.
+    async fn add(
+        &mut self,
+        local: &LocalQueues,
+        queue: &TubeName,
+        jobs: &[&'a FailedJob],
+    ) -> Result<(), Problem> {
+        let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
+        let read = move |history: &QueueHistory<'_>| {
+            let exits = ids
+                .into_iter()
+                .map(|id| amended_exit(history.reader, &history.segments, id));
+            exits.collect::<io::Result<Vec<_>>>()
+        };
+        let mut sends = Vec::new();
+        for (job, exit) in jobs
+            .iter()
+            .zip(read_queue_history(local, queue, read).await?)
+        {
+            self.expired += u64::from(exit.is_none());
+            if let Some((stored, None)) = exit
+                && let Some(message) = copy_of(stored)
+            {
+                sends.push(async move { (*job, send_copy(local, queue, job.id, message).await) });
             }
-            Err(problem) => result = Err(problem),
         }
+        let mut result = Ok(());
+        for (job, outcome) in join_all(sends).await {
+            match outcome.map(|outcome| outcome.job()) {
+                Ok(Ok(copy)) => self.copies.push((job, copy)),
+                Ok(Err(refusal)) => self.problem = Some(refusal.into()),
+                Err(problem) => result = Err(problem),
+            }
+        }
+        result
     }
-    resolve(local, queue, &sent).await?;
-    result
 }
 
 async fn send_copy(
@@ -218,7 +236,7 @@ async fn send_copy(
     queue: &TubeName,
     original: JobId,
     message: Message,
-) -> Result<JobId, Problem> {
+) -> Result<SendOutcome, Problem> {
     let key = IdempotencyKey {
         hash: hash("retry", &original.0.to_be_bytes()),
         scoped_hash: None,
@@ -230,5 +248,5 @@ async fn send_copy(
         messages: vec![message],
     };
     let outcomes = local.execute(send).await?;
-    Ok(outcomes.first().ok_or_else(Problem::unexpected)?.job()?)
+    outcomes.first().copied().ok_or_else(Problem::unexpected)
 }

@@ -1,13 +1,16 @@
 //! Decides when failed jobs need attention.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use trellis_api::job::name_of;
 use trellis_node::RecordId;
 use trellis_queue::managed::{ExitReason, Resolution};
 
 use super::scan::QueueHistory;
-use crate::messages::render::READ_BYTES_MAX;
+use crate::{history::report::report_in, messages::render::READ_BYTES_MAX};
 
 /// Failed jobs are noticeable from this number and percentage on. Fewer must be at least half.
 const FAILED_MIN: u64 = 3;
@@ -26,8 +29,11 @@ pub(crate) fn is_noticeable(failed: u64, finished: u64) -> bool {
 }
 
 /// Returns the name with the most unresolved failed jobs in the last hour, among those for which
-/// they are noticeable. `done` is the number of jobs that the queue has finished in that time.
-pub(super) fn failing_name(history: &QueueHistory<'_>, done: u64) -> io::Result<Option<String>> {
+/// they are noticeable. `successes` counts all jobs that have succeeded in that time.
+pub(super) fn failing_name(
+    history: &QueueHistory<'_>,
+    successes: u64,
+) -> io::Result<Option<String>> {
     #[derive(Default)]
     struct Counts {
         failed: u64,
@@ -42,6 +48,8 @@ pub(super) fn failing_name(history: &QueueHistory<'_>, done: u64) -> io::Result<
         }
     })?;
     let (mut records, mut bytes, mut sampled, mut wants_more) = (0, 0, 0, !names.is_empty());
+    // The scan goes back in time, so it meets a late report before the exit of its job.
+    let mut reported = BTreeSet::new();
     for (number, segment) in history.segments.iter().rev() {
         if !wants_more || segment.last_at < since {
             break;
@@ -49,11 +57,15 @@ pub(super) fn failing_name(history: &QueueHistory<'_>, done: u64) -> io::Result<
         history
             .reader
             .scan(*number, None, RecordId::FIRST, &mut |stored| {
-                let is_done = stored
-                    .record
+                let record = &stored.record;
+                reported.extend(report_in(record).map(|_| record.job));
+                let has_succeeded = record
                     .exit
-                    .is_some_and(|exit| exit.reason == ExitReason::Done);
-                if is_done && stored.record.at >= since {
+                    .as_ref()
+                    .is_some_and(|exit| exit.reason == ExitReason::Done)
+                    && record.deleted_with_error().is_none()
+                    && !reported.contains(&record.job);
+                if has_succeeded && record.at >= since {
                     sampled += 1;
                     if let Some(counts) =
                         name_of(&stored.body).and_then(|name| names.get_mut(&name))
@@ -68,8 +80,7 @@ pub(super) fn failing_name(history: &QueueHistory<'_>, done: u64) -> io::Result<
     }
     let failing = names.into_iter().filter(|(_, counts)| {
         // The failed jobs are counted in full, so only the others are extrapolated.
-        let succeeded =
-            counts.sampled.saturating_sub(counts.failed) * done.max(sampled) / sampled.max(1);
+        let succeeded = counts.sampled * successes.max(sampled) / sampled.max(1);
         is_noticeable(counts.failed, counts.failed + succeeded)
     });
     Ok(failing

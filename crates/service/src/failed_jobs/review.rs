@@ -24,11 +24,17 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A round that takes longer than [`QUICK_ROUND`] is followed by this many times the excess as a
-/// pause. Reviews then use about 2% of a core.
-const PAUSE_FACTOR: u32 = 50;
-const QUICK_ROUND: Duration = Duration::from_millis(20);
-const PAUSE_MAX: Duration = Duration::from_secs(120);
+/// A review that takes longer than [`QUICK_REVIEW`] delays that queue's next one by this many times
+/// the excess, so that it uses about 2% of a core.
+const QUEUE_PAUSE_FACTOR: u32 = 50;
+const QUEUE_PAUSE_MAX: Duration = Duration::from_secs(120);
+const QUICK_REVIEW: Duration = Duration::from_millis(20);
+/// The same for a round through all queues. It is shorter, because it delays every alarm.
+const ROUND_PAUSE_FACTOR: u32 = 10;
+const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// A report is expected within this time of the job's deletion.
+const REPORT_DELAY_MS: u64 = 10_000;
 
 /// A queue's state. While it is unchanged, another review would find nothing new.
 #[derive(Clone, Default, PartialEq)]
@@ -45,6 +51,7 @@ struct QueueState {
 struct Review {
     state: QueueState,
     began_at: Timestamp,
+    paused_until: Option<Instant>,
 }
 
 /// Reviews the queues that have failed jobs while this node is the leader. It never returns.
@@ -69,8 +76,8 @@ pub async fn review_failed_jobs(local: LocalQueues) {
                 continue;
             };
             let mut last = earlier.remove(&queue).unwrap_or_default();
-            if next.state != last.state {
-                let start = Instant::now();
+            let start = Instant::now();
+            if next.state != last.state && last.paused_until <= Some(start) {
                 match review(&local, &queue, &next.state, &last).await {
                     Ok(()) => last = next,
                     Err(problem) => {
@@ -78,11 +85,13 @@ pub async fn review_failed_jobs(local: LocalQueues) {
                     }
                 }
                 busy += start.elapsed();
+                let pause = start.elapsed().saturating_sub(QUICK_REVIEW) * QUEUE_PAUSE_FACTOR;
+                last.paused_until = Some(Instant::now() + pause.min(QUEUE_PAUSE_MAX));
             }
             reviews.insert(queue, last);
         }
-        if busy > QUICK_ROUND {
-            sleep(PAUSE_MAX.min((busy - QUICK_ROUND) * PAUSE_FACTOR)).await;
+        if busy > QUICK_REVIEW {
+            sleep(ROUND_PAUSE_MAX.min((busy - QUICK_REVIEW) * ROUND_PAUSE_FACTOR)).await;
         }
     }
 }
@@ -105,6 +114,7 @@ fn begin_review(replica: &StateView<'_>, queue: &TubeName) -> Option<Review> {
     Some(Review {
         state,
         began_at: machine.now(),
+        paused_until: None,
     })
 }
 
@@ -121,8 +131,11 @@ async fn review(
     }
     let totals =
         local.read_local(|replica| replica.machine.totals_last_hour(queue, replica.now))?;
-    let done = totals.unwrap_or_default().done;
-    let name = read_queue_history(local, queue, move |history| failing_name(history, done)).await?;
+    let succeeded = totals.unwrap_or_default().succeeded();
+    let name = read_queue_history(local, queue, move |history| {
+        failing_name(history, succeeded)
+    })
+    .await?;
     if name.as_deref() != state.failing_name.as_deref() {
         let no_lease = LeaseId {
             job: JobId(0),
@@ -150,7 +163,14 @@ async fn resolve_superseded(
             let start = cursor.unwrap_or_else(|| history.start_of_counted());
             let (jobs, next) = history.page(&Conditions::default(), start)?;
             let mut successors = Successors::of(&jobs);
-            successors.add_finished(history, since)?;
+            // The successor of a job that has only just failed may have overtaken it.
+            let new_jobs = jobs
+                .iter()
+                .filter(|job| job.at.after_ms(REPORT_DELAY_MS) >= since);
+            successors.add_finished(
+                history,
+                new_jobs.map(|job| job.created).fold(since, Ord::min),
+            )?;
             Ok((jobs, successors, next))
         };
         let (jobs, successors, next) = read_queue_history(local, queue, read).await?;

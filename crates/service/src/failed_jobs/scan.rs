@@ -27,6 +27,7 @@ pub(crate) struct FailedJob {
     pub(crate) name: Option<String>,
     pub(crate) error: String,
     pub(super) framework_id: Option<String>,
+    pub(super) created: Timestamp,
     pub(super) attempts: u32,
     pub(super) exit: CheckedExit,
     /// `None` if history lacks the body.
@@ -152,7 +153,10 @@ impl QueueHistory<'_> {
                     has_more = true;
                     break;
                 }
-                jobs.extend(self.find(id, conditions)?);
+                if let Some(stored) = self.unresolved_exit(id)? {
+                    bytes += stored.body.len();
+                    jobs.extend(self.select(stored, conditions));
+                }
                 (after, bytes) = (id.0, bytes + SEEK_COST_BYTES);
             }
             if has_more {
@@ -206,7 +210,7 @@ impl QueueHistory<'_> {
     }
 
     /// Returns the exit record of a job that has no resolution.
-    pub(super) fn unresolved_exit(&self, id: JobId) -> io::Result<Option<StoredRecord>> {
+    fn unresolved_exit(&self, id: JobId) -> io::Result<Option<StoredRecord>> {
         let found = amended_exit(self.reader, &self.segments, id)?;
         Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
     }
@@ -245,6 +249,7 @@ impl QueueHistory<'_> {
             name: job::name_of(&stored.body),
             error: exit.error.clone(),
             framework_id: job::framework_id_of(&stored.body),
+            created: exit.created,
             attempts: exit.attempts,
             exit: checked_exit(&stored, self.now),
             body_bytes: exit.keeps_body.then_some(exit.body_bytes),

@@ -24,6 +24,8 @@ const HISTORY_BYTES_MAX: u64 = 2 * limits::HISTORY_BYTES_DEFAULT;
 
 const TOO_MANY: &str = "there are too many later jobs to check whether they have run since";
 const INCOMPLETE: &str = "the history since then is incomplete, so they may have run since";
+const DELETED: &str =
+    "a later job with the same framework ID was delivered and then deleted, so it may have run";
 const NO_ID: &str = "they have no framework ID, so a retry by their framework cannot be recognized";
 
 /// What the search says about one failed job.
@@ -42,6 +44,8 @@ pub(super) struct Successors {
     has_copy: BTreeMap<JobId, bool>,
     /// The latest job for each of their framework IDs.
     latest: BTreeMap<String, JobId>,
+    /// The same among the jobs that were delivered, and then deleted without an acknowledgement.
+    latest_deleted: BTreeMap<String, JobId>,
     largest_body: u32,
     /// The latest job whose body is missing, and small enough for a successor.
     latest_unreadable: Option<JobId>,
@@ -64,12 +68,17 @@ impl Successors {
     }
 
     pub(super) fn finding(&self, job: &FailedJob) -> Finding {
+        let deleted = job
+            .framework_id
+            .as_ref()
+            .and_then(|id| self.latest_deleted.get(id));
         match job.framework_id.as_ref().and_then(|id| self.latest.get(id)) {
             _ if self.has_copy.get(&job.id) == Some(&true) => {
                 Finding::Resolved(FailureResolution::Resent)
             }
             Some(latest) if *latest > job.id => Finding::Resolved(FailureResolution::Superseded),
             None => Finding::Unchecked(NO_ID),
+            Some(_) if deleted > Some(&job.id) => Finding::Unchecked(DELETED),
             Some(_) if self.is_cut => Finding::Unchecked(TOO_MANY),
             Some(_) if self.complete_since > job.at || self.latest_unreadable > Some(job.id) => {
                 Finding::Unchecked(INCOMPLETE)
@@ -154,7 +163,14 @@ impl Successors {
         match exit.reason {
             ExitReason::Done | ExitReason::Moved(_) | ExitReason::Replaced(_) => {}
             // A worker's `delete` after its reservation has ended looks like an operator's.
-            ExitReason::Deleted if exit.attempts > 0 => {}
+            ExitReason::Deleted if exit.attempts > 0 && exit.keeps_body => {
+                let id = job::framework_id_of(body).filter(|id| self.latest.contains_key(id));
+                if let Some(id) = id {
+                    let latest = self.latest_deleted.entry(id).or_insert(record.job);
+                    *latest = record.job.max(*latest);
+                }
+                return;
+            }
             ExitReason::Deleted | ExitReason::Dropped | ExitReason::Expired => return,
         }
         self.add_labels(&exit.labels);

@@ -112,7 +112,7 @@ pub(crate) async fn report(
 }
 
 /// Returns the report that a record contains.
-pub(super) fn report_in(record: &HistoryRecord) -> Option<&Attempt> {
+pub(crate) fn report_in(record: &HistoryRecord) -> Option<&Attempt> {
     let attempt = record.attempt.as_ref();
     attempt.filter(|attempt| attempt.outcome == AttemptOutcome::Reported)
 }

@@ -268,7 +268,7 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
         return (TimelineStatus::Live, format!("{id} is {state} in {queue}"));
     };
     let verb = match outcome {
-        ExitOutcome::Done if *failed => "failed, and its worker deleted it from",
+        _ if *failed => "failed, and its worker deleted it from",
         ExitOutcome::Done if *retried_as_copy => {
             "failed an attempt, and its framework replaced it with a copy in"
         }

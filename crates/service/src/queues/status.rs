@@ -280,8 +280,10 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
         activity.queue.managed.as_ref()?,
         activity.unresolved_last_hour,
     );
-    let [hour, recent] = [activity.last_hour, activity.recent]
-        .map(|totals| (totals.given_up.min(unresolved), totals.done));
+    let [hour, recent] = [activity.last_hour, activity.recent].map(|totals| {
+        let failed = totals.given_up.min(unresolved);
+        (failed, failed + totals.succeeded())
+    });
     // The last minutes of a quiet queue may contain nothing but one failed job.
     let share = Some(hour)
         .filter(|(failed, done)| is_noticeable(*failed, *done))
@@ -290,7 +292,7 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
         }));
     let summary = match (share, &managed.failing_name) {
         (Some((failed, done)), _) => {
-            format!("{failed} of {} recent jobs failed.", done.max(failed))
+            format!("{failed} of {done} recent jobs failed.")
         }
         (None, Some(name)) if unresolved > 0 => {
             format!("A noticeable share of the jobs named {name} failed.")
@@ -310,13 +312,23 @@ fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
     // Without a retry limit, a failed attempt harms only a job that still exists. One that its
     // framework has given up on counts as a failed job instead.
     let has_jobs = queue.ready + queue.delayed + queue.in_flight + queue.buried > 0;
-    if managed.policy.max_retries.is_none() && !has_jobs && recent.died == 0 {
+    if activity.counts_failed_jobs
+        && managed.policy.max_retries.is_none()
+        && !has_jobs
+        && recent.died == 0
+    {
         return None;
     }
     // A rejection is counted only in `died`.
     let failures = (recent.failed_attempts() - recent.given_up).max(recent.died);
-    // The attempts of failed jobs that have been resolved cannot be told from the others.
-    let is_resolved = recent.given_up > 0 && activity.unresolved_last_hour == 0;
+    // The attempts of failed jobs that have been resolved cannot be told from the others, so
+    // none counts until another fails.
+    let is_resolved = recent.given_up > 0
+        && activity.unresolved_last_hour == 0
+        && managed
+            .last_failure
+            .as_ref()
+            .is_some_and(|failure| failure.streak == 0);
     let has_recovered = managed
         .last_failure
         .as_ref()

@@ -266,3 +266,55 @@ fn a_rare_class_that_fails_needs_attention_until_its_framework_has_retried_it() 
     });
     tube.assert_unresolved(1);
 }
+
+#[test]
+fn a_successor_that_was_deleted_after_its_lease_is_unchecked_until_it_is_reported() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.fail(job("Charge", 1));
+    tube.send(job("Charge", 1));
+    let message = &tube.call("POST", "/pull", json!({}))["messages"][0];
+    let id = message["id"].as_str().expect("a job");
+    tube.call(
+        "POST",
+        "/settle",
+        json!({"release": [{"lease_id": message["lease_id"]}]}),
+    );
+    tube.call("POST", "/actions", json!({"action": "delete", "ids": [id]}));
+    assert_eq!(tube.retry(json!({"all": true})), json!([0, 0, 1]));
+    tube.call(
+        "POST",
+        &format!("/messages/{id}/report"),
+        json!({"error": "too late"}),
+    );
+    assert_eq!(tube.retry(json!({"all": true})), json!([1, 1, 0]));
+}
+
+#[test]
+fn a_full_key_does_not_keep_other_keys_from_their_retry() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let settings = json!({"per_key": {"max_messages": 1}, "from_body": {"key": ["/displayName"]}});
+    tube.call("PATCH", "", settings);
+    for uuid in 0..=30 {
+        tube.fail(job(if uuid < 30 { "Flood" } else { "Charge" }, uuid));
+    }
+    assert_eq!(tube.retry(json!({"all": true})), json!([2, 0, 0]));
+}
+
+#[test]
+fn a_dismissal_ends_the_alarm_until_another_attempt_fails() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    let attempt = |will_retry: bool| {
+        tube.send(json!(1));
+        tube.work(Some(json!({"error": "declined", "will_retry": will_retry})));
+    };
+    [true, true, true, false].into_iter().for_each(attempt);
+    tube.call("POST", "/messages", json!({"body": 1, "delay_s": 3_600}));
+    assert_eq!(tube.get("")["status"]["code"], "failed_jobs");
+    tube.call("POST", "/failed-jobs/dismiss", json!({"all": true}));
+    assert_eq!(tube.get("")["status"]["code"], "idle");
+    attempt(true);
+    assert_eq!(tube.get("")["status"]["code"], "failing");
+}

@@ -5,6 +5,7 @@ use trellis_types::{Timestamp, TubeName};
 
 use super::count;
 use crate::{
+    Feature,
     machine::{
         Machine,
         state::{ManagedQueue, ReadyKey},
@@ -51,6 +52,7 @@ impl Machine {
         };
         Some(QueueActivity {
             last_hour,
+            counts_failed_jobs: self.has(Feature::FailedJobs),
             unresolved_last_hour: unresolved.min(last_hour.given_up),
             postponing_minutes: self.postponing_minutes(name, now).unwrap_or_default(),
             queue: self.queue(name, now)?,

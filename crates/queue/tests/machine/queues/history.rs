@@ -204,7 +204,7 @@ fn a_new_cluster_keeps_the_records_and_reports_a_gap_until_it_began() {
     let (mut fixture, client) = setup();
     fixture.configure_queue(client, "q", with_history(3_600));
     fixture.send_and_ack(client, "q", "a");
-    for (at, cluster, since) in [(10, 7, 10), (20, 7, 10), (30, 8, 30)] {
+    for (at, cluster, since) in [(10, 7, 0), (20, 7, 0), (30, 8, 30)] {
         fixture.at_ms(at);
         fixture.set(Setting::HistoryClusterId(cluster));
         assert_eq!(fixture.complete_since("q"), since);

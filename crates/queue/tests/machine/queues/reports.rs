@@ -35,10 +35,10 @@ impl Fixture {
     }
 
     fn report(&mut self, session: SessionId, job: JobId, attempt: u32) -> ManagedReply {
-        self.submit(session, job, attempt, report(None))
+        self.settle_as(session, job, attempt, report(None))
     }
 
-    fn submit(
+    fn settle_as(
         &mut self,
         session: SessionId,
         job: JobId,
@@ -137,8 +137,8 @@ fn a_failed_job_counts_once_however_often_nodes_report_and_resolve_it() {
     for second in [1, 2, 119, 121, 200] {
         fixture
             .at(second)
-            .submit(client, late, 1, report(Some(exit)));
-        fixture.submit(
+            .settle_as(client, late, 1, report(Some(exit)));
+        fixture.settle_as(
             client,
             early,
             1,

@@ -50,6 +50,7 @@ fn empty_queue() -> QueueActivity {
         last_hour: Totals::default(),
         unresolved_last_hour: 0,
         postponing_minutes: 0,
+        counts_failed_jobs: true,
         ready_dead_letters: 0,
     }
 }

@@ -86,6 +86,7 @@ impl Machine {
             return SettleOutcome::Unknown;
         }
         self.add_unresolved(tube, exit, -1);
+        self.reset_failure_streak(tube);
         let event = Attempt::new(item.attempt, self.meta.now, resolution.event());
         self.push_record(tube, item.job, event);
         SettleOutcome::Applied

@@ -185,6 +185,13 @@ impl Machine {
         reduce(&mut history.bytes, segment.bytes);
         reduce(&mut self.counts.history_bytes, segment.bytes);
         self.record_history_gap(tube, segment.last_at);
+        // The leader reviews only queues that have records.
+        if self
+            .managed(tube)
+            .is_some_and(|managed| managed.history.segments.is_empty())
+        {
+            self.set_failing_name(tube, None);
+        }
     }
 
     pub(super) fn clear_history(&mut self, tube: TubeId) {
@@ -225,14 +232,16 @@ impl Machine {
     /// Stores the cluster ID and, if it has changed, records a gap in the history of every queue
     /// that keeps one.
     ///
-    /// A restored or recovered cluster may lack the last records of the old one. Setting the first
-    /// ID also counts as a change, because the state may come from a backup that predates it.
+    /// A restored or recovered cluster may lack the last records of the old one. Below feature
+    /// level 6, setting the first ID also counts as a change. That would keep a retry from
+    /// checking the jobs that failed in a new cluster's first second.
     pub(crate) fn set_history_cluster_id(&mut self, cluster: u64) {
         if !self.has(Feature::MessageHistory) {
             return;
         }
         let previous = std::mem::replace(&mut self.meta.history_cluster_id, cluster);
-        if previous != cluster {
+        let is_new_cluster = previous == 0 && self.has(Feature::FailedJobs);
+        if previous != cluster && !is_new_cluster {
             for tube in self.queues_with_history() {
                 self.record_history_gap(tube, self.meta.now);
             }

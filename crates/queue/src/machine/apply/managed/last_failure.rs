@@ -55,11 +55,14 @@ impl Machine {
             error: error.unwrap_or_default().to_owned(),
             is_rejection: matches!(outcome, AttemptOutcome::Rejected | AttemptOutcome::Buried),
             done,
-            streak: streak.saturating_add((!is_counted).into()),
+            streak: streak
+                .saturating_add((!is_counted).into())
+                .max(is_finished.into()),
         }));
     }
 
-    /// Stops attributing the latest failures to the queue's consumer, which has changed.
+    /// Stops attributing the latest failures to the queue's consumer, which has changed or whose
+    /// failed job has been resolved.
     pub(super) fn reset_failure_streak(&mut self, tube: TubeId) {
         let has_failed = self
             .managed(tube)
