@@ -55,8 +55,11 @@ const put = (body) => `put 1024 0 60 ${Buffer.byteLength(body)}\r\n${body}\r\n`;
 /** A body in Laravel's format, with one argument. @param {string} name The job's class. @param {string} argument */
 function laravelJob(name, argument, uuid = crypto.randomUUID()) {
   const text = (/** @type {string} */ value) => `${Buffer.byteLength(value)}:"${value}"`;
-  const command = `O:${text(name)}:1:{s:5:"order";s:${text(argument)};}`;
+  const command = `O:${text(name)}:2:{s:5:"order";s:${text(argument)};s:10:"chainQueue";N;}`;
   return JSON.stringify({ uuid, displayName: name, job: 'Illuminate\\Queue\\CallQueuedHandler@call', data: { commandName: name, command } });
 }
 
-module.exports = { api, laravelJob, put, sendCommands };
+/** The settings of a tube whose framework decides on retries. */
+const CONVERTED = { max_retries: null, retry_delay_s: 0, exhausted: 'bury', history_s: 86_400 };
+
+module.exports = { CONVERTED, api, laravelJob, put, sendCommands };

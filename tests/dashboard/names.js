@@ -35,9 +35,8 @@ function nameTests(browserTest, nodes, beanstalkd) {
     const row = page.getByRole('region', { name: 'Jobs by name' }).getByRole('row', { name: `Charge${MARKUP}` });
     await row.getByText(`declined ${MARKUP}`).waitFor();
     await row.getByRole('button', { name: 'Retry failed…' }).click();
-    await page.getByRole('heading', { name: 'Send 1 message of shop again' }).waitFor();
-    await page.getByRole('button', { name: 'Send again' }).click();
-    await page.getByText('Sent 1 message again').waitFor();
+    await page.getByRole('button', { name: 'Retry 1 job' }).click();
+    await page.getByRole('button', { name: 'Close' }).click();
     assert.equal((await callApi('GET', '/queues/shop')).ready, 1);
 
     await page.keyboard.press('/');

@@ -70,13 +70,13 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await shows(page, /^1 found/);
       await user.link(id);
       await step(page, /Attempt 1: failed.*packer-1 at 127\.0\.0\.1.*out of stock <img/);
-      await step(page, /Attempt 2: done/);
-      await step(page, /Done/);
+      await step(page, /Attempt 2: succeeded/);
+      await step(page, /Succeeded/);
       assert.equal(user.clicks, field === 'Body contains' ? 2 : 3, field);
     }
     const user = await queueList(page);
     await user.enter(page.getByLabel('Message ID'), id);
-    await step(page, /Done/);
+    await step(page, /Succeeded/);
     assert.equal(user.clicks, 1);
   });
 
@@ -139,7 +139,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await user.link(id);
       await step(page, /Attempt 1: failed.*webhook 127\.0\.0\.1.*HTTP 500: <img/);
       await step(page, /Attempt 2: failed.*HTTP 422/);
-      await step(page, /Attempt 3: done.*HTTP 204/);
+      await step(page, /Attempt 3: succeeded.*HTTP 204/);
       assert.equal(user.clicks, 2);
     } finally {
       receiver.close();
@@ -213,11 +213,11 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await callApi('PUT', '/queues/a-timed', {});
     const user = await queueList(page);
     await user.link('a-timed');
-    await page.locator('.tile', { hasText: '–p95 wait' }).waitFor();
+    await page.getByRole('row', { name: 'Wait – –' }).waitFor();
     await send('a-timed', { body: 1 });
     await work('a-timed');
-    for (const label of ['p50 wait', 'p95 wait', 'p50 run', 'p95 run']) {
-      await page.locator('.tile', { hasText: new RegExp(`^[\\d.]+ m?s${label}$`) }).waitFor();
+    for (const label of ['Wait', 'Run']) {
+      await page.getByRole('row', { name: new RegExp(`^${label}( [\\d.]+ m?s){2}$`) }).waitFor();
     }
     assert.equal(user.clicks, 1);
   });
@@ -240,9 +240,9 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     };
     await page.goto(`${nodes[0]}/#/queues/a-kept/settings`);
     await change('Maximum retries', '9');
-    await change('Keep history for', '7200');
-    await change('Keep history for', '3600', /deletes records older than 1 h/);
-    await change('Maximum history size', '1000000', /deletes the oldest records beyond 1 MB/);
+    await change('Keep history for', '2 h');
+    await change('Keep history for', '60 min', /deletes records older than 1 h/);
+    await change('Maximum history size', '1 MB', /deletes the oldest records beyond 1 MB/);
     await change('Keep history for', '', /Turning history off deletes all records/);
     assert.deepEqual(patches, [{ max_retries: 9 }, { history_s: 7_200 }, { history_s: 3_600 }, { history_bytes: 1_000_000 }, { history_s: null }]);
     assert.equal((await callApi('GET', '/queues/a-kept')).settings.history_s, undefined);

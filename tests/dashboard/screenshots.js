@@ -11,7 +11,7 @@ const { open } = require('./browser.js');
 const { startTraffic } = require('./traffic.js');
 
 /** The chart has one step per minute. */
-const WARM_UP_MS = 8 * 60_000;
+const WARM_UP_MS = 5 * 60_000;
 
 /** @param {string} url @param {string} directory @param {string} retried The ID of a webhook message with several attempts. */
 async function takeScreenshots(url, directory, retried) {
@@ -26,12 +26,12 @@ async function takeScreenshots(url, directory, retried) {
     await page.locator('.tile', { hasText: /\dsent per second/ }).waitFor();
     await page.locator('.names .error').first().waitFor();
     await save('dashboard');
-    await page.goto(`${url}/#/queues/emails/messages?state=dead`);
+    await page.goto(`${url}/#/queues/laravel/messages?state=failed`);
     await page.locator('.causes li').first().waitFor();
     await page.locator('.messages tbody tr').first().waitFor();
-    await save('dashboard-dead-letters');
+    await save('dashboard-failed-jobs');
     await page.goto(`${url}/#/queues/order-webhooks/messages/${retried}`);
-    await page.getByRole('row', { name: /^Done/ }).waitFor();
+    await page.getByRole('row', { name: /^Succeeded/ }).waitFor();
     await save('dashboard-timeline');
   } finally {
     await browser.close();
@@ -41,7 +41,7 @@ async function takeScreenshots(url, directory, retried) {
 /** @param {string} trellis @param {string} directory @param {number} port */
 async function main(trellis, directory, port) {
   const data = mkdtempSync(join(tmpdir(), 'trellis-'));
-  const args = ['local', '--data-dir', data, '--base-port', String(port), '--set', 'push_allow=127.0.0.0/8'];
+  const args = ['local', '--data-dir', data, '--base-port', String(port), '--set', 'push_allow=127.0.0.0/8', '--set', 'cluster_name=shop'];
   const cluster = spawn(trellis, args, { stdio: ['ignore', 'pipe', 'pipe'] });
   const ended = new Promise((resolve) => cluster.on('exit', resolve));
   try {

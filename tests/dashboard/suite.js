@@ -9,8 +9,10 @@ const { createServer } = require('node:http');
 const { after, before, beforeEach, test } = require('node:test');
 const { api, put, sendCommands } = require('./clients.js');
 const { open } = require('./browser.js');
+const { failedJobTests } = require('./failed_jobs.js');
 const { nameTests } = require('./names.js');
 const { onCallTests } = require('./on_call.js');
+const { overviewTests } = require('./overview.js');
 const { triageTests } = require('./triage.js');
 
 /** @typedef {import('playwright-core').Page} Page */
@@ -355,19 +357,23 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   await callApi('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury', history_s: 3_600 });
   await send('fit', 3, () => ({ body: { order: 7 }, key: 'ann', labels: { kind: 'welcome' } }));
   await fail('fit', 'no such order');
+  await send('fit', 1, () => ({ body: { task: 'ship' } }));
+  const [job] = (await callApi('POST', '/queues/fit/pull', {})).messages;
+  await callApi('POST', '/queues/fit/settle', { ack: [job.lease_id] });
+  await callApi('POST', `/queues/fit/messages/${job.id}/report`, { error: 'no carrier' });
   await send('fit', 1, () => ({ body: 1 }));
   await callApi('POST', '/queues/fit/pull', { timeout_s: 600 });
   await callApi('PUT', '/schedules/fit', { cron: '0 9 * * MON-FRI', queue: 'fit' });
   const { messages } = await callApi('GET', '/queues/fit/dead-letters');
-  const of = ['', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/search', '/keys', '/settings'];
-  const pages = ['', 'queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
+  const of = ['', '/messages?state=failed', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/search', '/keys', '/settings'];
+  const pages = ['', 'failed', 'find?q=fit', 'queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
   /** @type {string[]} */
   const found = [];
   const check = async (/** @type {string} */ what, /** @type {object} */ rules) => {
     const options = { resultTypes: ['violations'], ...rules };
     const { violations } = await page.evaluate((its) => /** @type {any} */ (window).axe.run(its), options);
-    for (const { id, impact, nodes: places } of violations) {
-      if (['serious', 'critical'].includes(impact)) found.push(`${what}: ${id} at ${places[0].html}`);
+    for (const { id, nodes: places } of violations) {
+      found.push(`${what}: ${id} at ${places[0].html}`);
     }
     const width = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     if (width > 0) found.push(`${what}: ${width} pixels too wide`);
@@ -378,7 +384,7 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   await page.setViewportSize({ width: 360, height: 740 });
   for (const path of pages) {
     await visit(path);
-    await page.locator('tbody tr, .uplot canvas, .settings, .json').first().waitFor();
+    await page.locator('tbody tr, .uplot canvas, .settings, .json, .causes').first().waitFor();
     await check(`${path}, dark`, {});
   }
   await page.emulateMedia({ colorScheme: 'light' });
@@ -390,6 +396,7 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   }
   await button('New schedule').click();
   await check('new schedule', {});
+  await callApi('POST', '/queues/fit/failed-jobs/dismiss', { all: true });
   assert.deepEqual(found, []);
   await callApi('DELETE', '/schedules/fit');
 });
@@ -427,14 +434,14 @@ browserTest('a user can find the failing queue, its error, and the result of a r
   await fail('patients', 'no such doctor');
   await visit('queues');
   await page.getByLabel('Sort').selectOption('most failures first');
-  await page.getByRole('row').nth(1).locator('[data-label=failed]').getByRole('link', { name: '80' }).click();
+  await page.getByRole('row').nth(1).locator('[data-label="failed attempts"]').getByRole('link', { name: '80' }).click();
   await shows('no such doctor');
   await button('Retry…').click();
   await button('Retry 80 messages').click();
   await shows('Remaining: 80.');
   const { messages } = await callApi('POST', '/queues/patients/pull', { max: 80 });
   await callApi('POST', '/queues/patients/settle', { ack: messages.map((/** @type {any} */ message) => message.lease_id) });
-  await shows(/patients has finished 80 messages with 0 failures. Remaining: 0/);
+  await shows(/patients has finished 80 messages with 0 failed attempts. Remaining: 0/);
 });
 
 browserTest('dead letters move from a dead-letter queue back to their source', async () => {
@@ -511,20 +518,20 @@ browserTest('a tube becomes a queue, and a stale form does not overwrite its set
   await button('No changes').waitFor();
   const { settings, ready } = await callApi('GET', '/queues/tube');
   assert.deepEqual([settings.max_retries, settings.dead_letter_queue, ready], [7, 'tube-dead', 2]);
-  await page.getByLabel('Initial backoff, in seconds').fill('60');
+  await page.getByLabel('Initial backoff').fill('1 min');
   await callApi('PATCH', '/queues/tube', { retry_delay_s: 9 });
   await button('Save 1 change').click();
   await shows(/The settings have changed since/);
   assert.equal((await callApi('GET', '/queues/tube')).settings.retry_delay_s, 9);
   await button('Reload and discard my changes').click();
-  await page.waitForFunction(() => /** @type {HTMLInputElement} */ (document.querySelector('[name=retry_delay_s]')).value === '9');
+  await page.waitForFunction(() => /** @type {HTMLInputElement} */ (document.querySelector('[name=retry_delay_s]')).value === '9 s');
 });
 
 browserTest('a retention that discards messages is saved only after a confirmation', async () => {
   await callApi('PUT', '/queues/backlog', {});
   await send('backlog', 5, (i) => ({ body: i }));
   await visit('queues/backlog/settings');
-  await page.getByLabel('Retention, in seconds').fill('50');
+  await page.getByLabel('Retention').fill('50 s');
   await button('Save 1 change').click();
   await shows(/discards 5 messages/);
   await button('Cancel').click();
@@ -542,7 +549,7 @@ browserTest('keys from the body and limits per key are editable, and the keys sa
   await page.locator('[name="from_body.labels"]').fill('job=/a=b');
   await page.locator('[name="from_body.dedup.id"]').fill('*');
   await page.getByLabel('Deliveries per key and period').fill('1');
-  await page.getByLabel('Period per key').fill('3600');
+  await page.getByLabel('Period per key').fill('1 h');
   await button('Save 5 changes').click();
   await button('No changes').waitFor();
   const { settings } = await callApi('GET', '/queues/tenants');
@@ -560,7 +567,7 @@ browserTest('the outage grace period is editable, and a schedule without its que
   await callApi('PUT', '/queues/graceful/consumer', { kind: 'url', url: 'http://127.0.0.1:1/unused' });
   await visit('queues/graceful/settings');
   await button('Edit webhook…').click();
-  await page.getByLabel('Outage grace period').fill('600');
+  await page.getByLabel('Outage grace period').fill('10 min');
   await button('Save webhook').click();
   await page.getByRole('dialog').waitFor({ state: 'detached' });
   assert.equal((await callApi('GET', '/queues/graceful')).consumer.outage_grace_s, 600);
@@ -576,12 +583,13 @@ browserTest('a queue is paused, resumed, and deleted with its messages only afte
   await send('short', 20, (i) => ({ body: i }));
   await visit('queues/short');
   await button('Pause').click();
-  await page.getByLabel('Minutes').fill('5');
+  await page.getByLabel('Duration').fill('5 min');
   await page.getByRole('dialog').getByRole('button', { name: 'Pause' }).click();
   await shows(/^paused for [45] min/);
   await button('Resume').click();
   await button('Pause').waitFor();
-  await button('Delete queue').click();
+  await link('Settings').click();
+  await button('Delete queue…').click();
   await shows('20 messages');
   await page.getByLabel('Type short to confirm').fill('shor');
   assert.equal(await button('Delete').isDisabled(), true);
@@ -611,7 +619,8 @@ browserTest('a long queue is deleted in as many requests as it takes', async () 
     return route.continue();
   });
   await visit('queues/long');
-  await button('Delete queue').click();
+  await link('Settings').click();
+  await button('Delete queue…').click();
   await page.getByLabel('Type long to confirm').fill('long');
   await button('Delete').click();
   await page.getByRole('heading', { name: 'Queues' }).waitFor();
@@ -623,6 +632,8 @@ browserTest('a long queue is deleted in as many requests as it takes', async () 
 onCallTests(browserTest, nodes, beanstalkd);
 triageTests(browserTest, nodes);
 nameTests(browserTest, nodes, beanstalkd);
+failedJobTests(browserTest, nodes, beanstalkd);
+overviewTests(browserTest, nodes, beanstalkd);
 
 browserTest('a token is requested, stored per tab, and determines which buttons are shown', async () => {
   await callApi('PUT', '/queues/guarded', {});
@@ -681,8 +692,12 @@ browserTest('when its node dies, the page reports it and links to the other node
   await shows('trellis-2');
   process.kill(pids[2], 'SIGKILL');
   await shows('trellis-2 is not responding.');
+  await button(/Offline/).waitFor();
   await page.getByRole('alert').getByRole('link', { name: 'trellis-0' }).click();
   await page.waitForURL(`${nodes[0]}/#/queues/steady`);
   await page.getByRole('heading', { name: 'steady' }).waitFor();
   await button('Pause').waitFor();
+  await page.locator('.marked', { hasText: 'Cluster' }).waitFor();
+  await visit('');
+  await page.locator('.attention li', { hasText: /trellis-2.*unreachable/ }).waitFor();
 });

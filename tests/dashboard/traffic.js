@@ -3,7 +3,7 @@
 const { createServer } = require('node:http');
 const { connect } = require('node:net');
 const { setTimeout: sleep } = require('node:timers/promises');
-const { api, laravelJob, put, sendCommands } = require('./clients.js');
+const { CONVERTED, api, laravelJob, put, sendCommands } = require('./clients.js');
 
 const CUSTOMERS = ['acme', 'globex', 'initech', 'umbrella'];
 
@@ -13,7 +13,7 @@ const QUEUES = {
   invoices: { concurrency: 8, max_retries: 5, history_s: 604_800 },
   'order-webhooks': { max_retries: 8, retry_delay_s: 4, history_s: 86_400 },
   thumbnails: { retention_s: 86_400 },
-  laravel: { max_retries: null, retry_delay_s: 0, history_s: 86_400 },
+  laravel: CONVERTED,
 };
 
 /** The classes of a Laravel application, with their usual run times. @type {[string, number][]} */
@@ -26,7 +26,15 @@ async function runLaravelJob(url, address, order) {
   const { messages } = await api(url, 'artisan')('POST', '/queues/laravel/pull', {});
   await sleep(ms * (0.5 + Math.random()));
   await api(url)('POST', '/queues/laravel/settle', { ack: [messages[0].lease_id] });
-  if (order % 35 === 0) await api(url)('POST', `/queues/laravel/messages/${id}/report`, { error: 'CardException: Your card was declined.' });
+  const error = laravelError(order);
+  if (error) await api(url)('POST', `/queues/laravel/messages/${id}/report`, { error });
+}
+
+/** The remainder by 5 determines the class. @param {number} order */
+function laravelError(order) {
+  if (order % 35 === 0) return 'CardException: Your card was declined.';
+  if (order % 85 === 0) return 'ApiConnectionException: Could not connect to the payment gateway.';
+  return order % 215 === 3 ? `ViewException: Order ${order} has no billing address.` : undefined;
 }
 
 /** @param {number} order */
@@ -86,7 +94,7 @@ async function startTraffic(url, beanstalkd) {
   const retried = (await callApi('POST', '/queues/order-webhooks/messages', paid(4_711))).messages[0].id;
   const exporter = startExporter(beanstalkd);
 
-  let [isRunning, order] = [true, 0];
+  let [isRunning, order] = [true, 9_000];
   const repeat = async (/** @type {() => Promise<void>} */ step) => {
     while (isRunning) await step();
   };

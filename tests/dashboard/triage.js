@@ -74,14 +74,7 @@ function triageTests(browserTest, nodes) {
     assert.ok((await box(page.locator('header'))).height < 80);
     const latest = region(page, 'Recent failures').getByRole('listitem').first().getByRole('link', { name: 'HTTP 502: Bad Gateway' });
     assert.equal(await latest.getAttribute('href'), `#/queues/t-proxy/messages/${id}`);
-    await page.locator('.u-over').scrollIntoViewIfNeeded();
-    const { x, y, width } = await box(page.locator('.u-over'));
-    // The legend shows the values of the step under the pointer. The failure is in one of the last steps.
-    const lost = page.locator('.u-series', { hasText: 'lost' }).locator('.u-value');
-    for (let left = width - 1; !/^[1-9]/.test(await lost.innerText()); left -= 2) {
-      assert.ok(left > 0, 'no step has a lost message');
-      await page.mouse.move(x + left, y + 20);
-    }
+    await shows(page.locator('.legend'), /^lost [1-9]/);
   });
 
   browserTest('the first page reports losses and failures where an earlier release refuses its query', async (page) => {
@@ -91,15 +84,15 @@ function triageTests(browserTest, nodes) {
       const isNew = route.request().url().includes('range=');
       if (isNew && isOwnNode) return route.fulfill({ status: 400, json: { status: 400, code: 'malformed', title: 'Invalid request' } });
       const json = await (await route.fetch()).json();
-      if (isNew) return route.fulfill({ json: { ...json, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] } });
-      const queues = json.queues.map((/** @type {object} */ queue) => ({ ...queue, last_failure: undefined, dropped_last_hour: undefined }));
+      if (isNew) return route.fulfill({ json: { ...json, totals: {}, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] } });
+      const queues = json.queues.map((/** @type {object} */ queue) => ({ ...queue, last_failure: undefined, failed_jobs: undefined, failed_attempts_last_hour: undefined, dropped_last_hour: undefined }));
       return route.fulfill({ json: { ...json, queues } });
     });
     await visit(page, '');
     for (const note of ['This node runs an earlier release', 'Shard 1 is not included']) {
       await shows(page, note);
       await shows(region(page, 'Lost messages'), '9 dropped in t-old');
-      await shows(region(page, 'Recent failures'), '9 failures in 1 h');
+      await shows(region(page, 'Recent failures'), '9 failed attempts in 1 h');
       isOwnNode = false;
     }
     await page.unrouteAll({ behavior: 'ignoreErrors' });
@@ -221,6 +214,8 @@ function triageTests(browserTest, nodes) {
     await shows(row, /^failing$/);
     await link(page, 'http://127.0.0.1:1/nightly').waitFor();
     assert.doesNotMatch(await row.innerText(), /\bsent\b/);
+    await visit(page, '');
+    await shows(region(page, 'Needs attention'), 'schedule failing');
     await callApi('DELETE', '/schedules/t-nightly');
   });
 }

@@ -3,18 +3,19 @@
 import { request, getGlobal, problemOf, setToken, downSince, token, needsToken } from './api.js';
 import './focus.js';
 import { live, useLive } from './live.js';
-import { otherNodes } from './nodes.js';
+import { clusterName, otherNodes } from './nodes.js';
 import { Act, Fault, Field, notice, notify } from './parts.js';
 import { Losses, loadActivity } from './pages/activity.js';
+import { clusterConcerns } from './pages/health.js';
 import { OverviewPage } from './pages/overview.js';
 import { route, to } from './route.js';
-import { span } from './text.js';
+import { sentence, span } from './text.js';
 import { html, render, signal, useEffect, useLayoutEffect, useState } from './ui.js';
 
 /** @typedef {import('./types.js').Cluster} Cluster */
 
 /** The navigation labels. @type {Record<string, string>} */
-const NAMES = { '': 'Overview', queues: 'Queues', search: 'Search', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
+const NAMES = { '': 'Overview', queues: 'Queues', failed: 'Failed', search: 'Search', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
 
 /** Prefetched after the first render, so that they still open if the node goes down. */
 const lazyPages = signal(/** @type {Record<string, any>} */ ({}));
@@ -25,7 +26,7 @@ let isLoading = false;
 async function loadPages() {
   if (isLoading) return;
   isLoading = true;
-  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/queues.js'), import('./pages/message.js'), import('./pages/cluster.js'), import('./pages/names.js'), import('./pages/search.js'), import('./shortcuts.js')];
+  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/queues.js'), import('./pages/message.js'), import('./pages/cluster.js'), import('./pages/names.js'), import('./pages/search.js'), import('./pages/failed_queues.js'), import('./pages/find.js'), import('./shortcuts.js')];
   try {
     lazyPages.value = Object.assign({}, ...(await Promise.all(pages)));
   } catch (error) {
@@ -46,6 +47,8 @@ function Page({ cluster, activity }) {
   const [page, ...rest] = route.value.path;
   const [name] = rest;
   if (page === undefined) return html`<${OverviewPage} activity=${activity} cluster=${cluster} Names=${lazyPages.value.JobNames} />`;
+  if (page === 'failed') return html`<${Lazy} its="FailedQueuesPage" title="Failed jobs" />`;
+  if (page === 'find') return html`<${Lazy} its="FindPage" title="Find" cluster=${cluster} />`;
   if (page === 'search') return html`<${Lazy} its="SearchAllPage" title="Search" cluster=${cluster} />`;
   if (page === 'queues' && name === undefined) return html`<${Lazy} its="QueuesPage" title="Queues" />`;
   if (page === 'queues') return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
@@ -102,7 +105,7 @@ function Banner({ cluster, problem }) {
   if (!cluster) return null;
   if (!cluster.ready) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.node} is not ready.</strong> ${cluster.not_ready.join('; ')}. <${Others} cluster=${cluster} />
+      <strong>${cluster.node} is not ready.</strong> ${cluster.not_ready.map(sentence).join(' ')} <${Others} cluster=${cluster} />
     </div>`;
   }
   if (!cluster.leader || problem) {
@@ -137,6 +140,14 @@ function Outgoing() {
   </div>`;
 }
 
+/** @param {{isStale: boolean}} props */
+function LiveButton({ isStale }) {
+  const outage = downSince.value ? 'Offline' : isStale ? 'Stale' : '';
+  return html`<button type="button" class=${outage ? 'small live bad' : 'small live'} aria-pressed=${live.value}
+    title=${live.value ? 'Refreshing every 2 s' : 'Automatic refresh is off'}
+    onClick=${() => (live.value = !live.value)}>${live.value ? outage || 'Live' : 'Paused'}</button>`;
+}
+
 function App() {
   const { data, problem } = useLive(
     (stop) => /** @type {Promise<Cluster | undefined>} */ (getGlobal('/cluster', { signal: stop, patience: 5_000 })),
@@ -145,26 +156,27 @@ function App() {
   );
   const { data: activity } = useLive(async (stop) => (needsToken.value ? undefined : loadActivity(stop)), 'activity', { every: 5_000 });
   const path = route.value.path;
-  const at = path[0] ?? '';
+  const at = path[0] === 'find' ? 'search' : (path[0] ?? '');
   useLayoutEffect(() => {
-    document.title = [...path.slice(1).reverse(), NAMES[at] ?? 'Queues', data?.name, 'Trellis'].filter(Boolean).join(' · ');
-  }, [path.join('/'), data?.name]);
+    document.title = [...path.slice(1).reverse(), NAMES[at] ?? 'Queues', clusterName(data), 'Trellis'].filter(Boolean).join(' · ');
+  }, [path.join('/'), clusterName(data)]);
   useLayoutEffect(() => {
     // Navigation may have removed the focused element.
     if (document.activeElement === document.body) document.getElementById('main')?.focus({ preventScroll: true });
     scrollTo(0, 0);
   }, [path.join('/')]);
+  /** @type {Record<string, boolean>} */
+  const needsAttention = { cluster: clusterConcerns(data).length > 0, failed: Boolean(activity?.trend?.totals.failed_jobs) };
   const link = (/** @type {string} */ page, /** @type {string} */ text) =>
-    html`<a href=${to([page])} aria-current=${at === page ? 'page' : undefined}>${text}</a>`;
+    html`<a href=${to([page])} aria-current=${at === page ? 'page' : undefined}
+      ...${needsAttention[page] ? { class: 'marked', title: 'Needs attention' } : {}}>${text}</a>`;
   return html`<a class="skip" href="#main" onClick=${skip}>Skip to content</a>
     <header>
       <a class="brand" href=${to([])}><img src="dashboard/icon.svg" alt="" width="20" height="20" />Trellis</a>
       <nav>${Object.entries(NAMES).map(([page, name]) => link(page, name))}</nav>
-      <span class="node" title="The cluster, and the node serving this page"><strong>${data?.name}</strong> ${data?.node}</span>
+      <span class="node" title="The cluster, and the node serving this page"><strong>${clusterName(data)}</strong> ${data?.node}</span>
       ${token.value && html`<button type="button" class="small" onClick=${() => setToken('')}>Forget token</button>`}
-      <button type="button" class="small live" aria-pressed=${live.value}
-        title=${live.value ? 'Refreshing every 2 s' : 'Automatic refresh is off'}
-        onClick=${() => (live.value = !live.value)}>${live.value ? 'Live' : 'Paused'}</button>
+      <${LiveButton} isStale=${data?.ready === false} />
     </header>
     <${Banner} cluster=${data} problem=${problem} />
     <${Losses} activity=${activity} />

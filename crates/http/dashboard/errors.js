@@ -29,5 +29,5 @@ export const BriefError = ({ error }) => (error ? html`<span class="error" title
 /** An error that expands to its full text, with line breaks. @param {{error: string, open?: boolean}} props */
 export function FullError({ error, open }) {
   if (brief(error) === error.trim()) return html`<span class="error">${error}</span>`;
-  return html`<details class="error" open=${open}><summary>${brief(error)}</summary><pre class="body">${error}</pre></details>`;
+  return html`<details class="error" open=${open}><summary>${brief(error)}</summary><pre class="body" tabindex="0">${error}</pre></details>`;
 }

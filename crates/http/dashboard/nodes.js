@@ -1,4 +1,4 @@
-// Finds the dashboards of the other nodes.
+// Names the cluster, and finds the dashboards of its other nodes.
 
 /** @param {string} address */
 function parts(address) {
@@ -27,3 +27,9 @@ export function otherNodes({ node, members: near, groups: shards }) {
       return { name: member.name, href: url };
     });
 }
+
+/**
+ * The setting `cluster_name`. Without it, the API reports the start of the cluster's ID, which means nothing to people.
+ * @param {import('./types.js').Cluster} [cluster]
+ */
+export const clusterName = (cluster) => (/^[\da-f]{8}$/.test(cluster?.name ?? '') ? undefined : cluster?.name);

@@ -51,8 +51,8 @@ export function Tile({ label, value, href, hint, tone = '' }) {
 export function Fault({ problem, again }) {
   if (!problem) return null;
   return html`<div class="fault" role="alert">
-    <strong>${problem.title}.</strong> ${problem.detail}
-    ${again && html` <button type="button" onClick=${again}>Retry</button>`}
+    <strong>${problem.title}${problem.detail ? ':' : '.'}</strong> ${problem.detail}
+    ${again && html` <button type="button" onClick=${again}>Try again</button>`}
   </div>`;
 }
 

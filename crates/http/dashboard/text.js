@@ -72,3 +72,14 @@ export const pauseLeft = (seconds) => (seconds > ENDLESS_S ? 'paused' : `paused 
  * @param {number} most
  */
 export const cut = (text, most) => (text.length > most ? `${text.slice(0, most)}…` : text);
+
+/** @param {string} text */
+export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** Turns a phrase of the server into a sentence, with long times in larger units. @param {string} phrase */
+export function sentence(phrase) {
+  const text = phrase.replace(/(?<![\w.])(\d{4,}) ms\b/g, (_, ms) => millis(Number(ms)));
+  // The first word may be a name, such as trellis-0.
+  const startsWithWord = /^[a-z]+ /.test(text);
+  return (startsWithWord ? capitalize(text) : text).replace(/[^.!?]$/, '$&.');
+}

@@ -12,6 +12,8 @@
  * @property {number | null} oldest_age_s
  * @property {number} pause_left_s
  * @property {number | null} [failures_last_hour]
+ * @property {number} [failed_attempts_last_hour]
+ * @property {number} [failed_jobs] Only the unresolved ones.
  * @property {number} [dropped_last_hour]
  * @property {{message_id: string, at: string, age_s: number, error: string}} [last_failure]
  * @property {number} [dead]
@@ -48,7 +50,7 @@
  * @property {number} [history_bytes]
  */
 
-/** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number}} Totals */
+/** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number, failed_jobs?: number}} Totals */
 
 /** @typedef {{totals: Totals, series?: Series, queues: Summary[], next?: string, silent_groups?: number[]}} Queues */
 
@@ -59,6 +61,7 @@
  * @property {string} id
  * @property {string} [name] The job's class or task.
  * @property {string} [arguments] The JSON text of its decoded arguments.
+ * @property {string} [arguments_summary] Its arguments in one line.
  * @property {string} [queue] Present in lists that span queues.
  * @property {State} [state] Omitted for a finished message.
  * @property {string} [body] The JSON text, exactly as it was sent.
@@ -86,7 +89,7 @@
 
 /** @typedef {{id: string, queue: string, since: string, running_ms: number}} HeldMessage */
 
-/** @typedef {{worker: Worker, queues: string[], waiting: number, in_flight: number, messages: HeldMessage[]}} ActiveWorker */
+/** @typedef {{worker: Worker, queues: string[], waiting: number, polling?: number, in_flight: number, messages: HeldMessage[]}} ActiveWorker */
 
 /** @typedef {{workers: ActiveWorker[], more: boolean, silent_groups?: number[]}} Workers */
 
@@ -99,6 +102,8 @@
  * @property {string} outcome
  * @property {Worker} [worker]
  * @property {string} [error]
+ * @property {string} [full_error]
+ * @property {boolean} [postponed]
  * @property {number} [http_status]
  */
 
@@ -108,7 +113,9 @@
  * @property {string} at
  * @property {'done' | 'dropped' | 'expired' | 'deleted' | 'moved' | 'replaced'} outcome
  * @property {string} [replaced_by]
- * @property {boolean} [failed] Its worker has reported a failure, although it is done.
+ * @property {boolean} [failed] Its framework has given up on it.
+ * @property {'retried' | 'dismissed' | 'superseded'} [resolution]
+ * @property {boolean} [retried_as_copy]
  * @property {number} attempts
  * @property {string} [moved_to]
  * @property {boolean} has_body
@@ -128,7 +135,7 @@
 
 /**
  * @typedef {Record<State | 'done' | 'failed', number> & Record<'run_p50_ms' | 'run_p95_ms', number | null>
- *   & {name: string, last_error?: {id: string, error: string}}} JobName
+ *   & {name: string, postponed?: number, failed_jobs?: number, last_error?: {id: string, error: string}}} JobName
  */
 
 /** @typedef {{names: JobName[], other_names: number, at_least: boolean, history_s?: number}} JobNames */
@@ -166,7 +173,15 @@
 
 /** @typedef {{selection: string, count: number, at_least?: boolean, sample: Message[]}} Selection */
 
-/** @typedef {Record<'sent' | 'delivered' | 'done' | 'failed' | 'died', number>} Rates */
+/**
+ * @typedef {Record<'done' | 'superseded' | 'unchecked' | 'without_body', number>
+ *   & {unchecked_reason?: string, start?: string, next?: string}} FailedJobProgress
+ */
+
+/**
+ * @typedef {Record<'sent' | 'delivered' | 'done' | 'failed' | 'died', number>
+ *   & {given_up?: number, retried_as_copy?: number, postponed?: number}} Rates
+ */
 
 /**
  * @typedef {Rates & Record<'moved_in' | 'dropped' | 'expired' | 'deleted' | 'moved_out' | 'duplicates', number>} Counts

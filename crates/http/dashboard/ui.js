@@ -4,7 +4,7 @@ import { h, render } from './vendor/preact.js';
 import htm from './vendor/htm.js';
 
 export { render };
-export { useEffect, useId, useLayoutEffect, useRef, useState } from './vendor/hooks.js';
+export { useEffect, useId, useLayoutEffect, useMemo, useRef, useState } from './vendor/hooks.js';
 export { signal } from './vendor/signals.js';
 
 /** Interpolated strings become text or attribute values, never markup. */

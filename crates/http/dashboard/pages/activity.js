@@ -1,6 +1,7 @@
 // The last hour across all queues: throughput, failures and lost messages.
 
 import { request, at, problemOf } from '../api.js';
+import { failedAttemptsLastHour } from '../outcomes.js';
 import { to } from '../route.js';
 import { count } from '../text.js';
 import { html } from '../ui.js';
@@ -31,6 +32,18 @@ export async function loadTrend(range, signal) {
   }
 }
 
+/**
+ * Lists the queues that have failed jobs, most first. Earlier releases have none, and would refuse the query.
+ * @param {import('../types.js').Totals | undefined} totals
+ * @param {number} limit
+ * @param {AbortSignal} signal
+ */
+export async function listByFailedJobs(totals, limit, signal) {
+  if (!totals?.failed_jobs) return [];
+  const { queues } = /** @type {Queues} */ (await request('GET', `/queues?sort=failed_jobs&limit=${limit}`, { signal }));
+  return queues.filter((queue) => queue.failed_jobs);
+}
+
 /** @param {Series | undefined} series @param {'dropped' | 'expired'} part */
 const sum = (series, part) => (series?.steps ?? []).reduce((total, step) => total + step[part], 0);
 
@@ -40,8 +53,9 @@ export async function loadActivity(signal) {
   const list = async (query) => (await request('GET', `/queues?${query}`, { signal })).queues;
   // The second list also covers the shards and feature levels that do not record the latest failure.
   const [trend, byFailures] = await Promise.all([loadTrend('1h', signal), list('sort=failures&limit=20')]);
-  const failing = [...new Map([...byFailures, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values()]
-    .filter((queue) => queue.failures_last_hour || queue.dropped_last_hour || (queue.last_failure && queue.last_failure.age_s < 3_600))
+  const byFailedJobs = await listByFailedJobs(trend?.totals, 20, signal);
+  const failing = [...new Map([...byFailures, ...byFailedJobs, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values()]
+    .filter((queue) => queue.failed_jobs || failedAttemptsLastHour(queue) || queue.dropped_last_hour || (queue.last_failure && queue.last_failure.age_s < 3_600))
     .sort((a, b) => (a.last_failure?.age_s ?? 3_600) - (b.last_failure?.age_s ?? 3_600));
   const losses = new Map(failing.map(({ name, dropped_last_hour: dropped = 0 }) => [name, { name, dropped, expired: 0 }]));
   // Lists do not count expired messages. Expiry needs attention, except where it cleans up a dead-letter queue.

@@ -10,10 +10,11 @@ import { html, useState } from '../ui.js';
 /** @typedef {import('../json.js').Value} Value */
 
 /**
- * Returns the first 200 characters of the body, or undefined if it is binary or absent.
+ * Returns a job's arguments, or else the first 200 characters of the body. Undefined if it is binary or absent.
  * @param {Message} message
  */
 export function preview(message) {
+  if (message.arguments_summary !== undefined) return message.arguments_summary;
   const { body, body_base64: base64 } = message;
   const text = body === undefined ? (base64 === undefined ? undefined : asText(decode(base64))) : readable(body);
   return text === undefined ? undefined : cut(text, 200);
@@ -57,11 +58,12 @@ export function Body({ message }) {
   </section>`;
 }
 
-/** @param {{text: string}} props */
-export function Json({ text }) {
+/** @param {{text: string, omit?: (member: {name?: string, value: Value}) => boolean}} props `omit` hides top-level members. */
+export function Json({ text, omit }) {
   let value;
   try {
     value = read(text);
+    if (omit) value.members = value.members?.filter((member) => !omit(member));
   } catch {
     // Deeply nested JSON overflows the parser's stack.
     return html`<pre class="body">${text}</pre>`;

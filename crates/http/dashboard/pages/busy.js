@@ -3,6 +3,7 @@
 import { request } from '../api.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
+import { failureNoun } from '../outcomes.js';
 import { Empty, Fault, Missing } from '../parts.js';
 import { route, to } from '../route.js';
 import { count, plural, span } from '../text.js';
@@ -40,19 +41,20 @@ function InFlight({ cluster }) {
       <thead>
         <tr>
           <th scope="col">Message</th><th scope="col">Queue</th><th scope="col">Worker</th>
-          <th scope="col" class="number">Duration</th><th scope="col" class="number">Time left</th><th scope="col">Previous failures</th>
+          <th scope="col" class="number">Duration</th><th scope="col" class="number">Time left</th><th scope="col">Earlier attempts</th>
         </tr>
       </thead>
       <tbody>
         ${messages.map((message) => {
           const { id, queue = '', failures, error } = message;
           return html`<tr key=${id}>
-            <th scope="row"><${Name} message=${message} /><a href=${to(['queues', queue, 'messages', id])}>${id}</a> <${Tags} name=${queue} state="in_flight" message=${message} /></th>
+            <th scope="row"><${Name} message=${message} /><a href=${to(['queues', queue, 'messages', id])}>${id}</a> <${Tags} name=${queue} state="in_flight" message=${message} />
+              ${message.arguments_summary && html`<code class="body">${message.arguments_summary}</code>`}</th>
             <td><span class="before">in </span><a href=${to(['queues', queue])}>${queue}</a></td>
             <td class="wrap"><span class="before">held by </span>${holder(message, cluster)}</td>
             <td class="number"><span class="before">for </span><${Since} message=${message} /></td>
             <td class="number" data-label="left">${span((message.lease_ends_in_ms ?? 0) / 1_000)}</td>
-            <td class=${failures ? '' : 'nothing'}>${failures ? plural(failures, 'failure') : 'none'} <${BriefError} error=${error} /></td>
+            <td class=${failures ? '' : 'nothing'}>${failures ? plural(failures, failureNoun(message)) : 'none'} <${BriefError} error=${error} /></td>
           </tr>`;
         })}
       </tbody>

@@ -2,7 +2,8 @@
 
 import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
-import { Dialog, Fault, Field } from '../parts.js';
+import { failedAttempts, succeeded } from '../outcomes.js';
+import { Dialog, Fault, Field, dateTime } from '../parts.js';
 import { bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { preview } from './body.js';
@@ -41,22 +42,30 @@ function consequence({ verb, state }) {
   return 'The messages will not be delivered. This cannot be undone.';
 }
 
+/** Converts the filter of a URL to that of a request body. @param {Record<string, string>} filter */
+export const filterJson = ({ older_s: older, ...rest }) => (older === undefined ? rest : { ...rest, older_s: Number(older) });
+
 /** @param {Plan} plan */
 async function select({ queue, state, filter }) {
-  const { older_s: older, ...rest } = Object.fromEntries(filter);
-  const criteria = older === undefined ? rest : { ...rest, older_s: Number(older) };
-  const json = filter.size ? { state, filter: criteria } : { state, all: true };
+  const json = filter.size ? { state, filter: filterJson(Object.fromEntries(filter)) } : { state, all: true };
   return /** @type {Promise<Selection>} */ (request('POST', at`/queues/${queue}/selections`, { json, bodies: 3 }));
 }
 
 /** @type {Record<string, string>} */
-const CRITERIA = { name: 'Name', text: 'Body contains', state: 'State', cause: 'Cause', error: 'Error contains', key: 'Key', reason: 'Reason', older_s: 'Older than' };
+const CRITERIA = { name: 'Name', text: 'Body contains', state: 'State', cause: 'Cause', error: 'Error contains', key: 'Key', reason: 'Reason', older_s: 'Older than', since: 'Since', until: 'Until' };
+
+/** @param {string} field @param {string} value */
+function describeCriterion(field, value) {
+  if (field === 'older_s') return span(Number(value));
+  const isTime = ['since', 'until'].includes(field) && !Number.isNaN(Date.parse(value));
+  return isTime ? dateTime(value) : value;
+}
 
 /** Names the filter that selects the messages. @param {{filter: URLSearchParams}} props */
 export function Criteria({ filter }) {
   if (filter.size === 0) return null;
   const row = (/** @type {[string, string]} */ [field, value]) =>
-    html`<dt>${CRITERIA[field] ?? field.replace('label.', 'Label ')}</dt><dd>${field === 'older_s' ? span(Number(value)) : value}</dd>`;
+    html`<dt>${CRITERIA[field] ?? field.replace('label.', 'Label ')}</dt><dd>${describeCriterion(field, value)}</dd>`;
   return html`<dl>${[...filter].map(row)}</dl>`;
 }
 
@@ -72,10 +81,11 @@ const stats = (queue, /** @type {AbortSignal | undefined} */ stop = undefined) =
 function Outcome({ queue, before }) {
   const { data } = useLive((stop) => stats(queue, stop), queue);
   if (!data?.totals || !before.totals) return null;
-  const [done, failed] = [data.totals.done - before.totals.done, data.totals.failed - before.totals.failed];
+  const done = Math.max(0, succeeded(data.totals) - succeeded(before.totals));
+  const failed = Math.max(0, failedAttempts(data.totals) - failedAttempts(before.totals));
   const { ready, delayed, in_flight: held } = data.queue;
   return html`<p>Since the retry, ${queue} has finished ${plural(done, 'message')} with${' '}
-    <strong>${plural(failed, 'failure')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
+    <strong>${plural(failed, 'failed attempt')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
 }
 
 /** @param {{plan: Plan, closed: (isChanged: boolean) => void}} props `isChanged` is false after a cancellation. */

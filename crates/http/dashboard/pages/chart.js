@@ -1,36 +1,46 @@
 // The chart of messages over time.
 
+import { failedAttempts, succeeded } from '../outcomes.js';
 import { count } from '../text.js';
-import { html, useEffect, useRef } from '../ui.js';
+import { html, useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').Series} Series */
+/** @typedef {Series['steps'][0]} Step */
 
-/** Each line's label, the CSS variable for its color, and its value. @typedef {[string, string, (step: Series['steps'][0]) => number][]} Lines */
+/** Each line's label, the CSS variable for its color, and its value. @typedef {[string, string, (step: Step) => number][]} Lines */
 
 /** @type {Lines} */
 const LINES = [
   ['sent', '--line-1', (step) => step.sent],
-  ['done', '--line-2', (step) => step.done],
-  ['failed', '--line-3', (step) => step.failed],
-  ['dead', '--line-5', (step) => step.died - step.dropped],
-  ['lost', '--line-4', (step) => step.dropped + step.expired],
+  ['succeeded', '--line-2', succeeded],
+  ['failed attempts', '--line-3', failedAttempts],
+  ['failed jobs', '--line-4', (step) => step.given_up ?? 0],
+  ['postponed', '--quiet', (step) => step.postponed ?? 0],
+  ['dead letters', '--line-5', (step) => step.died - step.dropped],
+  ['lost', '--text', (step) => step.dropped + step.expired],
 ];
 
 /** @type {Lines} */
 const BACKLOG = [['ready', '--line-1', (step) => step.ready ?? 0]];
 
-/** The later lines mean trouble, so they are not drawn while they are zero. */
+/** The later lines are exceptions, so they are not drawn while they are zero. */
 const STEADY_LINES = 2;
 
 const RANGES = { '1h': '1 hour', '24h': '1 day', '7d': '1 week' };
 
 const HEIGHT = 200;
 
+/** The time axis spans at least this many steps. */
+const STEPS_MIN = 5;
+
+/** The possible distances between ticks, none shorter than a step. */
+const TICKS_S = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880, 4_320].map((length) => length * 60);
+
 /** @param {{series?: Series, range: string, setRange: (range: string) => void}} props */
 export function Throughput({ series, range, setRange }) {
   return html`<section aria-label="Throughput">
     <div class="title">
-      <h2>Messages per ${range === '1h' ? 'minute' : 'hour'}</h2>
+      <h2>Throughput per ${range === '1h' ? 'minute' : 'hour'}</h2>
       <span class="buttons">
         ${Object.entries(RANGES).map(([its, text]) => html`<button type="button" class="small" aria-pressed=${its === range} onClick=${() => setRange(its)}>${text}</button>`)}
       </span>
@@ -41,7 +51,7 @@ export function Throughput({ series, range, setRange }) {
 
 /** @param {{series?: Series}} props */
 export const Backlog = ({ series }) =>
-  html`<section aria-label="Backlog"><div class="title"><h2>Most ready messages</h2></div><${Chart} series=${series} kinds=${BACKLOG} /></section>`;
+  html`<section aria-label="Backlog"><div class="title"><h2>Backlog</h2></div><${Chart} series=${series} kinds=${BACKLOG} isGauge /></section>`;
 
 const minutes = new Intl.DateTimeFormat('en-GB', { timeStyle: 'short' });
 const days = new Intl.DateTimeFormat('en-GB', { weekday: 'short', day: 'numeric' });
@@ -58,12 +68,15 @@ function times(_, ticks) {
   });
 }
 
-/** @param {{series?: Series, kinds: Lines}} props */
-function Chart({ series, kinds }) {
+/** @param {{series?: Series, kinds: Lines, isGauge?: boolean}} props A gauge shows a level instead of events. */
+function Chart({ series, kinds, isGauge = false }) {
+  const steps = series?.steps ?? [];
+  const data = columns(steps, kinds, isGauge);
+  const [pointed, setPointed] = useState(-1);
   const place = useRef(/** @type {HTMLElement | null} */ (null));
   const chart = useRef(/** @type {{setData(data: (number | null)[][]): void} | null} */ (null));
-  const newest = useRef(series);
-  newest.current = series;
+  const newest = useRef(data);
+  newest.current = data;
   useEffect(() => {
     let isGone = false;
     let remove = () => {};
@@ -85,20 +98,21 @@ function Chart({ series, kinds }) {
           label,
           stroke: colour(its),
           width: 2,
-          points: { show: false },
-          value: (/** @type {any} */ { cursor }, /** @type {number | null} */ value) => count(typeof cursor.idx === 'number' ? (value ?? 0) : null),
+          points: { size: 5, fill: colour(its) },
         }));
         const size = { width: box.clientWidth, height: HEIGHT };
         const whole = (/** @type {unknown} */ _, /** @type {number[]} */ ticks) => ticks.map((tick) => (Number.isInteger(tick) ? count(tick) : ''));
         const options = {
           ...size,
-          series: [{ label: 'time', value: '{DD}.{MM}. {HH}:{mm}' }, ...lines],
-          axes: [{ ...axis, space: 70, size: 30, values: times }, { ...axis, size: 60, values: whole }],
+          series: [{}, ...lines],
+          axes: [{ ...axis, space: 70, size: 30, incrs: TICKS_S, values: times }, { ...axis, size: 60, values: whole }],
           scales: { y: { range: (/** @type {unknown} */ _, /** @type {number} */ __, /** @type {number} */ most) => [0, Math.max(most || 0, 4) * 1.05] } },
-          cursor: { drag: { x: false, y: false } },
+          cursor: { y: false, drag: { x: false, y: false } },
+ legend: { show: false },
+ hooks: { setCursor: [(/** @type {any} */ { cursor }) => setPointed(cursor.idx ?? -1)] },
         };
         box.replaceChildren();
-        const plot = new Plot(/** @type {any} */ (options), /** @type {any} */ (columns(newest.current, kinds)), box);
+        const plot = new Plot(/** @type {any} */ (options), /** @type {any} */ (newest.current), box);
         chart.current = /** @type {any} */ (plot);
         return plot;
       };
@@ -119,14 +133,61 @@ function Chart({ series, kinds }) {
       remove();
     };
   }, []);
-  useEffect(() => chart.current?.setData(columns(series, kinds)), [series]);
-  return html`<div class="chart-box" ref=${place}></div>`;
+  useEffect(() => chart.current?.setData(data), [series]);
+  const isBlank = data[1].every((value) => value === null);
+  const note = steps.some(hasActivity) ? `The first point appears when this ${series?.step_s === 60 ? 'minute' : 'hour'} ends.` : 'No activity in this period.';
+  const step = steps.find((its) => timeOf(its) === data[0][pointed] && data[1][pointed] !== null);
+  return html`<div class="chart-box">
+    <div ref=${place}></div>
+    ${series && isBlank && html`<p class="chart-note">${note}</p>`}
+    ${steps.some(hasActivity) && html`<${Legend} steps=${steps} step=${step} kinds=${kinds} isGauge=${isGauge} />`}
+  </div>`;
 }
 
-/** @param {Series | undefined} series @param {Lines} kinds */
-function columns(series, kinds) {
-  const steps = series?.steps ?? [];
-  /** @type {(value: number, i: number, all: number[]) => number | null} */
-  const hideZero = (value, i, all) => (value || all[i - 1] || all[i + 1] ? value : null);
-  return [steps.map((step) => Date.parse(step.at) / 1_000), ...kinds.map(([, , value], i) => (i < STEADY_LINES ? steps.map(value) : steps.map(value).map(hideZero)))];
+/**
+ * Shows the step under the pointer, or else the whole period with its incomplete step.
+ * @param {{steps: Step[], step?: Step, kinds: Lines, isGauge: boolean}} props
+ */
+function Legend({ steps, step, kinds, isGauge }) {
+  // A job and its report can fall into different steps, so outcomes are derived after summing.
+  const total = steps.reduce(addSteps);
+  const items = kinds.map(([label, color, value], i) => {
+    const overall = isGauge ? Math.max(...steps.map(value)) : value(total);
+    if (i >= STEADY_LINES && overall === 0) return null;
+    return html`<li><span class="swatch" style=${{ background: `var(${color})` }}></span>${label} <strong>${count(step ? value(step) : overall)}</strong></li>`;
+  });
+  const moment = step && `${days.format(new Date(step.at))}, ${minutes.format(new Date(step.at))}`;
+  return html`<ul class="legend"><li class="quiet">${moment ?? (isGauge ? 'Peak' : 'Total')}</li>${items}</ul>`;
+}
+
+/** @param {Step} sum @param {Step} step @returns {Step} */
+function addSteps(sum, step) {
+  const counters = /** @type {(keyof import('../types.js').Counts)[]} */ (Object.keys(step).filter((field) => field !== 'at'));
+  return { ...sum, ...Object.fromEntries(counters.map((field) => [field, (sum[field] ?? 0) + (step[field] ?? 0)])) };
+}
+
+/** @param {Step} step */
+const timeOf = (step) => Date.parse(step.at) / 1_000;
+
+/** @param {Step} step */
+const hasActivity = (step) => Object.values(step).some((value) => typeof value === 'number' && value > 0);
+
+/**
+ * The API pads a series with zeros for the time before a queue existed, so lines begin at the first activity.
+ * The count of the incomplete last step would look like a drop, so only a gauge draws it.
+ * @param {Step[]} all
+ * @param {Lines} kinds
+ * @param {boolean} isGauge
+ */
+function columns(all, kinds, isGauge) {
+  const complete = isGauge ? all : all.slice(0, -1);
+  const start = Math.min(...complete.filter(hasActivity).map(timeOf));
+  const steps = complete.filter((step, i) => timeOf(step) >= start || i >= complete.length - STEPS_MIN);
+  const lines = kinds.map(([, , value], line) =>
+    steps.map(value).map((y, i, values) => {
+      const isNotable = line < STEADY_LINES || y || values[i - 1] || values[i + 1];
+      return isNotable && timeOf(steps[i]) >= start ? y : null;
+    }),
+  );
+  return [steps.map(timeOf), ...lines];
 }

@@ -1,8 +1,8 @@
 // The cluster page: node health and recovery advice.
 
-import { otherNodes } from '../nodes.js';
+import { clusterName, otherNodes } from '../nodes.js';
 import { Command } from '../parts.js';
-import { DASH, bytes, count } from '../text.js';
+import { DASH, bytes, count, sentence } from '../text.js';
 import { html } from '../ui.js';
 import { MemoryLine } from './memory.js';
 
@@ -13,8 +13,10 @@ import { MemoryLine } from './memory.js';
 export function ClusterPage({ cluster }) {
   if (!cluster) return html`<h1>Cluster</h1>`;
   const { groups: shards, members } = cluster;
-  if (!shards) return html`<h1>Cluster</h1><${MemoryLine} memory=${cluster.memory} /><${Nodes} members=${members} cluster=${cluster} />`;
-  return html`<h1>Cluster</h1>
+  const name = clusterName(cluster) ?? (cluster.name && html`ID ${cluster.name}. Set <code>cluster_name</code> to name it.`);
+  const title = html`<div class="title"><h1>Cluster</h1><span class="quiet">${name}</span></div>`;
+  if (!shards) return html`${title}<${MemoryLine} memory=${cluster.memory} /><${Nodes} members=${members} cluster=${cluster} />`;
+  return html`${title}
     <p>Each queue belongs to one shard. Every node shows all queues.</p>
     ${shards.map(
       (shard) => html`<section key=${shard.group}>
@@ -37,6 +39,7 @@ function owned({ group: number, queues }) {
 /** The nodes of one shard. @param {{members: Member[], cluster: Cluster}} props */
 function Nodes({ members, cluster }) {
   const links = new Map(otherNodes(cluster).map(({ name, href }) => [name, href]));
+  const sorted = members.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
   const voters = members.filter((member) => member.voter);
   const present = voters.filter((member) => member.present).length;
   const needed = Math.floor(voters.length / 2) + 1;
@@ -57,7 +60,7 @@ function Nodes({ members, cluster }) {
           <th scope="col" class="number">Free disk</th><th scope="col">Version</th>
         </tr>
       </thead>
-      <tbody>${members.map((member) => html`<${Row} key=${member.name} member=${member} cluster=${cluster} href=${links.get(member.name)} />`)}</tbody>
+      <tbody>${sorted.map((member) => html`<${Row} key=${member.name} member=${member} cluster=${cluster} href=${links.get(member.name)} />`)}</tbody>
     </table>
     ${members.some((member) => !member.present) && html`<${Advice} members=${members} />`}`;
 }
@@ -66,7 +69,7 @@ function Nodes({ members, cluster }) {
 function Row({ member, cluster, href }) {
   const { name, disk } = member;
   const role = member.leader ? 'leader' : member.voter ? 'follower' : 'learner (non-voting)';
-  const problem = (/** @type {string} */ state, /** @type {string | null} */ reason) => html`<span class="tag warn">${state}</span> ${reason}`;
+  const problem = (/** @type {string} */ state, /** @type {string | null} */ reason) => html`<span class="tag warn">${state}</span> ${sentence(reason ?? '')}`;
   const free = disk && disk.total > 0 ? `${bytes(disk.free)} of ${bytes(disk.total)}` : DASH;
   return html`<tr>
     <th scope="row">

@@ -5,6 +5,7 @@ import { Act, Copy, Dialog, Fault, Field, notify } from '../parts.js';
 import { to } from '../route.js';
 import { span } from '../text.js';
 import { html, useState } from '../ui.js';
+import { DURATION_INPUT, formatDuration, parseDuration } from '../units.js';
 
 /** @typedef {import('../types.js').Queue} Queue */
 /** @typedef {import('../types.js').Consumer} Consumer */
@@ -15,6 +16,7 @@ const DAY_S = 86_400;
 /** @param {Consumer} consumer */
 function graceText({ outage_grace_s: grace }) {
   if (grace === undefined) return '';
+  if (Number.isNaN(grace)) return DURATION_INPUT.title;
   return grace ? `An outage of the receiver costs no retries for up to ${span(grace)}.` : 'Every failed delivery costs a retry.';
 }
 
@@ -89,7 +91,7 @@ export function Secret({ text, close }) {
 /** @param {{name: string, consumer?: Consumer, close: () => void}} props */
 function WebhookForm({ name, consumer, close }) {
   const [url, setUrl] = useState(consumer?.url ?? '');
-  const currentGrace = String(consumer?.outage_grace_s ?? DAY_S);
+  const currentGrace = formatDuration(consumer?.outage_grace_s ?? DAY_S);
   const [grace, setGrace] = useState(currentGrace);
   const [own, setOwn] = useState('');
   const [secret, setSecret] = useState('');
@@ -97,7 +99,7 @@ function WebhookForm({ name, consumer, close }) {
   const save = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      const json = { kind: 'url', url, ...(own && { secret: own }), ...(grace !== currentGrace && { outage_grace_s: Number(grace) }) };
+      const json = { kind: 'url', url, ...(own && { secret: own }), ...(grace !== currentGrace && { outage_grace_s: parseDuration(grace) }) };
       const response = await request('PUT', at`/queues/${name}/consumer`, { json });
       const isKept = !response.secret && !own;
       notify(`Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`);
@@ -118,8 +120,8 @@ function WebhookForm({ name, consumer, close }) {
       <${Field} label="Secret" hint=${consumer?.url ? 'Leave empty to keep the current secret.' : 'Leave empty to generate a secret, which is shown once.'}>
         <input autocomplete="off" spellcheck="false" placeholder="whsec_…" value=${own} onInput=${input(setOwn)} />
       <//>
-      <${Field} label="Outage grace period, in seconds" hint=${graceText({ kind: 'url', outage_grace_s: Number(grace) })}>
-        <input type="number" required min="0" value=${grace} onInput=${input(setGrace)} />
+      <${Field} label="Outage grace period" hint=${graceText({ kind: 'url', outage_grace_s: parseDuration(grace) })}>
+        <input ...${DURATION_INPUT} required value=${grace} onInput=${(/** @type {any} */ event) => setGrace(event.target.value)} />
       <//>
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Save webhook</button></div>

@@ -2,28 +2,34 @@
 
 import { request, at } from '../api.js';
 import { useLive } from '../live.js';
-import { Fault, Tile } from '../parts.js';
-import { count } from '../text.js';
+import { failedAttempts, succeeded } from '../outcomes.js';
+import { Fault } from '../parts.js';
+import { count, rate } from '../text.js';
 import { html, useState } from '../ui.js';
 import { Backlog, Throughput } from './chart.js';
 
 /** @typedef {import('../types.js').Series} Series */
 /** @typedef {import('../types.js').Counts} Counts */
 
-/** @type {[keyof Counts, string][]} */
+/** The API has rates for only some of these. @type {[string, (counts: Counts) => number | undefined][]} */
 const TOTALS = [
-  ['sent', 'sent'],
-  ['moved_in', 'moved in'],
-  ['delivered', 'delivered'],
-  ['done', 'done'],
-  ['failed', 'failed'],
-  ['died', 'dead'],
-  ['dropped', 'dropped'],
-  ['expired', 'expired'],
-  ['deleted', 'deleted'],
-  ['moved_out', 'moved out'],
-  ['duplicates', 'duplicates'],
+  ['Sent', (counts) => counts.sent],
+  ['Delivered', (counts) => counts.delivered],
+  ['Succeeded', succeeded],
+  ['Failed attempts', failedAttempts],
+  ['Failed jobs, including resolved ones', (counts) => counts.given_up],
+  ['Postponed', (counts) => counts.postponed],
+  ['Exhausted or rejected', (counts) => counts.died],
+  ['Dropped', (counts) => counts.dropped],
+  ['Expired', (counts) => counts.expired],
+  ['Deleted', (counts) => counts.deleted],
+  ['Moved in', (counts) => counts.moved_in],
+  ['Moved out', (counts) => counts.moved_out],
+  ['Duplicates', (counts) => counts.duplicates],
 ];
+
+/** The later rows are left out while they are zero. */
+const STEADY_ROWS = 4;
 
 /** @param {{name: string}} props */
 export function History({ name }) {
@@ -36,8 +42,21 @@ export function History({ name }) {
   return html`<${Fault} problem=${problem} again=${again} /><div class="panels"><${Throughput} series=${data} range=${range} setRange=${setRange} /><${Backlog} series=${data} /></div>`;
 }
 
-/** @param {{totals?: Counts}} props */
-export function Totals({ totals }) {
-  return html`<h2>Totals since the queue was created</h2>
-    <ul class="tiles small">${TOTALS.map(([part, text]) => html`<${Tile} label=${text} value=${count(totals?.[part])} />`)}</ul>`;
+/** @param {{totals: Counts, rates?: import('../types.js').Rates}} props */
+export function Totals({ totals, rates }) {
+  const rows = TOTALS.filter(([, value], i) => i < STEADY_ROWS || value(totals));
+  const row = (/** @type {typeof TOTALS[0]} */ [label, value]) => html`<tr>
+    <th scope="row">${label}</th>
+    <td class="number">${rate(rates && value(/** @type {Counts} */ (rates)))}</td>
+    <td class="number">${count(value(totals))}</td>
+  </tr>`;
+  return html`<section aria-label="Counters">
+    <div class="title"><h2>Counters</h2></div>
+    <table class="figures">
+      <thead>
+        <tr><th scope="col">Event</th><th scope="col" class="number">Per minute, last 5 min</th><th scope="col" class="number">Since creation</th></tr>
+      </thead>
+      <tbody>${rows.map(row)}</tbody>
+    </table>
+  </section>`;
 }

@@ -1,6 +1,6 @@
 // The message keys of a queue, with the waiting and in-flight messages of each.
 
-import { request, at } from '../api.js';
+import { request, at, problemOf } from '../api.js';
 import { useLive } from '../live.js';
 import { Empty, Fault } from '../parts.js';
 import { route, to } from '../route.js';
@@ -10,40 +10,69 @@ import { html } from '../ui.js';
 /** @type {Record<string, string>} */
 const LIMITS = { concurrency: 'at its concurrency limit', rate: 'at its rate limit' };
 
-/** @param {{name: string}} props */
-export function KeysPage({ name }) {
+const PAGE_SIZE = 50;
+
+/**
+ * @param {string} name
+ * @param {string} sort
+ * @param {string} cursor
+ * @param {AbortSignal} signal
+ * @returns {Promise<import('../types.js').Keys & {sort: string}>}
+ */
+async function load(name, sort, cursor, signal) {
+  const params = new URLSearchParams({ limit: String(PAGE_SIZE), ...(sort !== 'name' && { sort }), ...(cursor && { cursor }) });
+  try {
+    return { ...(await request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal })), sort };
+  } catch (error) {
+    // Earlier releases sort only by name.
+    if (sort === 'name' || problemOf(error).status !== 400) throw error;
+    return load(name, 'name', cursor, signal);
+  }
+}
+
+/** @param {{queue: import('../types.js').Queue}} props */
+export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
   const cursor = route.value.query.get('cursor') ?? '';
-  const sort = route.value.query.get('sort') ? { sort: 'backlog' } : undefined;
-  const params = new URLSearchParams({ limit: '50', ...sort, ...(cursor && { cursor }) });
-  const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Keys>} */ (request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal: stop })),
-    `${name}?${params}`,
-  );
+  const sort = route.value.query.get('sort') ?? (cursor ? 'name' : 'backlog');
+  // Sorting by backlog reads every key.
+  const every = sort === 'name' ? 2_000 : 10_000;
+  const { data, problem, again } = useLive((stop) => load(name, sort, cursor, stop), `${name} ${sort} ${cursor}`, { every });
+  const order = (/** @type {string} */ its) =>
+    html`<a href=${to(['queues', name, 'keys'], { sort: its })} aria-current=${its === data?.sort ? 'true' : undefined}>Sort by ${its}</a>`;
   if (data?.keys.length === 0 && !cursor) {
     return html`<${Empty}>No messages have a key. Use keys, such as customer IDs, for FIFO ordering
       or fair scheduling. The queue’s settings can take them from the bodies.<//>`;
   }
   const messages = (/** @type {string} */ key, /** @type {string} */ state) => to(['queues', name, 'messages'], { state, key });
   return html`<${Fault} problem=${problem} again=${again} />
+    <nav class="states bulk" aria-label="Order">${order('backlog')}${order('name')}</nav>
     ${data &&
     html`<table class="list">
       <thead>
-        <tr><th scope="col">Key</th><th scope="col" class="number">Waiting</th><th scope="col" class="number">In flight</th><th scope="col">Next message</th></tr>
+        <tr>
+          <th scope="col">Key</th><th scope="col" class="number">Ready</th><th scope="col" class="number">Share of backlog</th>
+          <th scope="col" class="number">In flight</th><th scope="col">Next message</th><th scope="col"><span class="hidden">Actions</span></th>
+        </tr>
       </thead>
       <tbody>
         ${data.keys.map(
           (key) => html`<tr key=${key.key}>
             <th scope="row"><a href=${messages(key.key, 'ready')}>${key.key}</a></th>
-            <td class="number" data-label="waiting">${count(key.waiting)}</td>
+            <td class="number" data-label="ready">${count(key.waiting)}</td>
+            <td class="number" data-label="of backlog">${Math.round((100 * key.waiting) / Math.max(ready, key.waiting, 1))}%</td>
             <td class="number" data-label="in flight"><a href=${messages(key.key, 'in_flight')}>${count(key.in_flight)}</a></td>
-            <td>${key.blocked ? html`<span class="tag">${LIMITS[key.blocked_by ?? ''] ?? 'blocked by an earlier message'}</span>` : 'ready'}</td>
+            <td>${key.blocked ? html`<span class="tag">${LIMITS[key.blocked_by ?? ''] ?? 'blocked by an earlier message'}</span>` : key.waiting ? 'can start' : 'none ready'}</td>
+            <td class="actions">
+              ${Boolean(failedJobs) && html`<a href=${messages(key.key, 'failed')}>Failed jobs</a>`}
+              <a href=${to(['queues', name, 'search'], { key: key.key })}>All messages</a>
+            </td>
           </tr>`,
         )}
       </tbody>
     </table>
     <p class="pages">
-      <a href=${to(['queues', name, 'keys'], sort ? {} : { sort: 'backlog' })}>${sort ? 'Sort by name' : 'Sort by backlog'}</a>
-      ${cursor && html`<a href=${to(['queues', name, 'keys'], sort)}>First page</a>`}
-      ${data.next && html`<a href=${to(['queues', name, 'keys'], { ...sort, cursor: data.next })}>Next page</a>`}
+      ${data.sort === 'backlog' && data.keys.length === PAGE_SIZE && html`<span>Showing the ${PAGE_SIZE} largest. Sort by name to see all.</span>`}
+      ${cursor && html`<a href=${to(['queues', name, 'keys'], { sort })}>First page</a>`}
+      ${data.next && html`<a href=${to(['queues', name, 'keys'], { sort, cursor: data.next })}>Next page</a>`}
     </p>`}`;
 }

@@ -1,18 +1,21 @@
 // One message, live or finished: its state, its timeline and its body.
 
-import { request, at, problemOf } from '../api.js';
+import { request, at, now, problemOf } from '../api.js';
 import { FullError } from '../errors.js';
 import { useLive } from '../live.js';
+import { failureNoun, isUnresolved } from '../outcomes.js';
 import { Act, Fault, Moment } from '../parts.js';
 import { go, route, to } from '../route.js';
-import { bytes, count } from '../text.js';
+import { bytes, capitalize, count } from '../text.js';
 import { html, useRef, useState } from '../ui.js';
-import { Body, Json } from './body.js';
+import { Arguments } from './arguments.js';
+import { Body } from './body.js';
 import { Change } from './change.js';
 import { StateDetails, LABELS, SHORTCUTS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
 import { Resend } from './resend.js';
+import { Resolve } from './resolve.js';
 import { Send } from './send.js';
-import { TimelineTable, capitalize } from './timeline.js';
+import { TimelineTable } from './timeline.js';
 import { listLink } from './triage.js';
 
 /** @typedef {import('../types.js').Message} Message */
@@ -20,7 +23,19 @@ import { listLink } from './triage.js';
 /** @typedef {import('../types.js').Cluster} Cluster */
 
 /** @type {Record<import('./change.js').Verb, string>} */
-const KINDS = { retry: 'first', redrive: 'first', move: '', delete: 'danger' };
+const KINDS = { retry: 'first', redrive: 'first', move: '', delete: 'minor' };
+
+/** A worker reports a failure after it has deleted the job, usually within this time. */
+const REPORT_MS = 30_000;
+
+/** The outcomes that count as a failed attempt, unless the job was only postponed. */
+const FAILED_OUTCOMES = ['failed', 'timed_out', 'disconnected'];
+
+/** @param {Message} message */
+function canChange(message) {
+  const { finished } = message;
+  return !finished || Boolean(finished.moved_to) || isUnresolved(message) || now() - Date.parse(finished.at) < REPORT_MS;
+}
 
 /**
  * @param {string | undefined} name The queue whose page shows the message.
@@ -61,7 +76,7 @@ export function MessagePage({ name, id, cluster, managed }) {
   const [open, setOpen] = useState('');
   // Without history, a message leaves no trace when it finishes.
   const last = useRef(/** @type {Message | undefined} */ (undefined));
-  const isFinal = Boolean(last.current?.finished && !last.current.finished.moved_to);
+  const isFinal = last.current !== undefined && !canChange(last.current);
   const { data, problem, again } = useLive(
     async (stop) => {
       const timeline = await load(name, id, stop);
@@ -75,8 +90,15 @@ export function MessagePage({ name, id, cluster, managed }) {
   const message = last.current && seenFrom(last.current, name);
   const queue = message?.queue ?? '';
   const state = data.status === 'live' ? message?.state : undefined;
-  const list = listLink(name ?? queue, message?.state);
-  const listName = route.value.query.has('from') ? 'Search results' : message && isDeadLetter(message) ? 'Dead letters' : 'Messages';
+  const isFailedJob = Boolean(message?.finished?.failed);
+  // Resending makes no check for later jobs, so it is not offered where a framework may have retried.
+  const canResend = message?.finished?.has_body && !isFailedJob && !message.finished.retried_as_copy;
+  const resolved = () => {
+    setOpen('');
+    again();
+  };
+  const list = listLink(name ?? queue, isFailedJob ? 'failed' : message?.state);
+  const listName = route.value.query.has('from') ? 'Search results' : isFailedJob ? 'Failed jobs' : message && isDeadLetter(message) ? 'Dead letters' : 'Messages';
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
     setChange(message && state && { queue, verb, state, chosen: [message], filter: new URLSearchParams() });
   const closed = (/** @type {boolean} */ isChanged) => {
@@ -86,34 +108,37 @@ export function MessagePage({ name, id, cluster, managed }) {
     else go(listLink(name ?? change.queue, change.state));
   };
   const isEditable = managed && queue === name && message?.body !== undefined;
-  return html`${name && (state || route.value.query.size > 0) && html`<p class="way"><a href=${list} aria-keyshortcuts="u">${listName}</a></p>`}
+  return html`${name && (state || isFailedJob || route.value.query.size > 0) && html`<p class="way"><a href=${list} aria-keyshortcuts="u">${listName}</a></p>`}
     <div class="title">
       <h2>${message?.name && `${message.name} `}${data.id}</h2>
       ${data.status === 'gap' ? html`<span class="tag warn">outcome unknown</span>` : html`<${StateTag} message=${message} />`}
       ${message &&
       html`<span class="buttons">
         ${isEditable && html`<${Act} needs="produce" queue=${queue} does=${() => setOpen('edit')}>Edit and send…<//>`}
-        ${message.finished?.has_body && html`<${Act} kind="first" queue=${queue} shortcut="r" does=${() => setOpen('resend')}>Send again…<//>`}
+        ${isUnresolved(message) && html`<${Act} kind="first" queue=${queue} shortcut="r" does=${() => setOpen('retry')}>Retry…<//>
+          <${Act} kind="minor" queue=${queue} shortcut="d" does=${() => setOpen('dismiss')}>Dismiss…<//>`}
+        ${canResend && html`<${Act} queue=${queue} shortcut="r" does=${() => setOpen('resend')}>Send again…<//>`}
         ${state && verbs(state, [message]).map((verb) => html`<${Act} kind=${KINDS[verb]} queue=${queue} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
       </span>`}
     </div>
     <${Fault} problem=${problem} again=${again} />
     ${data.status === 'gap' &&
     html`<p class="health warn" role="status">${data.message ? data.summary : capitalize(data.summary)}.${message && ' Its last known state is shown.'}</p>`}
-    ${message && html`<${Facts} message=${message} name=${name} cluster=${cluster} />`}
-    ${message?.finished && html`<${Copies} key=${open} queue=${queue} id=${data.id} />`}
-    ${message?.arguments && html`<section class="content" aria-label="Arguments"><div class="title"><h3>Arguments</h3></div><${Json} text=${message.arguments} /></section>`}
+    ${message && html`<${Facts} message=${message} timeline=${data} name=${name} cluster=${cluster} />`}
+    ${message?.finished && html`<${Copies} key=${message.finished.resolution} isRetry=${isFailedJob} queue=${queue} id=${data.id} />`}
+    ${message?.arguments && html`<${Arguments} text=${message.arguments} />`}
     <${TimelineTable} timeline=${data} cluster=${cluster} />
     ${message?.finished?.has_body === false
       ? html`<p class="quiet">History did not keep the body (${bytes(message.body_bytes)}).</p>`
       : message && html`<${Body} message=${message} />`}
     ${change && html`<${Change} plan=${change} closed=${closed} />`}
+    ${['retry', 'dismiss'].includes(open) && html`<${Resolve} plan=${{ queue, verb: open, ids: [data.id] }} closed=${resolved} />`}
     ${open === 'edit' && html`<${Send} name=${queue} like=${message} close=${() => setOpen('')} />`}
     ${open === 'resend' && html`<${Resend} name=${queue} id=${data.id} close=${() => setOpen('')} />`}`;
 }
 
-/** The copies that were sent of a finished message. @param {{queue: string, id: string}} props */
-function Copies({ queue, id }) {
+/** The copies that were sent of a finished message. @param {{queue: string, id: string, isRetry: boolean}} props */
+function Copies({ queue, id, isRetry }) {
   const { data } = useLive(
     (stop) => /** @type {Promise<import('../types.js').Messages>} */ (request('GET', at`/queues/${queue}/search?label.resent_from=${id}`, { signal: stop, bodies: 3 })),
     id,
@@ -121,22 +146,29 @@ function Copies({ queue, id }) {
   );
   if (!data?.messages.length) return null;
   const copies = data.messages.map((copy) => html` <a href=${to(['queues', queue, 'messages', copy.id])}>${copy.id}</a> <${StateTag} message=${copy} />`);
-  return html`<p class="health warn">Already sent again as${copies}</p>`;
+  return html`<p class=${isRetry ? 'health' : 'health warn'}>${isRetry ? 'Retried' : 'Already sent again'} as${copies}</p>`;
 }
 
-/** @param {{message: Message, name?: string, cluster?: Cluster}} props */
-function Facts({ message, name, cluster }) {
-  const { queue = '', state, died, error, failures_left: left } = message;
+/** @param {{message: Message, timeline: Timeline, name?: string, cluster?: Cluster}} props */
+function Facts({ message, timeline: { attempts, missing_attempts: missing }, name, cluster }) {
+  const { queue = '', state, died, failures_left: left } = message;
   const { traceparent: trace, ...labels } = message.labels ?? {};
   const isDead = isDeadLetter(message);
+  const error = message.error && (attempts.findLast((attempt) => attempt.error)?.full_error ?? message.error);
+  // The message's own counter includes postponements, and lacks the last attempt of a failed job.
+  const isRecorded = missing === 0 && attempts.length > 0;
+  const postponed = attempts.filter((attempt) => attempt.postponed).length;
+  const recorded = attempts.filter((attempt) => FAILED_OUTCOMES.includes(attempt.outcome)).length - postponed;
+  const counted = isDead && died ? died.failures : message.failures;
   return html`<dl>
     ${queue !== name && html`<dt>Queue</dt><dd><a href=${to(['queues', queue])}>${queue}</a></dd>`}
     <dt>Status</dt><dd><${StateDetails} message=${{ ...message, error: undefined }} cluster=${cluster} /></dd>
-    ${error && html`<dt>Last error</dt><dd><${FullError} error=${error} open /></dd>`}
+    ${error && html`<dt>Last error</dt><dd class=${message.finished?.resolution && 'settled'}><${FullError} error=${error} open /></dd>`}
     <dt>Sent</dt><dd><${Moment} at=${message.sent_at} /></dd>
     <dt>Deliveries</dt><dd>${count(message.attempt)}</dd>
-    <dt>Failures</dt>
-    <dd>${count(isDead && died ? died.failures : message.failures)}${left !== undefined && !isDead && ` (retries left: ${count(left)})`}</dd>
+    <dt>${isRecorded ? 'Failed attempts' : `${capitalize(failureNoun(message))}s`}</dt>
+    <dd>${count(isRecorded ? recorded : counted)}${left !== undefined && !isDead && ` (retries left: ${count(left)})`}</dd>
+    ${postponed > 0 && html`<dt>Postponed</dt><dd>${count(postponed)}</dd>`}
     <dt>Priority</dt><dd>${count(message.priority)}</dd>
     ${(message.key || Object.keys(labels).length > 0) && html`<dt>Key and labels</dt><dd><${Tags} name=${queue} state=${state} message=${message} /></dd>`}
     ${trace && html`<dt>Trace</dt><dd><a href=${to(['queues', queue, 'search'], { 'label.traceparent': trace })}><code>${trace}</code></a></dd>`}

@@ -3,10 +3,12 @@
 import { request, at, now } from '../api.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
+import { failureNoun } from '../outcomes.js';
 import { Act, Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
+import { DURATION_INPUT, formatDuration, parseDuration } from '../units.js';
 import { preview } from './body.js';
 import { Causes } from './causes.js';
 import { Change } from './change.js';
@@ -18,13 +20,15 @@ import { holder } from './worker.js';
 /** @typedef {import('../types.js').Message} Message */
 /** @typedef {import('../types.js').Messages} Messages */
 /** @typedef {import('../types.js').State} State */
+/** @typedef {State | 'failed'} Tab */
 /** @typedef {import('../types.js').Cluster} Cluster */
 
-/** @type {[State, string][]} */
+/** @type {[Tab, string][]} */
 const STATES = [
   ['ready', 'Ready'],
   ['delayed', 'Delayed'],
   ['in_flight', 'In flight'],
+  ['failed', 'Failed jobs'],
   ['dead', 'Dead letters'],
 ];
 
@@ -74,6 +78,18 @@ async function load(name, query, signal) {
   return { messages, examined, note: matches > messages.length ? `Showing the newest ${messages.length} of ${count(matches)}.` : undefined };
 }
 
+/** Keeps the parts of the current filter that every tab has. @param {string} name @param {Tab} state */
+const tabLink = (name, state) => to(['queues', name, 'messages'], { ...Object.fromEntries(route.value.query), cursor: '', order: '', reason: '', period_s: '', state });
+
+/** @param {{name: string, queue?: import('../types.js').Queue, current: Tab, hidesReady?: boolean}} props */
+export function StateTabs({ name, queue, current, hidesReady }) {
+  const counts = queue && { ready: backlog(queue), delayed: queue.delayed, in_flight: queue.in_flight, failed: queue.failed_jobs, dead: deadLetters(queue) };
+  const hidden = [hidesReady && 'ready', !queue?.managed && 'failed'];
+  const tab = (/** @type {[Tab, string]} */ [state, text]) =>
+    html`<a href=${tabLink(name, state)} aria-current=${state === current ? 'true' : undefined}>${text} <span class="count">${count(counts?.[state])}</span></a>`;
+  return html`<nav class="states" aria-label="State">${STATES.filter(([state]) => state === current || !hidden.includes(state)).map(tab)}</nav>`;
+}
+
 /** @param {{name: string, cluster?: Cluster, queue?: import('../types.js').Queue}} props */
 export function MessagesPage({ name, cluster, queue }) {
   const { query } = route.value;
@@ -108,21 +124,17 @@ export function MessagesPage({ name, cluster, queue }) {
     setChosen(new Map());
     again();
   };
-  const counts = queue && { ready: backlog(queue), delayed: queue.delayed, in_flight: queue.in_flight, dead: deadLetters(queue) };
-  const inState = (/** @type {State} */ other) => to(['queues', name, 'messages'], { ...Object.fromEntries(filter), reason: '', state: other });
   const whose = chosen.size ? plural(chosen.size, 'selected message') : filter.size ? 'all matches' : 'all messages';
-  return html`<nav class="states" aria-label="State">
-      ${STATES.filter(([its]) => !holdsOnly || its !== 'ready').map(([its, text]) => html`<a href=${inState(its)} aria-current=${its === tab ? 'true' : undefined}>${text} <span class="count">${count(counts?.[its])}</span></a>`)}
-    </nav>
-    ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${inState('ready')}>ready messages</a>.</p>`}
+  return html`<${StateTabs} name=${name} queue=${queue} current=${tab} hidesReady=${holdsOnly} />
+    ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${tabLink(name, 'ready')}>ready messages</a>.</p>`}
     <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} changes=${changes} act=${planCause} />`}</div>
-    <${Filter} name=${name} isDead=${tab === 'dead'} asked=${asked} messages=${data?.messages ?? []} />
+    <${Filter} name=${name} tab=${tab} asked=${asked} messages=${data?.messages ?? []} />
     <${Fault} problem=${problem} again=${again} />
     <div>${data?.messages.length
       ? html`<div class="bulk">
             <span>Apply to ${whose}:</span>
-            ${verbs(state, data.messages).map((verb) => html`<${Act} kind=${verb === 'delete' ? 'danger small' : 'small'} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
-            ${chosen.size === 0 && html`<${Save} name=${name} query=${new URLSearchParams([...filter, ['state', state]])} />`}
+            ${verbs(state, data.messages).map((verb) => html`<${Act} kind=${verb === 'delete' ? 'small minor' : 'small'} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
+            <${Save} name=${name} query=${new URLSearchParams([...filter, ['state', state]])} chosen=${[...chosen.values()]} />
             ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Clear selection</button>`}
           </div>
           <${List} name=${name} state=${tab} messages=${data.messages} cluster=${cluster} chosen=${chosen} choose=${setChosen} />`
@@ -145,17 +157,18 @@ export const LABELS = { retry: 'Retry…', redrive: 'Redrive…', move: 'Move…
 export const SHORTCUTS = { retry: 'r', redrive: 'r', move: 'm', delete: 'd' };
 
 const REASONS = { '': 'any', attempts: 'retries exhausted', rejected: 'rejected by a worker' };
+const PERIODS = { 900: 'last 15 min', 3600: 'last hour', 86400: 'last day', 604800: 'last week', '': 'any time' };
 const ORDERS = { '': 'oldest first', newest: 'newest first' };
 
-/** @param {{name: string, isDead: boolean, asked: URLSearchParams, messages: Message[]}} props */
-function Filter({ name, isDead, asked, messages }) {
+/** @param {{name: string, tab: Tab, asked: URLSearchParams, messages: Message[]}} props */
+export function Filter({ name, tab, asked, messages }) {
   const labels = [...asked].filter(([part]) => part.startsWith('label.'));
   const keys = new Set(messages.flatMap((message) => message.key ?? []));
   const known = new Set(messages.flatMap((message) => labelsOf(message).map((label) => label.join('='))));
-  const filter = (/** @type {Record<string, string>} */ { label, minutes: age, ...fields }) => {
+  const filter = (/** @type {Record<string, string>} */ { label, age, ...fields }) => {
     const [labelName, ...value] = label.split('=');
     const kept = { state: asked.get('state') ?? '', cause: asked.get('cause') ?? '', ...Object.fromEntries(labels) };
-    const older = age && String(Math.round(Number(age) * 60));
+    const older = age && String(parseDuration(age));
     go(to(['queues', name, 'messages'], { ...kept, ...fields, older_s: older, ...(label && { [`label.${labelName}`]: value.join('=') }) }));
   };
   const without = (/** @type {string} */ part) => {
@@ -164,7 +177,7 @@ function Filter({ name, isDead, asked, messages }) {
     next.delete('cursor');
     return to(['queues', name, 'messages'], next);
   };
-  const minutes = asked.get('older_s') ? String(Number(asked.get('older_s')) / 60) : '';
+  const minimumAge = asked.get('older_s') ? formatDuration(Number(asked.get('older_s'))) : '';
   return html`<${QueryForm} submit=${filter}>
     <label>Job name <input name="name" size="16" list="names" maxlength="200" aria-keyshortcuts="/" defaultValue=${asked.get('name') ?? ''} /></label>
     <datalist id="names">${[...new Set(messages.flatMap((message) => message.name ?? []))].map((its) => html`<option value=${its} />`)}</datalist>
@@ -174,8 +187,9 @@ function Filter({ name, isDead, asked, messages }) {
     <label>Label <input name="label" size="12" list="labels" placeholder="name=value" pattern="[^=]+=.*" /></label>
     <datalist id="labels">${[...known].map((label) => html`<option value=${label} />`)}</datalist>
     <label>Error contains <input name="error" size="14" maxlength="200" defaultValue=${asked.get('error') ?? ''} /></label>
-    <label>Older than <input name="minutes" type="number" min="0" step="any" size="5" placeholder="minutes" defaultValue=${minutes} /></label>
-    ${isDead && html`<${QuerySelect} label="Reason" name="reason" options=${REASONS} /><${QuerySelect} label="Order" name="order" options=${ORDERS} submits />`}
+    <label>Older than <input name="age" ...${DURATION_INPUT} size="7" placeholder="e.g. 2 h" defaultValue=${minimumAge} /></label>
+    ${tab === 'failed' && html`<${QuerySelect} label="Period" name="period_s" options=${PERIODS} submits />`}
+    ${tab === 'dead' && html`<${QuerySelect} label="Reason" name="reason" options=${REASONS} /><${QuerySelect} label="Order" name="order" options=${ORDERS} submits />`}
     <button>Filter</button>
     ${labels.map(([part, value]) => html`<a class="tag" href=${without(part)} title="Remove this filter">${part.slice(6)}=${value} ✕</a>`)}
     ${asked.has('cause') && html`<a class="tag" href=${without('cause')} title="Remove this filter">${asked.get('cause')} ✕</a>`}
@@ -183,10 +197,10 @@ function Filter({ name, isDead, asked, messages }) {
 }
 
 /**
- * @param {{name: string, state: State, messages: Message[], cluster?: Cluster, chosen: Map<string, Message>,
+ * @param {{name: string, state: Tab, messages: Message[], cluster?: Cluster, chosen: Map<string, Message>,
  *   choose: (chosen: Map<string, Message>) => void}} props
  */
-function List({ name, state, messages, cluster, chosen, choose }) {
+export function List({ name, state, messages, cluster, chosen, choose }) {
   const rows = useRows(messages);
   const isAll = messages.every((message) => chosen.has(message.id));
   const all = () => choose(isAll ? new Map() : new Map(messages.map((message) => [message.id, message])));
@@ -231,19 +245,19 @@ function List({ name, state, messages, cluster, chosen, choose }) {
 /** @param {{message: Message}} props */
 export const Name = ({ message: { name } }) => name && html`<strong class="job">${name}</strong> `;
 
-/** @type {Record<State, string>} */
-const HEADINGS = { ready: 'Failures', delayed: 'Ready', in_flight: 'Worker', dead: 'Reason' };
+/** @type {Record<Tab, string>} */
+const HEADINGS = { ready: 'Attempts', failed: 'Error', delayed: 'Ready', in_flight: 'Worker', dead: 'Reason' };
 
 /** The labels without the trace context, which is long and differs for every message. @param {Message} message */
 const labelsOf = (message) => Object.entries(message.labels ?? {}).filter(([label]) => label !== 'traceparent');
 
 /**
  * Each tag narrows the filter `within`. Without a state, the tags link to a search of all states.
- * @param {{name: string, state?: State, message: Message, within?: URLSearchParams}} props
+ * @param {{name: string, state?: Tab, message: Message, within?: URLSearchParams}} props
  */
 export function Tags({ name, state, message, within }) {
   const only = (/** @type {string} */ part, /** @type {string} */ value) =>
-    to(['queues', name, state ? 'messages' : 'search'], { ...Object.fromEntries(within ?? []), ...(state && { state }), cursor: '', [part]: value });
+    to(['queues', name, state ? 'messages' : 'search'], { ...Object.fromEntries(within ?? []), ...(state && { state }), cursor: '', q: '', [part]: value });
   const { key } = message;
   return html`${key && html`<a class="tag" href=${only('key', key)} title="Filter by this key">${key}</a>`}
   ${labelsOf(message).map(
@@ -257,9 +271,15 @@ export function Tags({ name, state, message, within }) {
  */
 export function StateDetails({ message, cluster }) {
   const { state, failures, error, died, finished } = message;
-  const failed = failures > 0 && plural(failures, 'failure');
+  const failed = failures > 0 && plural(failures, failureNoun(message));
   const why = html`<${BriefError} error=${error} />`;
-  if (finished) return html`${outcome(finished)} <${Moment} at=${finished.at} />${failed && !finished.failed && `, after ${failed}`} ${outcome(finished) !== 'done' && why}`;
+  if (finished) {
+    const isSettled = finished.resolution || finished.retried_as_copy;
+    const sequel = finished.resolution ? `, then ${finished.resolution}` : failed && !finished.failed && `, after ${failed}`;
+    return html`<span class=${isSettled ? 'settled' : undefined}>
+      ${outcome(finished)} <${Moment} at=${finished.at} />${sequel} ${outcome(finished) !== 'succeeded' && why}
+    </span>`;
+  }
   if (state === 'delayed') return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
   if (state === 'in_flight') {
     const left = span((message.lease_ends_in_ms ?? 0) / 1_000);
@@ -280,14 +300,21 @@ export function StateDetails({ message, cluster }) {
 export const isDeadLetter = ({ state, died, failures }) => state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
 
 /** How a message left a queue. @param {import('../types.js').Exit} exit */
-export const outcome = (exit) => (exit.moved_to ? `moved to ${exit.moved_to}` : exit.replaced_by ? `replaced by ${exit.replaced_by}` : exit.failed ? 'failed' : exit.outcome);
+export function outcome(exit) {
+  if (exit.moved_to) return `moved to ${exit.moved_to}`;
+  if (exit.replaced_by) return `replaced by ${exit.replaced_by}`;
+  if (exit.retried_as_copy) return 'retried as a copy';
+  if (exit.failed) return 'failed';
+  return exit.outcome === 'done' ? 'succeeded' : exit.outcome;
+}
 
 /** A message's state in a word or two. @param {{message: Message}} props */
 export function StateTag({ message }) {
   const { state, finished } = message;
   const isDead = isDeadLetter(message);
-  const text = finished ? (finished.moved_to ? 'moved' : outcome(finished)) : isDead ? 'dead' : state?.replace('_', ' ');
-  return html`<span class=${isDead || text === 'failed' || text === 'dropped' || text === 'expired' ? 'tag warn' : 'tag'}>${text}</span>`;
+  const text = finished ? (finished.moved_to ? 'moved' : (finished.resolution ?? outcome(finished))) : isDead ? 'dead' : state?.replace('_', ' ');
+  const tone = ['failed', 'dropped', 'expired'].includes(text ?? '') ? 'bad' : isDead ? 'warn' : '';
+  return html`<span class=${`tag ${tone}`}>${text}</span>`;
 }
 
 /** How long a worker has held the message. @param {{message: Message}} props */

@@ -3,13 +3,15 @@
 import { request, at, problemOf } from '../api.js';
 import { brief } from '../errors.js';
 import { useLive } from '../live.js';
+import { failedAttemptsOfName } from '../outcomes.js';
 import { Act, Fault } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { DASH, count, millis, span } from '../text.js';
 import { html, useState } from '../ui.js';
 import { Change } from './change.js';
-import { ResendMatches } from './resend.js';
+import { Resolve } from './resolve.js';
+import { listQueues } from './scan.js';
 
 /** @typedef {import('../types.js').JobNames} Names */
 /** @typedef {import('../types.js').JobName & {queue: string, scan: Names}} Row */
@@ -17,89 +19,132 @@ import { ResendMatches } from './resend.js';
 /** A scan reads many bodies, so it is repeated less often than other requests. */
 const REFRESH_MS = 30_000;
 
-/** The columns by which the table can be sorted. @type {Record<string, (row: Row) => number>} */
-const ORDERS = {
-  Ready: (row) => row.ready,
-  Dead: (row) => row.dead,
-  Done: (row) => row.done,
-  'Failed attempts': (row) => row.failed + row.dead,
-  'Median time': (row) => row.run_p50_ms ?? -1,
-  '95th percentile': (row) => row.run_p95_ms ?? -1,
-};
+/** The most queues that are scanned when the user asks for all. */
+const QUEUES_MAX = 200;
 
-/** @param {string[]} queues @param {AbortSignal} signal @returns {Promise<Row[]>} */
-async function load(queues, signal) {
+/**
+ * @typedef {object} Column
+ * @property {string} label
+ * @property {(row: Row) => number | null | undefined} value
+ * @property {[string, string]} [link] The page and state that list these jobs.
+ * @property {boolean} [needsHistory]
+ * @property {boolean} [isOptional] Whether it is left out while all its values are zero.
+ * @property {(value: number) => string} [format]
+ */
+
+/** @type {Column[]} */
+const COLUMNS = [
+  { label: 'Ready', value: (row) => row.ready, link: ['messages', 'ready'] },
+  { label: 'Succeeded', value: (row) => row.done, link: ['search', 'done'], needsHistory: true },
+  { label: 'Failed jobs', value: (row) => row.failed_jobs, link: ['messages', 'failed'], needsHistory: true },
+  { label: 'Dead', value: (row) => row.dead, link: ['messages', 'dead'], isOptional: true },
+  { label: 'Failed attempts', value: failedAttemptsOfName, needsHistory: true },
+  { label: 'Postponed', value: (row) => row.postponed, needsHistory: true, isOptional: true },
+  { label: 'Median time', value: (row) => row.run_p50_ms, format: millis },
+  { label: '95th percentile', value: (row) => row.run_p95_ms, format: millis },
+];
+
+/** The jobs that wait for an operator. @param {Row} row */
+const unresolved = (row) => (row.failed_jobs ?? 0) + row.dead;
+
+/** @param {string[] | undefined} some Undefined for all queues. @param {AbortSignal} signal */
+async function load(some, signal) {
+  const wanted = some ?? (await listQueues(null, signal)).names;
+  const queues = wanted.slice(0, QUEUES_MAX);
+  /** @type {Row[]} */
   const rows = [];
   for (const queue of queues) {
     try {
       const scan = /** @type {Names} */ (await request('GET', at`/queues/${queue}/names`, { signal }));
-      rows.push(...scan.names.map((job) => ({ ...job, queue, scan })));
+      const hasNames = scan.names.some(({ name }) => name !== '(no name)');
+      if (hasNames) rows.push(...scan.names.map((job) => ({ ...job, queue, scan })));
     } catch (error) {
       // The tube has become empty, or its shard runs an earlier release.
       if (problemOf(error).status !== 404) throw error;
     }
   }
-  return rows;
+  return { rows, scanned: queues.length, coversAll: !some && wanted.length === queues.length };
 }
 
-/** @param {{queues: string[]}} props */
-export function JobNames({ queues }) {
-  const { data = [], problem, again } = useLive((stop) => load(queues, stop), queues.join(' '), { every: REFRESH_MS });
-  const [order, setOrder] = useState('Failed attempts');
+/** @param {{queues: string[], total?: number}} props `total` is the number of queues that `queues` were chosen from. */
+export function JobNames({ queues, total = 1 }) {
+  const [wantsAll, setWantsAll] = useState(false);
+  // The choice of queues can change every few seconds, which must not start a scan each time.
+  const about = wantsAll ? 'all' : String(queues.length);
+  const { data, problem, again } = useLive((stop) => load(wantsAll ? undefined : queues, stop), about, { every: REFRESH_MS, hold: wantsAll });
   const [dialog, setDialog] = useState(/** @type {unknown} */ (undefined));
-  const [rows, more] = useShowMore(data.toSorted((a, b) => ORDERS[order](b) - ORDERS[order](a)), 20);
   const close = () => {
     setDialog(undefined);
     again();
   };
-  if (data.every(({ name }) => name === '(no name)')) return html`<${Fault} problem=${problem} again=${again} />${dialog}`;
-  const periods = data.flatMap(({ scan }) => scan.history_s ?? []);
+  const rows = data?.rows ?? [];
+  const isPartial = data !== undefined && !data.coversAll && data.scanned < total;
+  const isShown = rows.length > 0 || isPartial || wantsAll;
+  return html`<${Fault} problem=${problem} again=${again} />
+    ${isShown && html`<section class="block" aria-label="Jobs by name">
+      <div class="title">
+        <h2>Jobs by name</h2>
+        ${isPartial && html`<small>Covers ${count(data.scanned)} of ${count(total)} queues${!wantsAll && ': those that fail or are longest'}</small>`}
+        ${isPartial && !wantsAll && html`<button type="button" class="small" onClick=${() => setWantsAll(true)}>Scan all queues</button>`}
+        ${wantsAll && html`<button type="button" class="small" disabled=${!data} onClick=${again}>${data ? 'Scan again' : 'Scanning…'}</button>`}
+      </div>
+      ${rows.length > 0 && html`<${Table} all=${rows} showsQueue=${total > 1} open=${setDialog} close=${close} />`}
+      ${data?.rows.length === 0 && html`<p class="quiet">No job in these queues has a name.</p>`}
+    </section>`}
+    ${dialog}`;
+}
+
+/** @typedef {{showsQueue: boolean, open: (dialog: unknown) => void, close: () => void}} LineOptions */
+
+/** @param {{all: Row[]} & LineOptions} props */
+function Table({ all, ...options }) {
+  const [order, setOrder] = useState(/** @type {Column | undefined} */ (undefined));
+  const rank = (/** @type {Row} */ row) => (order ? (order.value(row) ?? -1) : unresolved(row));
+  const [rows, more] = useShowMore(all.toSorted((a, b) => rank(b) - rank(a) || b.done - a.done), 20);
+  const columns = COLUMNS.filter(({ isOptional, value }) => !isOptional || all.some(value));
+  const periods = all.flatMap(({ scan }) => scan.history_s ?? []);
   const [shortest, longest] = [span(Math.min(...periods), 1), span(Math.max(...periods), 1)];
-  const heading = (/** @type {string} */ column) => html`<th scope="col" class="number" aria-sort=${column === order ? 'descending' : undefined}>
-    <button type="button" class="sort" onClick=${() => setOrder(column)}>${column}</button></th>`;
-  return html`<section aria-label="Jobs by name">
-    <div class="title"><h2>Jobs by name</h2></div>
-    <${Fault} problem=${problem} again=${again} />
-    <table class="list names">
-      <thead><tr><th scope="col">Job</th>${Object.keys(ORDERS).map(heading)}<th scope="col"><span class="hidden">Actions</span></th></tr></thead>
-      <tbody>${rows.map((row) => html`<${Line} key=${`${row.queue} ${row.name}`} row=${row} showsQueue=${queues.length > 1} open=${setDialog} close=${close} />`)}</tbody>
+  const heading = (/** @type {Column} */ column) => html`<th scope="col" class="number" aria-sort=${column === order ? 'descending' : undefined}>
+    <button type="button" class="sort" onClick=${() => setOrder(column)}>${column.label}</button></th>`;
+  return html`<table class="list names">
+      <thead><tr><th scope="col">Job</th>${columns.map(heading)}<th scope="col"><span class="hidden">Actions</span></th></tr></thead>
+      <tbody>${rows.map((row) => html`<${Line} key=${`${row.queue} ${row.name}`} row=${row} columns=${columns} ...${options} />`)}</tbody>
     </table>
     <p class="pages">
       ${more}
       <small>
         ${periods.length > 0 && `Attempts and times cover the last ${shortest === longest ? longest : `${shortest} to ${longest}`}. `}
-        ${periods.length < data.length && 'Plain tubes and queues without history have no attempts and times. '}
-        ${data.some(({ scan }) => scan.at_least || scan.other_names) && 'A scan stopped at its limit, so the table is incomplete.'}
+        ${periods.length < all.length && 'Plain tubes and queues without history have no attempts and times. '}
+        ${all.some(({ scan }) => scan.at_least || scan.other_names) && 'A scan stopped at its limit, so the table is incomplete.'}
       </small>
-    </p>
-    ${dialog}
-  </section>`;
+    </p>`;
 }
 
-/** @param {{row: Row, showsQueue: boolean, open: (dialog: unknown) => void, close: () => void}} props */
-function Line({ row, showsQueue, open, close }) {
+/** @param {{row: Row, columns: Column[]} & LineOptions} props */
+function Line({ row, columns, showsQueue, open, close }) {
   const { queue, name, last_error: last, scan } = row;
-  const hasHistory = scan.history_s !== undefined;
-  const number = (/** @type {string} */ label, /** @type {number | undefined} */ value, /** @type {string} */ page, state = '') =>
-    html`<td class=${value ? 'number' : 'number nothing'} data-label=${label}>
-      ${value ? html`<a href=${to(['queues', queue, page], { state, name })}>${count(value)}</a>` : count(value)}</td>`;
-  const time = (/** @type {string} */ label, /** @type {number | null} */ ms) =>
-    html`<td class=${ms === null ? 'number nothing' : 'number'} data-label=${label}>${ms === null ? DASH : millis(ms)}</td>`;
-  const filter = new URLSearchParams({ name });
-  const retry = () => open(html`<${Change} plan=${{ queue, verb: 'retry', state: 'dead', filter }} closed=${close} />`);
-  const resend = () => open(html`<${ResendMatches} name=${queue} query=${new URLSearchParams({ name, state: 'failed' })} close=${close} />`);
-  return html`<tr>
+  const cell = (/** @type {Column} */ { label, value, link, needsHistory, format = count }) => {
+    const number = needsHistory && scan.history_s === undefined ? undefined : value(row);
+    const text = typeof number === 'number' ? format(number) : DASH;
+    const [page, state = ''] = link ?? [];
+    const tone = !number ? 'nothing' : state === 'failed' ? 'error' : '';
+    return html`<td class=${`number ${tone}`} data-label=${label.toLowerCase()}>
+      ${number && page ? html`<a href=${to(['queues', queue, page], { state, name })}>${text}</a>` : text}
+    </td>`;
+  };
+  const plan = { queue, verb: 'retry', filter: new URLSearchParams({ name }) };
+  const retryDead = () => open(html`<${Change} plan=${{ ...plan, state: 'dead' }} closed=${close} />`);
+  const retryFailed = () => open(html`<${Resolve} plan=${plan} closed=${close} />`);
+  return html`<tr class=${unresolved(row) ? undefined : 'settled'}>
     <th scope="row">
       <a href=${to(['queues', queue, 'search'], { name })}>${name}</a>
       ${showsQueue && html` <a class="tag" href=${to(['queues', queue])}>${queue}</a>`}
-      ${last && html`<a class="error" href=${to(['queues', queue, 'messages', last.id])} title=${last.error}>${brief(last.error)}</a>`}
+      ${last && html`<a class="error" href=${to(['queues', queue, 'messages', last.id])} title=${last.error}>${brief(last.error) || 'no error text'}</a>`}
     </th>
-    ${number('ready', row.ready, 'messages', 'ready')}${number('dead', row.dead, 'messages', 'dead')}
-    ${number('done', hasHistory ? row.done : undefined, 'search', 'done')}${number('failed', hasHistory ? row.failed : undefined, 'search')}
-    ${time('median', row.run_p50_ms)}${time('95th percentile', row.run_p95_ms)}
+    ${columns.map(cell)}
     <td class="actions">
-      ${row.dead > 0 && html`<${Act} kind="small" queue=${queue} does=${retry}>Retry dead…<span class="hidden"> ${name}</span><//>`}
-      ${row.failed > 0 && !row.dead && html`<${Act} kind="small" queue=${queue} does=${resend}>Retry failed…<span class="hidden"> ${name}</span><//>`}
+      ${row.dead > 0 && html`<${Act} kind="small" queue=${queue} does=${retryDead}>Retry dead…<span class="hidden"> ${name}</span><//> `}
+      ${Boolean(row.failed_jobs) && html`<${Act} kind="small" queue=${queue} does=${retryFailed}>Retry failed…<span class="hidden"> ${name}</span><//>`}
     </td>
   </tr>`;
 }

@@ -2,6 +2,7 @@
 
 import { request } from '../api.js';
 import { useLive } from '../live.js';
+import { failedAttemptsLastHour } from '../outcomes.js';
 import { Command, Fault, Missing, Moment, Tile } from '../parts.js';
 import { brief } from '../errors.js';
 import { to } from '../route.js';
@@ -9,9 +10,11 @@ import { count, plural, rate } from '../text.js';
 import { html, useRef, useState } from '../ui.js';
 import { loadTrend } from './activity.js';
 import { Throughput } from './chart.js';
+import { useFloods } from './floods.js';
+import { clusterConcerns, useScheduleConcerns } from './health.js';
 import { MemoryTile } from './memory.js';
-import { ById, ByName, QueueTable } from './queue_table.js';
-import { Attention, backlog, failuresLink } from './status.js';
+import { ByName, FindForm, QueueTable } from './queue_table.js';
+import { Attention, backlog, failuresLink, isSettled } from './status.js';
 
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('./activity.js').Activity} Activity */
@@ -33,29 +36,28 @@ export function OverviewPage({ activity, cluster, Names }) {
   const totals = data?.totals;
   const dead = totals && totals.buried + (totals.ready_dead_letters ?? 0);
   const notable = [...new Set([...(activity?.failing ?? []), ...(data?.queues ?? [])].map(({ name }) => name))].slice(0, QUEUES_SHOWN).sort();
-  return html`<div class="title"><h1>Overview</h1><${ById} /></div>
+  const others = [...useFloods(data?.queues ?? []), ...useScheduleConcerns()];
+  return html`<div class="title"><h1>Overview</h1><${FindForm} /></div>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
-    <${Attention} />
+    <${Attention} nodes=${clusterConcerns(cluster)} others=${others} />
     ${totals?.sent === 0 && html`<${First} />`}
-    <div class="panels"><${Trend} activity=${activity} /><${Failures} activity=${activity} /></div>
     <ul class="tiles">
       <${Tile} label="ready" value=${count(totals && backlog(totals))} hint="Waiting for a worker" />
       <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(totals?.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
+      <${Tile} label="failed jobs" value=${count(totals?.failed_jobs)} href=${to(['failed'])} tone=${totals?.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and unresolved" />
       <${Tile} label="dead letters" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="sent per second" value=${rate(sendRate(samples.current))} hint="Queues and plain tubes, over at most a minute" />
       <${MemoryTile} cluster=${cluster} />
     </ul>
-    <div>${Names && data && html`<${Names} queues=${notable} />`}</div>
+    <div class="panels"><${Trend} activity=${activity} /><${Failures} activity=${activity} /></div>
+    <div>${Names && data && activity && html`<${Names} queues=${notable} total=${data.totals.queues} />`}</div>
     ${data &&
-    html`<div class="title"><h2>Longest queues</h2><a class="end" href=${to(['queues'])}>All queues and tubes (${count(data.totals.queues)})</a></div>
-      <${QueueTable} queues=${data.queues.toSorted(byName)} again=${again} />`}`;
+    html`<div class="title block"><h2>Longest queues</h2><a class="end" href=${to(['queues'])}>All queues and tubes (${count(data.totals.queues)})</a></div>
+      <${QueueTable} queues=${data.queues.toSorted((a, b) => backlog(b) - backlog(a))} />`}`;
 }
-
-/** A stable order keeps a row from moving away under the pointer. @type {(a: {name: string}, b: {name: string}) => number} */
-const byName = (a, b) => (a.name < b.name ? -1 : 1);
 
 /** Messages sent per second; undefined without enough samples. @param {{at: number, sent: number}[]} samples */
 function sendRate(samples) {
@@ -73,7 +75,7 @@ function Trend({ activity }) {
   return html`<div>
     <${Throughput} series=${trend?.series} range=${range} setRange=${setRange} />
     <${Fault} problem=${longer.problem} again=${longer.again} />
-    <small>${activity && !activity.trend ? 'This node runs an earlier release, which has no chart of all queues.' : 'The last point is incomplete.'}
+    <small>${activity && !activity.trend && 'This node runs an earlier release, which has no chart of all queues.'}
       ${missing.map((shard) => ` Shard ${shard} is not included: it is unreachable or runs an earlier release.`)}</small>
   </div>`;
 }
@@ -84,16 +86,18 @@ function Failures({ activity }) {
   return html`<section class="failures" aria-label="Recent failures">
     <div class="title">
       <h2>Recent failures</h2>
-      ${failing.length > FAILURES_SHOWN && html`<a class="end" href=${to(['queues'], { sort: 'failures' })}>More</a>`}
+      ${failing.length > FAILURES_SHOWN && html`<a class="end" href=${to(['queues'], { sort: 'failures' })}>More queues</a>`}
     </div>
     <ul>
-      ${activity && failing.length === 0 && html`<li class="quiet">No delivery failed in the last hour.</li>`}
+      ${activity && failing.length === 0 && html`<li class="quiet">No attempt failed in the last hour.</li>`}
       ${failing.slice(0, FAILURES_SHOWN).map((queue) => {
-        const { name, last_failure: last, failures_last_hour: failures } = queue;
-        return html`<li key=${name}>
+        const { name, last_failure: last } = queue;
+        const attempts = failedAttemptsLastHour(queue);
+        const summary = queue.failed_jobs ? plural(queue.failed_jobs, 'failed job') : attempts ? `${plural(attempts, 'failed attempt')} in 1 h` : '';
+        return html`<li key=${name} class=${isSettled(queue) ? 'settled' : undefined}>
           <div class="line">
             <a href=${failuresLink(queue)}>${name}</a>
-            <small>${failures ? `${plural(failures, 'failure')} in 1 h` : ''}</small>
+            <small>${summary}</small>
             ${last && html`<small class="end"><${Moment} at=${last.at} /></small>`}
           </div>
           ${last && html`<div class="line"><a class="error" href=${to(['queues', name, 'messages', last.message_id])} title=${last.error}>${brief(last.error) || 'no error text'}</a></div>`}

@@ -1,21 +1,27 @@
 // How long the messages of a queue recently waited and ran.
 
-import { Tile } from '../parts.js';
-import { millis, plural } from '../text.js';
+import { millis } from '../text.js';
 import { html } from '../ui.js';
 
 /** @typedef {import('../types.js').Percentiles} Times */
 
+/** @param {{label: string, hint: string, times?: Times}} props */
+function Row({ label, hint, times }) {
+  return html`<tr>
+    <th scope="row" title=${hint}>${label}</th>
+    <td class="number">${millis(times?.p50_ms)}</td>
+    <td class="number">${millis(times?.p95_ms)}</td>
+  </tr>`;
+}
+
 /** @param {{wait?: Times, run?: Times}} props */
 export function Percentiles({ wait, run }) {
-  const tiles = (/** @type {string} */ name, /** @type {Times | undefined} */ times, /** @type {string} */ meaning) => {
-    const hint = `${meaning}. ${times ? `Estimated from ${plural(times.count, 'measurement')}` : 'No recent measurements'}.`;
-    return html`<${Tile} label=${`p50 ${name}`} value=${millis(times?.p50_ms)} hint=${hint} />
-      <${Tile} label=${`p95 ${name}`} value=${millis(times?.p95_ms)} hint=${hint} />`;
-  };
-  return html`<h2>Wait and run time (last 5 to 10 minutes)</h2>
-    <ul class="tiles pairs">
-      ${tiles('wait', wait, 'From when a message is due until its first delivery')}
-      ${tiles('run', run, 'From a delivery until it completes, fails or times out')}
-    </ul>`;
+  return html`<div class="title"><h2>Times</h2><small>last 5 to 10 minutes</small></div>
+    <table class="figures">
+      <thead><tr><th scope="col">Time</th><th scope="col" class="number">Median</th><th scope="col" class="number">95th percentile</th></tr></thead>
+      <tbody>
+        <${Row} label="Wait" times=${wait} hint="From when a message is due until its first delivery" />
+        <${Row} label="Run" times=${run} hint="From a delivery until it completes, fails or times out" />
+      </tbody>
+    </table>`;
 }

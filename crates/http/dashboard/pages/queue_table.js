@@ -1,6 +1,7 @@
 // The table of queues and plain tubes, and the forms that open a queue or message directly.
 
 import { request, at, problemOf } from '../api.js';
+import { failedAttemptsLastHour } from '../outcomes.js';
 import { Act, Field, notify } from '../parts.js';
 import { go, to } from '../route.js';
 import { count, pauseLeft, span } from '../text.js';
@@ -33,33 +34,34 @@ export function ByName() {
   </form>`;
 }
 
-/** A message ID, or the UUID that SQS clients see. */
-const ID = /^((msg_)?\d+|[\da-f]{8}-[\da-f]{4}(-8[\da-f]{3}){2}-[\da-f]{12})$/;
+/** A message ID, or the UUID that SQS clients see. A bare number could also be part of a body. */
+const ID = /^(msg_\d+|[\da-f]{8}-[\da-f]{4}(-8[\da-f]{3}){2}-[\da-f]{12})$/;
 
-/** Opens a message, or searches the bodies in all queues for any other text, such as a framework's UUID. */
-export function ById() {
+/** Opens a message by its ID, or looks for any other text everywhere. */
+export function FindForm() {
   const open = (/** @type {any} */ event) => {
     event.preventDefault();
     const text = event.target.elements.message.value.trim();
-    go(ID.test(text) ? to(['messages', text]) : to(['search'], { text }));
+    go(ID.test(text) ? to(['messages', text]) : to(['find'], { q: text }));
   };
   return html`<form class="lookup end" onSubmit=${open}>
-    <input name="message" required aria-label="Message ID, UUID or text" placeholder="ID, UUID or text" size="16" maxlength="1000" aria-keyshortcuts="/" />
+    <input name="message" required aria-label="Message ID, UUID, queue, error or text" placeholder="ID, queue, error or text" size="20" maxlength="1000" aria-keyshortcuts="/" />
     <button>Find</button>
   </form>`;
 }
 
-/** @param {{queues: Summary[], again: () => void}} props */
+/** @param {{queues: Summary[], again?: () => void}} props Without `again`, it offers no pause, as suits rows that move. */
 export function QueueTable({ queues, again }) {
-  return html`<table class="list">
+  return html`<table class="list queues">
     <thead>
       <tr>
         <th scope="col">Name</th>
         <th scope="col" class="number">Ready</th>
         <th scope="col" class="number">Delayed</th>
         <th scope="col" class="number">In flight</th>
+        <th scope="col" class="number">Failed jobs</th>
         <th scope="col" class="number">Dead</th>
-        <th scope="col" class="number">Failed in 1 h</th>
+        <th scope="col" class="number">Failed attempts in 1 h</th>
         <th scope="col" class="number">Dropped in 1 h</th>
         <th scope="col" class="number">Workers waiting</th>
         <th scope="col" class="number">Longest wait</th>
@@ -70,9 +72,11 @@ export function QueueTable({ queues, again }) {
   </table>`;
 }
 
-/** @param {{queue: Summary, again: () => void}} props */
+/** @param {{queue: Summary, again?: () => void}} props */
 function Row({ queue, again }) {
-  const { name, failures_last_hour: failures, dropped_last_hour: dropped } = queue;
+  const { name, dropped_last_hour: dropped } = queue;
+  const failures = failedAttemptsLastHour(queue);
+  const failedJobs = queue.managed ? queue.failed_jobs : undefined;
   const isPaused = queue.pause_left_s > 0;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const toggle = async () => {
@@ -81,7 +85,7 @@ function Row({ queue, again }) {
     } catch (error) {
       notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
-    again();
+    again?.();
   };
   const number = (/** @type {string} */ label, /** @type {number} */ value, /** @type {string} */ state) =>
     html`<td class=${value ? 'number' : 'number nothing'} data-label=${label}>${value ? html`<a href=${inState(state)}>${count(value)}</a>` : '0'}</td>`;
@@ -95,8 +99,11 @@ function Row({ queue, again }) {
     ${number('ready', backlog(queue), 'ready')}
     ${number('delayed', queue.delayed, 'delayed')}
     ${number('in flight', queue.in_flight, 'in_flight')}
+    <td class=${`number ${failedJobs ? 'error' : 'nothing'}`} data-label="failed jobs">
+      ${failedJobs ? html`<a href=${inState('failed')}>${count(failedJobs)}</a>` : count(failedJobs)}
+    </td>
     ${number('dead', deadLetters(queue), 'dead')}
-    <td class=${`number ${failures ? 'error' : 'nothing'}`} data-label="failed" title="Failures in the last hour">
+    <td class=${`number ${failures ? '' : 'nothing'}`} data-label="failed attempts" title="Failed attempts in the last hour">
       ${failures ? html`<a href=${failuresLink(queue)}>${count(failures)}</a>` : count(failures)}
     </td>
     <td class=${`number ${dropped ? 'error' : 'nothing'}`} data-label="dropped" title="Messages dropped in the last hour">
@@ -106,9 +113,9 @@ function Row({ queue, again }) {
     <td class=${backlog(queue) ? 'number' : 'number nothing'} data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
     <td class="actions">
       <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
-      <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
+      ${again && html`<${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
         ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
-      <//>
+      <//>`}
     </td>
   </tr>`;
 }

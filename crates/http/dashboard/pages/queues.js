@@ -2,13 +2,14 @@
 
 import { request } from '../api.js';
 import { useLive } from '../live.js';
+import { failedAttemptsLastHour } from '../outcomes.js';
 import { Act, Empty, Fault, Missing, QueryForm, QuerySelect } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { count } from '../text.js';
 import { html, useState } from '../ui.js';
 import { NewQueue } from './new_queue.js';
-import { ById, ByName, QueueTable } from './queue_table.js';
-import { Attention, hasName } from './status.js';
+import { ByName, FindForm, QueueTable } from './queue_table.js';
+import { Attention, backlog, hasName } from './status.js';
 
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('../types.js').Summary} Summary */
@@ -20,18 +21,21 @@ const SEARCH_PAGES_MAX = 10;
 
 const SORTS = { '': 'by name', backlog: 'most ready first', oldest: 'longest wait first', failures: 'most failures first', dead: 'most dead letters first' };
 
-/** @type {Record<string, 'ready' | 'oldest_age_s' | 'failures_last_hour' | 'dead' | undefined>} */
-const SORT_FIELDS = { backlog: 'ready', oldest: 'oldest_age_s', failures: 'failures_last_hour', dead: 'dead' };
+/** @type {Record<string, ((queue: Summary) => number | null | undefined) | undefined>} */
+const SORT_VALUES = { backlog, oldest: (queue) => queue.oldest_age_s, failures: failedAttemptsLastHour, dead: (queue) => queue.dead, failed_jobs: (queue) => queue.failed_jobs };
 
 /**
  * @param {Record<string, string>} query
  * @param {AbortSignal} signal
  * @returns {Promise<Queues>}
  */
-async function load({ name, prefix = '', sort = '', cursor = '' }, signal) {
+export async function loadQueues({ name, prefix = '', sort = '', cursor = '' }, signal) {
   /** @type {(params: Record<string, string>) => Promise<Queues>} */
   const list = (params) => request('GET', `/queues?${new URLSearchParams(params)}`, { signal });
-  if (!name) return list({ prefix, cursor, limit: String(PAGE_SIZE), ...(sort && { sort }) });
+  const value = SORT_VALUES[sort];
+  // The API ranks by its raw counters, which can differ from the numbers shown.
+  const sorted = (/** @type {Queues} */ its) => (value ? { ...its, queues: its.queues.toSorted((a, b) => (value(b) ?? -1) - (value(a) ?? -1)) } : its);
+  if (!name) return sorted(await list({ prefix, cursor, limit: String(PAGE_SIZE), ...(sort && { sort }) }));
   // The API matches only prefixes, so other matches are found by reading its pages.
   let page = await list({ prefix, cursor });
   const found = page.queues.filter(hasName(name));
@@ -40,15 +44,17 @@ async function load({ name, prefix = '', sort = '', cursor = '' }, signal) {
     found.push(...page.queues.filter(hasName(name)));
   }
   if (page.next && !cursor && name.startsWith(prefix)) found.push(...(await list({ prefix: name, cursor: page.next })).queues);
-  const field = SORT_FIELDS[sort];
-  return { ...page, queues: field ? found.sort((a, b) => (b[field] ?? -1) - (a[field] ?? -1)) : found };
+  return sorted({ ...page, queues: found });
 }
 
 export function QueuesPage() {
   const query = Object.fromEntries(route.value.query);
   const { name = '', prefix = '', sort, cursor } = query;
   const [isNew, setNew] = useState(false);
-  const { data, problem, again } = useLive((stop) => load(query, stop), route.value.query.toString(), { every: name ? 5_000 : 2_000 });
+  const { data, problem, again } = useLive((stop) => loadQueues(query, stop), route.value.query.toString(), { every: name ? 5_000 : 2_000 });
+  // Earlier releases refuse this order, and count no failed jobs.
+  const offersFailedJobs = sort === 'failed_jobs' || Boolean(data?.totals.failed_jobs);
+  const sorts = offersFailedJobs ? { ...SORTS, failed_jobs: 'most failed jobs first' } : SORTS;
   const link = (/** @type {Record<string, string>} */ changes) => to(['queues'], { ...query, cursor: '', ...changes });
   return html`<div class="title">
       <h1>Queues</h1>
@@ -60,11 +66,11 @@ export function QueuesPage() {
     <div class="filters">
       <${QueryForm} submit=${(/** @type {Record<string, string>} */ fields) => go(link(fields))}>
         <label>Name contains <input type="search" name="name" defaultValue=${name} /></label>
-        <${QuerySelect} label="Sort" name="sort" options=${SORTS} submits />
+        <${QuerySelect} label="Sort" name="sort" options=${sorts} submits />
         <button>Filter</button>
         ${prefix && html`<a class="tag" href=${link({ prefix: '' })} title="Remove this filter">starts with ${prefix} ✕</a>`}
       <//>
-      <${ById} />
+      <${FindForm} />
     </div>
     <${Fault} problem=${problem} again=${again} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}

@@ -1,4 +1,4 @@
-// Downloads all messages of a list as a JSON file, with their exact bodies.
+// Downloads the messages of a list as a JSON file, with their exact bodies.
 
 import { request, at, problemOf } from '../api.js';
 import { notify } from '../parts.js';
@@ -6,14 +6,18 @@ import { count } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { readAll } from './scan.js';
 
-/** @param {string} name @param {URLSearchParams} query @param {AbortSignal} signal @param {(read: number) => void} report */
-async function download(name, query, signal, report) {
+/** @typedef {{name: string, query: URLSearchParams, chosen: import('../types.js').Message[]}} Source All matches, unless some are chosen. */
+
+/** @param {Source} source @param {AbortSignal} signal @param {(read: number) => void} report */
+async function download({ name, query, chosen }, signal, report) {
   const parts = [];
-  for await (let message of readAll(at`/queues/${name}/messages`, new URLSearchParams([...query, ['encoding', 'base64']]), signal)) {
-    // Lists omit long bodies.
+  const path = query.get('state') === 'failed' ? at`/queues/${name}/search` : at`/queues/${name}/messages`;
+  const messages = chosen.length > 0 ? chosen : readAll(path, new URLSearchParams([...query, ['encoding', 'base64']]), signal);
+  for await (let message of messages) {
+    // Lists omit long bodies, and the chosen messages were listed as JSON.
     if (message.body_base64 === undefined) {
       const { message: full } = await request('GET', at`/messages/${message.id}?encoding=base64`, { signal, bodies: 2 });
-      message = { ...message, body_base64: full?.body_base64, attributes: full?.attributes };
+      message = { ...message, body: undefined, body_base64: full?.body_base64, attributes: full?.attributes };
     }
     report(parts.push(`${parts.length ? ',\n' : ''}${JSON.stringify(message)}`));
   }
@@ -22,15 +26,15 @@ async function download(name, query, signal, report) {
   URL.revokeObjectURL(href);
 }
 
-/** @param {{name: string, query: URLSearchParams}} props */
-export function Save({ name, query }) {
+/** @param {Source} source */
+export function Save(source) {
   const [read, setRead] = useState(/** @type {number | undefined} */ (undefined));
   const stop = useRef(new AbortController()).current;
   useEffect(() => () => stop.abort(), []);
   const save = async () => {
     setRead(0);
     try {
-      await download(name, query, stop.signal, setRead);
+      await download(source, stop.signal, setRead);
     } catch (error) {
       notify(stop.signal.aborted ? 'Nothing was saved' : `Nothing was saved. ${problemOf(error).detail}`);
     }

@@ -4,7 +4,7 @@ import { request, at, problemOf, token } from '../api.js';
 import { useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').SearchResults} SearchResults */
-/** @typedef {{found?: SearchResults, problem?: import('../api.js').Problem, isRunning: boolean}} Progress */
+/** @typedef {{found?: SearchResults, silent?: number[], problem?: import('../api.js').Problem, isRunning: boolean}} Progress */
 
 /** A search pauses after this time or this many new matches, until the user continues it. */
 const SEARCH_MS = 10_000;
@@ -50,17 +50,20 @@ async function searchNextQueue(params, names, signal) {
 }
 
 /** Lists the queues and tubes that can have a match. @param {string | null} state @param {AbortSignal} signal */
-async function listQueues(state, signal) {
+export async function listQueues(state, signal) {
   const names = [];
+  /** @type {Set<number>} */
+  const silent = new Set();
   for (let cursor = ''; cursor !== undefined; ) {
     const page = await request('GET', `/queues?${new URLSearchParams({ cursor })}`, { signal });
     for (const queue of /** @type {import('../types.js').Summary[]} */ (page.queues)) {
       const size = queue.ready + queue.delayed + queue.in_flight + queue.buried;
       if (state === 'dead' ? queue.dead || queue.buried : queue.managed || size) names.push(queue.name);
     }
+    for (const shard of page.silent_groups ?? []) silent.add(shard);
     cursor = page.next;
   }
-  return names;
+  return { names, silent: [...silent] };
 }
 
 /**
@@ -78,7 +81,7 @@ export function useSearch(name, query) {
     const { signal } = running.current;
     const [deadline, wanted] = [Date.now() + SEARCH_MS, (found?.messages.length ?? 0) + MATCHES];
     try {
-      const names = name ? [] : await listQueues(query.get('state'), signal);
+      const { names, silent } = name ? { names: [], silent: [] } : await listQueues(query.get('state'), signal);
       do {
         setProgress({ found, isRunning: true });
         const params = new URLSearchParams(query);
@@ -88,7 +91,7 @@ export function useSearch(name, query) {
         if (signal.aborted) return;
         found = append(found, page);
       } while (found.next && found.messages.length < wanted && Date.now() < deadline);
-      setProgress({ found, isRunning: false });
+      setProgress({ found, silent, isRunning: false });
     } catch (error) {
       if (!signal.aborted) setProgress({ found, problem: problemOf(error), isRunning: false });
     }

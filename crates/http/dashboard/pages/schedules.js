@@ -90,7 +90,7 @@ function Row({ schedule, again, edit, remove }) {
       <div><${BriefError} error=${schedule.error} /></div></td>
     <td class="actions">
       ${button('Run now', run, { hint: 'Send the message now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', togglePause)}
-      ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'danger' })}
+      ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'minor' })}
     </td>
   </tr>`;
 }

@@ -1,18 +1,20 @@
 // Finds the messages of one queue or all, in any state, including finished ones. The query is part of the URL.
 
-import { Act, Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
+import { isUnresolved } from '../outcomes.js';
+import { Act, Empty, Fault, Missing, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { bytes, count, plural } from '../text.js';
 import { html, useLayoutEffect, useRef, useState } from '../ui.js';
 import { preview } from './body.js';
 import { Name, StateDetails, StateTag, Tags } from './messages.js';
 import { ResendMatches } from './resend.js';
+import { Resolve } from './resolve.js';
 import { useSearch } from './scan.js';
 import { messageLink, useRows } from './triage.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
 
-const STATES = { '': 'any', in_flight: 'in flight', ready: 'ready', delayed: 'delayed', dead: 'dead', finished: 'finished', done: 'done', failed: 'failed', dropped: 'dropped', expired: 'expired' };
+const STATES = { '': 'any', in_flight: 'in flight', ready: 'ready', delayed: 'delayed', dead: 'dead', finished: 'finished', done: 'succeeded', failed: 'failed', dropped: 'dropped', expired: 'expired' };
 
 /** @param {{cluster?: Cluster}} props */
 export const SearchAllPage = ({ cluster }) => html`<h1>Search all queues</h1><${SearchPage} name="" cluster=${cluster} />`;
@@ -20,7 +22,7 @@ export const SearchAllPage = ({ cluster }) => html`<h1>Search all queues</h1><${
 /** @param {{name: string, cluster?: Cluster}} props `name` is empty for all queues. */
 export function SearchPage({ name, cluster }) {
   const { path, query } = route.value;
-  const { found, problem, isRunning, restart, resume } = useSearch(name, query);
+  const { found, silent, problem, isRunning, restart, resume } = useSearch(name, query);
   const search = (/** @type {Record<string, string>} */ next) => {
     const address = to(path, next);
     if (address === to(path, query)) restart();
@@ -29,6 +31,7 @@ export function SearchPage({ name, cluster }) {
   const nothing = found?.next ? 'No matches so far. The search is not complete.' : 'No matching messages.';
   return html`<${Form} query=${query} search=${search} />
     <${Fault} problem=${problem} again=${resume} />
+    <${Missing} shards=${silent} />
     ${found?.messages.length
       ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>
           <${Actions} name=${name} messages=${found.messages} query=${query} changed=${restart} />
@@ -36,7 +39,7 @@ export function SearchPage({ name, cluster }) {
       : found && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`}
     <p class="pages" role="status">
       ${isRunning && html`<span>Searching…</span>`}
-      ${found && html`<span>${count(found.messages.length)} found, ${plural(found.examined, 'record')} scanned</span>`}
+      ${found && html`<span>${count(found.messages.length)} found${found.next && ' so far'}, ${plural(found.examined, 'record')} scanned</span>`}
       ${found?.without_body ? html`<span>${plural(found.without_body, 'message')} not searched, because the body was not kept</span>` : ''}
       ${found?.next && !isRunning && !problem && html`<button type="button" onClick=${resume}>Continue search</button>`}
     </p>`;
@@ -54,7 +57,7 @@ function Form({ query, search }) {
   const label = [...query].find(([field]) => field.startsWith('label.'))?.join('=').slice('label.'.length);
   const text = (/** @type {string} */ field) => query.get(field) ?? '';
   return html`<${QueryForm} submit=${submit}>
-    <label>Body contains <input name="text" ref=${first} maxlength="1000" aria-keyshortcuts="/" defaultValue=${text('text')} /></label>
+    <label>Body contains <input name="text" size="14" ref=${first} maxlength="1000" aria-keyshortcuts="/" defaultValue=${text('text')} /></label>
     <label>Job name <input name="name" size="16" maxlength="200" defaultValue=${text('name')} /></label>
     <label>Label <input name="label" size="14" placeholder="name=value" pattern="[^=]+=.+" defaultValue=${label ?? ''} /></label>
     <label>Key <input name="key" size="10" defaultValue=${text('key')} /></label>
@@ -69,7 +72,7 @@ function Form({ query, search }) {
  * Without this, an empty result would suggest that the message never existed.
  * @param {{name: string, history: import('../types.js').Coverage}} props
  */
-function Coverage({ name, history: { complete_since: since, suspended } }) {
+export function Coverage({ name, history: { complete_since: since, suspended } }) {
   if (!name) return 'Finished messages can be found only in queues that keep history.';
   if (suspended) return 'History is suspended for lack of disk space, so finished messages are not being kept.';
   if (since) return `History is complete since ${dateTime(since)}. Messages that finished earlier may be missing.`;
@@ -87,20 +90,26 @@ function Actions({ name, messages, query, changed }) {
     setDialog(undefined);
     changed();
   };
-  const groups = new Set(messages.map(({ queue = name, state, finished }) => `${queue} ${state ?? (finished?.failed ? 'failed' : finished?.outcome)}`));
+  const actionable = messages.filter((message) => !message.finished?.failed || isUnresolved(message));
+  const groups = new Set(actionable.map(({ queue = name, state, finished }) => `${queue} ${state ?? (finished?.failed ? 'failed' : finished?.outcome)}`));
   const offers = [...groups].flatMap((group) => {
     const [queue, state] = group.split(' ');
     const [matches, where] = [new URLSearchParams({ ...Object.fromEntries(query), state }), name ? '' : ` in ${queue}`];
     if (['ready', 'delayed', 'dead'].includes(state)) return html`<a href=${to(['queues', queue, 'messages'], matches)}>Act on the ${state} matches${where}</a>`;
-    if (!['failed', 'dropped', 'expired'].includes(state)) return [];
+    if (state === 'failed') {
+      for (const part of ['state', 'unresolved']) matches.delete(part);
+      const retry = () => setDialog(html`<${Resolve} plan=${{ queue, verb: 'retry', filter: matches }} closed=${close} />`);
+      return html`<${Act} kind="small" queue=${queue} does=${retry}>Retry the failed matches${where}…<//>`;
+    }
+    if (!['dropped', 'expired'].includes(state)) return [];
     const open = () => setDialog(html`<${ResendMatches} name=${queue} query=${matches} close=${close} />`);
-    return html`<${Act} kind="small" queue=${queue} does=${open}>Retry the ${state} matches${where}…<//>`;
+    return html`<${Act} kind="small" queue=${queue} does=${open}>Send the ${state} matches${where} again…<//>`;
   });
   return html`<div class="bulk">${offers}</div>${dialog}`;
 }
 
 /** @param {{name: string, messages: import('../types.js').Message[], cluster?: Cluster}} props */
-function Results({ name, messages, cluster }) {
+export function Results({ name, messages, cluster }) {
   const rows = useRows(messages);
   return html`<table class="list messages">
     <thead><tr><th scope="col">Message</th><th scope="col">State</th><th scope="col">Sent</th><th scope="col">Details</th></tr></thead>

@@ -4,6 +4,7 @@ import { request, at, idempotencyKey, problemOf } from '../api.js';
 import { isJson, spread } from '../json.js';
 import { Dialog, Fault, Field, notify } from '../parts.js';
 import { html, useState } from '../ui.js';
+import { DURATION_INPUT, parseDuration } from '../units.js';
 
 /** @param {{name: string, close: () => void, isTube?: boolean, like?: import('../types.js').Message}} props */
 export function Send({ name, close, isTube, like }) {
@@ -16,7 +17,7 @@ export function Send({ name, close, isTube, like }) {
   const send = async (/** @type {Event} */ event) => {
     event.preventDefault();
     const rest = {
-      ...(delay && { delay_s: Number(delay) }),
+      ...(delay && { delay_s: parseDuration(delay) }),
       ...(like && { priority: like.priority }),
       ...(key && { key }),
       ...(labels.trim() && { labels: Object.fromEntries(labels.trim().split('\n').map(named)) }),
@@ -45,7 +46,7 @@ export function Send({ name, close, isTube, like }) {
         <textarea rows="8" required autofocus spellcheck="false" value=${body} onInput=${input(setBody)}></textarea>
       <//>
       <div class="fields">
-        <${Field} label="Delay in seconds"><input type="number" min="0" max="604800" value=${delay} onInput=${input(setDelay)} /><//>
+        <${Field} label="Delay" hint="Such as 30 s or 2 h. Optional."><input ...${DURATION_INPUT} value=${delay} onInput=${input(setDelay)} /><//>
         ${!isTube && html`<${Field} label="Key" hint="Ordering and fairness apply per key."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>`}
       </div>
       ${!isTube && html`<${Field} label="Labels" hint="One name=value pair per line"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>`}

@@ -5,86 +5,21 @@ import { Act, Dialog, Fault, Field, notify } from '../parts.js';
 import { bytes, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
+import { DeleteSection } from './delete_queue.js';
+import { SECTIONS, formOf, patchOf, valuesOf } from './setting_fields.js';
 
 /** @typedef {import('../types.js').Settings} Settings */
 /** @typedef {import('../types.js').Queue} Queue */
+/** @typedef {import('./setting_fields.js').Values} Values */
 
-/**
- * The value of each text input or checkbox. An empty string means that the setting is unset.
- * @typedef {Record<string, string | boolean>} Form
- */
-
-/** @param {Settings} settings @returns {Form} */
-function formOf({ rate, per_key: keys, from_body: rule = {}, ...settings }) {
-  const nested = {
-    'rate.starts': rate?.starts,
-    'rate.per_s': rate?.per_s,
-    'rate.burst': rate?.burst,
-    'per_key.concurrency': keys.concurrency,
-    'per_key.ordered': keys.ordered,
-    'per_key.fair': keys.fair,
-    'per_key.max_messages': keys.max_messages,
-    'per_key.rate.starts': keys.rate?.starts,
-    'per_key.rate.per_s': keys.rate?.per_s,
-    'per_key.rate.burst': keys.rate?.burst,
-    'from_body.key': rule.key?.join('\n'),
-    'from_body.labels': Object.entries(rule.labels ?? {}).map((label) => label.join('=')).join('\n'),
-    'from_body.dedup.id': rule.dedup?.id.map((pointer) => pointer || WHOLE_BODY).join('\n'),
-    'from_body.dedup.mode': rule.dedup?.mode ?? 'latest',
-    'from_body.dedup.max_wait_s': rule.dedup?.max_wait_s,
-  };
-  // The API omits the history settings when they are unset.
-  const all = Object.entries({ history_s: null, history_bytes: null, ...settings, ...nested });
-  return Object.fromEntries(all.map(([name, value]) => [name, typeof value === 'boolean' ? value : String(value ?? '')]));
-}
-
-const HISTORY_BYTES_MIN = 65_536;
 const HISTORY_BYTES_DEFAULT = 2 ** 30;
-
-/** Stands for the empty pointer, because an empty line means nothing. */
-const WHOLE_BODY = '*';
-
-const TEXTS = new Set(['dead_letter_queue', 'exhausted']);
-
-/**
- * Returns the names of the changed fields, and the PATCH body for them.
- * @param {Form} from
- * @param {Form} to
- */
-function changes(from, to) {
-  const changed = Object.keys(to).filter((name) => to[name] !== from[name]);
-  /** @type {Record<string, any>} */
-  const json = {};
-  const lines = (/** @type {string} */ field) => String(to[field]).split('\n').map((line) => line.trim()).filter(Boolean);
-  const rate = (/** @type {string} */ field) => {
-    const [starts, per, burst] = ['starts', 'per_s', 'burst'].map((part) => to[`${field}.${part}`]);
-    return starts === '' ? null : { starts: Number(starts), ...(per && { per_s: Number(per) }), ...(burst && { burst: Number(burst) }) };
-  };
-  const [key, id, wait] = [lines('from_body.key'), lines('from_body.dedup.id'), to['from_body.dedup.max_wait_s']];
-  /** These are replaced as a whole. @type {Record<string, unknown>} */
-  const composed = {
-    'per_key.rate': rate('per_key.rate'),
-    'from_body.key': key.length ? key : null,
-    'from_body.labels': Object.fromEntries(lines('from_body.labels').map((line) => [line.split('=', 1)[0], line.slice(line.indexOf('=') + 1)])),
-    'from_body.dedup': id.length ? { id: id.map((line) => (line === WHOLE_BODY ? '' : line)), mode: to['from_body.dedup.mode'], ...(wait && { max_wait_s: Number(wait) }) } : null,
-  };
-  for (const name of changed) {
-    const value = to[name];
-    const sent = value === '' ? null : typeof value === 'boolean' || TEXTS.has(name) ? value : Number(value);
-    const [group, part] = name.split('.');
-    const path = `${group}.${part}`;
-    if (group === 'rate') json.rate = rate(group);
-    else if (part) json[group] = { ...json[group], [part]: path in composed ? composed[path] : sent };
-    else json[name] = sent;
-  }
-  return { changed, json };
-}
 
 /** @param {{queue: Queue, again: () => void}} props */
 export function SettingsPage({ queue, again }) {
   if (!queue.settings) return html`<${Plain} name=${queue.name} again=${again} />`;
   return html`<${ConsumerSettings} queue=${queue} again=${again} />
-    <${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} again=${again} />`;
+    <${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} again=${again} />
+    <${DeleteSection} queue=${queue} />`;
 }
 
 /** @param {{name: string, again: () => void}} props */
@@ -118,7 +53,9 @@ function Managed({ name, version, settings, again }) {
   const [form, setForm] = useState(base.form);
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const [loss, setLoss] = useState('');
-  const { changed, json } = changes(base.form, form);
+  const changed = Object.keys(form).filter((path) => form[path] !== base.form[path]);
+  const [before, values] = [valuesOf(base.form), valuesOf(form)];
+  const json = patchOf(changed, values);
   const isStale = version > base.version;
   const start = () => {
     const fresh = formOf(settings);
@@ -133,7 +70,7 @@ function Managed({ name, version, settings, again }) {
     event.preventDefault();
     try {
       const discarded = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
-      const warning = isConfirmed ? '' : [discarded, historyWarning(base.form, form), droppingWarning(base.form, form)].filter(Boolean).join(' ');
+      const warning = isConfirmed ? '' : [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean).join(' ');
       setLoss(warning);
       if (warning) return;
       const headers = { 'if-match': `"${base.version}"` };
@@ -151,7 +88,7 @@ function Managed({ name, version, settings, again }) {
     again();
   };
   const makeQueue = async () => {
-    const other = String(form.dead_letter_queue);
+    const other = values.dead_letter_queue;
     try {
       await request('PUT', at`/queues/${other}`, { json: {}, headers: { 'if-none-match': '*' } });
       setProblem(undefined);
@@ -160,102 +97,24 @@ function Managed({ name, version, settings, again }) {
       setProblem(problemOf(error));
     }
   };
-  const set = (/** @type {string} */ field, /** @type {string | boolean} */ value) => setForm({ ...form, [field]: value });
-  const mark = (/** @type {string} */ field) => (changed.includes(field) ? 'changed' : undefined);
-  const text = (/** @type {string} */ field) => String(form[field]);
-  const number = (/** @type {string} */ field, /** @type {string} */ label, /** @type {string} */ hint = '', least = 1, required = false) =>
-    html`<${Field} label=${label} hint=${hint}>
-      <input type="number" name=${field} class=${mark(field)} min=${least} required=${required} value=${text(field)}
-        onInput=${(/** @type {any} */ event) => set(field, event.target.value)} />
+  const input = (/** @type {import('./setting_fields.js').SettingField} */ { path, label, kind, hint, required }) => {
+    const mark = changed.includes(path) ? 'changed' : '';
+    const isCheckbox = kind.control === 'checkbox';
+    const set = (/** @type {any} */ { target }) => setForm({ ...form, [path]: isCheckbox ? target.checked : target.value });
+    if (isCheckbox) {
+      return html`<label class=${`tick ${mark}`}><input type="checkbox" name=${path} checked=${form[path]} onChange=${set} /> ${label}</label>`;
+    }
+    const options = kind.options && Object.entries(kind.options).map(([value, text]) => html`<option value=${value}>${text}</option>`);
+    return html`<${Field} label=${label} hint=${typeof hint === 'function' ? hint(values) : hint}>
+      <${kind.control} ...${kind.attributes} name=${path} class=${mark} required=${required} value=${form[path]} onInput=${set}>${options}<//>
     <//>`;
-  const pointers = (/** @type {string} */ field, /** @type {string} */ label, /** @type {string} */ hint) =>
-    html`<${Field} label=${label} hint=${hint}>
-      <textarea name=${field} class=${mark(field)} rows="2" spellcheck=${false} value=${text(field)}
-        onInput=${(/** @type {any} */ event) => set(field, event.target.value)} />
-    <//>`;
-  const tick = (/** @type {string} */ field, /** @type {string} */ label) =>
-    html`<label class=${`tick ${mark(field) ?? ''}`}>
-      <input type="checkbox" name=${field} checked=${form[field]} onChange=${(/** @type {any} */ event) => set(field, event.target.checked)} /> ${label}
-    </label>`;
+  };
   return html`<form class="settings" onSubmit=${save}>
-    <fieldset>
-      <legend>Retries</legend>
-      <div class="fields">
-        ${number('max_retries', 'Maximum retries', 'Leave empty for unlimited.', 0)}
-        ${number('retry_delay_s', 'Initial backoff, in seconds', retryDelays(form), 0, true)}
-        ${number('retry_delay_max_s', 'Maximum backoff, in seconds', span(Number(form.retry_delay_max_s)), 0, true)}
-        <${Field} label="Dead-letter queue" hint="Receives messages that exhaust their retries. Optional.">
-          <input name="dead_letter_queue" class=${mark('dead_letter_queue')} maxlength="200" value=${text('dead_letter_queue')}
-            onInput=${(/** @type {any} */ event) => set('dead_letter_queue', event.target.value.trim())} />
-        <//>
-        <${Field} label="Otherwise, exhausted messages are">
-          <select name="exhausted" class=${mark('exhausted')} value=${text('exhausted')}
-            onChange=${(/** @type {any} */ event) => set('exhausted', event.target.value)}>
-            <option value="bury">buried, and can be retried</option>
-            <option value="drop">dropped permanently</option>
-          </select>
-        <//>
-      </div>
-    </fieldset>
-    <fieldset>
-      <legend>Delivery</legend>
-      <div class="fields">
-        ${number('processing_timeout_s', 'Visibility timeout, in seconds', 'A worker can override it. beanstalkd jobs use their own TTR.', 1, true)}
-        ${number('concurrency', 'Maximum messages in flight')}
-        ${number('rate.starts', 'Rate limit, in deliveries')}
-        ${number('rate.per_s', 'Rate period, in seconds')}
-        ${number('rate.burst', 'Burst size')}
-      </div>
-    </fieldset>
-    <fieldset>
-      <legend>Keys</legend>
-      <div class="fields">
-        ${number('per_key.concurrency', 'Maximum in flight per key')}
-        ${number('per_key.max_messages', 'Backlog limit per key')}
-        ${number('per_key.rate.starts', 'Deliveries per key and period')}
-        ${number('per_key.rate.per_s', 'Period per key, in seconds')}
-        ${number('per_key.rate.burst', 'Burst per key')}
-      </div>
-      ${tick('per_key.ordered', 'FIFO: deliver each key’s messages one at a time, in order')}
-      ${tick('per_key.fair', 'Fair: serve the key with the fewest messages in flight first')}
-    </fieldset>
-    <fieldset>
-      <legend>From the JSON body of new messages</legend>
-      <div class="fields">
-        ${pointers('from_body.key', 'Key', 'One JSON Pointer per line, such as /tenant_id.')}
-        ${pointers('from_body.labels', 'Labels', 'One per line, such as job=/displayName.')}
-        ${pointers('from_body.dedup.id', 'Deduplication ID', `One pointer per line, or ${WHOLE_BODY} for the whole body.`)}
-        <${Field} label="Of two waiting duplicates, keep">
-          <select name="from_body.dedup.mode" class=${mark('from_body.dedup.mode')} value=${text('from_body.dedup.mode')}
-            onChange=${(/** @type {any} */ event) => set('from_body.dedup.mode', event.target.value)}>
-            <option value="latest">the latest</option>
-            <option value="until_started">the first</option>
-          </select>
-        <//>
-        ${number('from_body.dedup.max_wait_s', 'Debounce for at most, in seconds', 'Each duplicate restarts the delay. Optional.')}
-      </div>
-    </fieldset>
-    <fieldset>
-      <legend>Message history</legend>
-      <div class="fields">
-        ${number('history_s', 'Keep history for, in seconds', historyHint(form))}
-        ${number('history_bytes', 'Maximum history size, in bytes', 'The oldest records are deleted first. Leave empty for 1 GiB.', HISTORY_BYTES_MIN)}
-      </div>
-    </fieldset>
-    <fieldset>
-      <legend>Limits</legend>
-      <div class="fields">
-        ${number('max_messages', 'Maximum messages')}
-        ${number('max_bytes', 'Maximum total body size, in bytes')}
-        ${number('retention_s', 'Retention, in seconds', form.retention_s ? `Messages are discarded after waiting ${span(Number(form.retention_s))}.` : 'Leave empty for unlimited.')}
-        ${number('ops_per_day', 'Maximum operations per day', 'Counts sends, deliveries and settlements. Exceeding it blocks only sends.')}
-      </div>
-      ${tick('closed', 'Closed: reject new messages')}
-    </fieldset>
+    ${Object.entries(SECTIONS).map(([title, fields]) => html`<fieldset><legend>${title}</legend><div class="fields">${fields.map(input)}</div></fieldset>`)}
     ${isStale && changed.length > 0 && html`<p class="fault" role="alert">The settings have changed since you loaded them.
       <button type="button" onClick=${start}>Reload and discard my changes</button></p>`}
     <${Fault} problem=${problem} />
-    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Create queue ${text('dead_letter_queue')}<//>`}
+    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Create queue ${values.dead_letter_queue}<//>`}
     <div class="buttons bar">
       ${changed.length > 0 && html`<button type="button" onClick=${start}>Undo</button>`}
       <${Save} count=${changed.length} />
@@ -288,23 +147,17 @@ async function retentionWarning(name, seconds) {
   }
 }
 
-/** @param {Form} form */
-function historyHint({ history_s: seconds }) {
-  if (!seconds) return 'Off: finished messages and their attempts are not kept. Enter 86400 for one day.';
-  return `Finished messages and attempts are kept for ${span(Number(seconds))}. Shortening or clearing this deletes records.`;
-}
-
 /**
  * Which history records a change deletes; empty if none.
- * @param {Form} from
- * @param {Form} to
+ * @param {Values} from
+ * @param {Values} to
  */
 function historyWarning(from, to) {
   if (!from.history_s) return '';
-  if (!to.history_s) return 'Turning history off deletes all records of finished messages and attempts.';
-  const size = (/** @type {Form} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
+  if (!to.history_s) return 'Turning history off deletes all records of finished messages, failed jobs and attempts.';
+  const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
   const parts = [
-    Number(to.history_s) < Number(from.history_s) && `records older than ${span(Number(to.history_s))}`,
+    to.history_s < from.history_s && `records older than ${span(to.history_s)}`,
     size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
   ].filter(Boolean);
   return parts.length ? `Reducing history deletes ${parts.join(', and ')}.` : '';
@@ -312,22 +165,13 @@ function historyWarning(from, to) {
 
 /**
  * A warning if the queue begins to discard the messages that fail; otherwise empty.
- * @param {Form} from
- * @param {Form} to
+ * @param {Values} from
+ * @param {Values} to
  */
 function droppingWarning(from, to) {
-  const drops = (/** @type {Form} */ form) => form.max_retries !== '' && !form.dead_letter_queue && form.exhausted === 'drop';
+  const drops = (/** @type {Values} */ form) => form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
   return drops(to) && !drops(from) ? 'Messages that exhaust their retries will be discarded instead of kept.' : '';
 }
 
 /** @param {{count: number}} props */
 const Save = ({ count }) => html`<button class="first" disabled=${count === 0}>${count ? `Save ${plural(count, 'change')}` : 'No changes'}</button>`;
-
-/** Describes the first retry delays. @param {Form} form */
-function retryDelays(form) {
-  const [first, longest] = [Number(form.retry_delay_s), Number(form.retry_delay_max_s)];
-  const retries = form.max_retries === '' ? Infinity : Number(form.max_retries);
-  if (retries === 0) return 'Failed messages are not retried.';
-  const some = Array.from({ length: Math.min(retries, 4) }, (_, i) => span(Math.min(first * 2 ** i, longest)));
-  return `Doubles each time: about ${some.join(', ')}${retries > 4 ? ' …' : ''}`;
-}

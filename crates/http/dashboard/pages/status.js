@@ -9,11 +9,12 @@ import { html } from '../ui.js';
 
 /** @typedef {import('../types.js').Status} Status */
 /** @typedef {import('../types.js').Summary} Summary */
+/** One line under "Needs attention". @typedef {{name: string, href: string, tag: string, tone: string, detail: string}} Concern */
 
 const SHOWN = 5;
 
 /** The statuses in which work is being lost or is not getting done, the worst first. */
-const SEVERE = ['dropping', 'receiver_stopped', 'receiver_failing', 'failing', 'stalled', 'full'];
+const SEVERE = ['dropping', 'receiver_stopped', 'receiver_failing', 'failed_jobs', 'failing', 'stalled', 'full'];
 
 /**
  * Ready messages, without the dead letters of other queues.
@@ -24,9 +25,16 @@ export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead
 /** Its own dead letters, wherever they are, and those that it holds for other queues. @param {Summary} queue */
 export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
 
+/** Whether a queue's past errors have left nothing to do. @param {Summary} queue */
+export const isSettled = (queue) => !queue.failed_jobs && !deadLetters(queue) && !queue.dropped_last_hour && !queue.status?.needs_attention;
+
+/** @param {string} name */
+export const failedJobsLink = (name) => to(['queues', name, 'messages'], { state: 'failed' });
+
 /** The page that shows why a queue's deliveries fail. @param {Summary} queue */
 export function failuresLink(queue) {
-  const state = queue.dropped_last_hour ? '' : deadLetters(queue) > (queue.ready_dead_letters ?? 0) ? 'dead' : queue.delayed ? 'delayed' : '';
+  if (queue.failed_jobs) return failedJobsLink(queue.name);
+  const state = queue.dropped_last_hour ? '' : deadLetters(queue) > (queue.ready_dead_letters ?? 0) ? 'dead' : '';
   return to(['queues', queue.name, ...(state ? ['messages'] : [])], { state });
 }
 
@@ -45,25 +53,40 @@ export const StatusTag = ({ status }) => (status && !['active', 'idle', 'paused'
 /** @param {Summary} queue */
 const rank = ({ status }) => SEVERE.indexOf(status?.code ?? '') + 1 || SEVERE.length + 1;
 
-/** The queues that need attention, in one line each: the worst first, then the longest wait. @param {{prefix?: string, name?: string}} props */
-export function Attention({ prefix = '', name = '' }) {
+/** @param {Summary} queue @returns {Concern[]} */
+function concernsOf({ name, status }) {
+  if (!status) return [];
+  const href = status.code === 'failed_jobs' ? failedJobsLink(name) : to(['queues', name]);
+  return [{ name, href, tag: status.code.replaceAll('_', ' '), tone: tone(status), detail: status.detail }];
+}
+
+/** @param {Concern} concern */
+const line = (concern) => html`<li key=${`${concern.name} ${concern.tag}`} class="line">
+  <a href=${concern.href}>${concern.name}</a><span class=${`tag ${concern.tone}`}>${concern.tag}</span>
+  <span title=${concern.detail}>${brief(concern.detail, Infinity)}</span>
+</li>`;
+
+/**
+ * What needs attention, in one line each. Queues are sorted by severity and then by wait. Each kind of concern has its
+ * own limit, so that many failing queues cannot hide a node or a tenant.
+ * @param {{prefix?: string, name?: string, nodes?: Concern[], others?: Concern[]}} props
+ */
+export function Attention({ prefix = '', name = '', nodes = [], others = [] }) {
   const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', prefix });
   const { data } = useLive(
     (stop) => /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
     prefix,
   );
   const [queues, more] = useShowMore((data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b)), SHOWN);
-  if (!queues.length && !data?.silent_groups) return null;
-  return html`<section class="health warn attention" aria-label="Needs attention">
+  const [someOthers, moreOthers] = useShowMore(others, SHOWN);
+  const first = [...nodes, ...queues.flatMap(concernsOf)];
+  if (!first.length && !others.length && !data?.silent_groups) return null;
+  return html`<section class=${`health attention ${first.some((concern) => concern.tone === 'bad') ? 'bad' : 'warn'}`} aria-label="Needs attention">
     <h2>Needs attention</h2>
-    <ul>
-      ${queues.map(
-        ({ name: its, status }) => html`<li key=${its} class="line">
-          <a href=${to(['queues', its])}>${its}</a>${status && html`<${Tag} status=${status} /><span title=${status.detail}>${brief(status.detail, Infinity)}</span>`}
-        </li>`,
-      )}
-    </ul>
+    <ul>${first.map(line)}</ul>
     ${more || (data?.queues.length === 100 && html`<small>Only the 100 with the longest wait are listed.</small>`)}
+    <ul>${someOthers.map(line)}</ul>
+    ${moreOthers}
     ${data?.silent_groups?.map((shard) => html`<p>Shard ${shard} did not report the status of its queues.</p>`)}
   </section>`;
 }

@@ -3,7 +3,7 @@
 import { FullError } from '../errors.js';
 import { dateTime } from '../parts.js';
 import { useShowMore } from '../some.js';
-import { millis, plural } from '../text.js';
+import { capitalize, millis, plural } from '../text.js';
 import { html } from '../ui.js';
 import { Since, outcome } from './messages.js';
 import { describe, holder } from './worker.js';
@@ -21,12 +21,12 @@ function stepsOf({ message, attempts, exits, events = [] }, cluster) {
   const tried = attempts.map((attempt) => ({
     order: attempt.number,
     at: attempt.started_at,
-    what: `Attempt ${attempt.number}: ${attempt.outcome.replace('_', ' ')}`,
+    what: `Attempt ${attempt.number}: ${attempt.postponed ? 'postponed' : attempt.outcome === 'done' ? 'succeeded' : attempt.outcome.replace('_', ' ')}`,
     queue: attempt.queue,
     took: millis(attempt.duration_ms),
     worker: attempt.worker && describe(attempt.worker),
     status: attempt.http_status,
-    error: attempt.error,
+    error: attempt.full_error ?? attempt.error,
   }));
   const left = exits.map((exit) => ({ order: exit.attempts, at: exit.at, what: capitalize(outcome(exit)), queue: exit.queue }));
   const changes = events.map(({ attempts: order, at, kind, queue }) => ({ order, at, what: capitalize(kind), queue }));
@@ -39,9 +39,6 @@ function stepsOf({ message, attempts, exits, events = [] }, cluster) {
   const running = { at: message.held_since, what: `Attempt ${message.attempt}: running`, queue: message.queue };
   return [...steps, { ...running, took: html`<${Since} message=${message} />`, worker: holder(message, cluster) }];
 }
-
-/** @param {string} text */
-export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** @param {{timeline: Timeline, cluster?: Cluster}} props */
 export function TimelineTable({ timeline, cluster }) {

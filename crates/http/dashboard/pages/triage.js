@@ -17,6 +17,7 @@ export function messageLink(name, id) {
   const query = new URLSearchParams(route.value.query);
   if (route.value.path[2] === 'search') query.set('from', 'search');
   if (route.value.path[0] === 'search') query.set('from', 'all');
+  if (route.value.path[0] === 'find') query.set('from', 'find');
   return to(['queues', name, 'messages', id], query);
 }
 
@@ -30,6 +31,7 @@ export function listLink(name, state = '') {
   if (query.size === 0) return to(['queues', name, 'messages'], { state });
   const from = query.get('from');
   query.delete('from');
+  if (from === 'find') return to(['find'], query);
   return to(from === 'all' ? ['search'] : ['queues', name, from === 'search' ? 'search' : 'messages'], query);
 }
 

@@ -1,4 +1,4 @@
-// The workers that hold or await messages, of one queue or of all.
+// The workers that hold, await or poll for messages, of one queue or of all.
 
 import { request } from '../api.js';
 import { useLive } from '../live.js';
@@ -20,16 +20,17 @@ export function WorkersPage({ queue }) {
     path,
   );
   const workers = data?.workers ?? [];
-  return html`<p>Workers that hold or await messages, longest-running first.</p>
+  return html`<p>Workers that hold, await or poll for messages, longest-running first.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
-    ${data && workers.length === 0 && html`<${Empty}>No worker holds or awaits a message.<//>`}
+    ${data && workers.length === 0 && html`<${Empty}>No worker holds, awaits or polls for a message.<//>`}
     ${workers.length > 0 &&
     html`<table class="list">
       <thead>
         <tr>
           <th scope="col">Worker</th><th scope="col">Protocol</th><th scope="col">Queues</th>
-          <th scope="col" class="number">Waiting</th><th scope="col" class="number">In flight</th><th scope="col">Holds</th>
+          <th scope="col" class="number">Waiting</th><th scope="col" class="number">Polling</th>
+          <th scope="col" class="number">In flight</th><th scope="col">Holds</th>
         </tr>
       </thead>
       <tbody>${workers.map((active) => html`<${Row} key=${JSON.stringify(active.worker)} active=${active} />`)}</tbody>
@@ -38,13 +39,14 @@ export function WorkersPage({ queue }) {
 }
 
 /** @param {{active: import('../types.js').ActiveWorker}} props */
-function Row({ active: { worker, queues, waiting, in_flight: inFlight, messages } }) {
+function Row({ active: { worker, queues, waiting, polling, in_flight: inFlight, messages } }) {
   const shown = messages.slice(0, MESSAGES_SHOWN);
   return html`<tr>
     <th scope="row">${workerName(worker)}${worker.token && html`<span class="tag">token ${worker.token}</span>`}</th>
     <td>${PROTOCOLS[worker.protocol] ?? worker.protocol}</td>
     <td class="wrap">${queues.map((name, i) => html`${i > 0 && ', '}<a href=${to(['queues', name])}>${name}</a>`)}</td>
     <td class="number" data-label="waiting" title="Connections that wait for a message">${count(waiting)}</td>
+    <td class="number" data-label="polling" title="Connections that have polled in the last minute">${count(polling)}</td>
     <td class="number" data-label="in flight">${count(inFlight)}</td>
     <td class=${inFlight ? '' : 'nothing'}>
       ${shown.map(

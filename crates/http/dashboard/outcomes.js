@@ -1,0 +1,28 @@
+// Derives what happened to jobs from the API's counters, as "Failed jobs" in docs/guides/concepts.md defines it.
+// Earlier releases omit some counters. A late report can fall into a later period than its job, hence the clamping.
+
+/** @typedef {import('./types.js').Rates} Rates */
+
+/** Attempts that the API counts as done, although they failed. @param {Rates} counts */
+const deletedAfterError = (counts) => (counts.given_up ?? 0) + (counts.retried_as_copy ?? 0);
+
+/** @param {Rates} counts */
+export const succeeded = (counts) => Math.max(0, counts.done - deletedAfterError(counts));
+
+/** @param {Rates} counts */
+export const failedAttempts = (counts) => Math.max(0, counts.failed - (counts.postponed ?? 0)) + deletedAfterError(counts);
+
+/** A name's `failed` already includes reported failures. @param {import('./types.js').JobName} name */
+export const failedAttemptsOfName = ({ failed, postponed = 0 }) => Math.max(0, failed - postponed);
+
+/** @param {import('./types.js').Summary} queue */
+export const failedAttemptsLastHour = (queue) => queue.failed_attempts_last_hour ?? queue.failures_last_hour;
+
+/** Whether this is a failed job that nobody has dealt with. @param {import('./types.js').Message} message */
+export const isUnresolved = ({ finished }) => Boolean(finished?.failed && !finished.resolution);
+
+/**
+ * Describes `failures`, which includes postponements unless the queue has a retry limit.
+ * @param {import('./types.js').Message} message
+ */
+export const failureNoun = (message) => (message.failures_left === undefined ? 'earlier attempt' : 'failure');

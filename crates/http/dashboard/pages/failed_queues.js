@@ -1,0 +1,62 @@
+// The failed jobs of all queues, grouped by queue and cause.
+
+import { request } from '../api.js';
+import { useLive } from '../live.js';
+import { Act, Empty, Fault, Missing } from '../parts.js';
+import { to } from '../route.js';
+import { useShowMore } from '../some.js';
+import { count, plural } from '../text.js';
+import { html, useState } from '../ui.js';
+import { listByFailedJobs } from './activity.js';
+import { Causes } from './causes.js';
+import { Resolve } from './resolve.js';
+import { failedJobsLink } from './status.js';
+
+/** Each queue that is shown costs a scan for its causes. */
+const SHOWN = 5;
+
+/** @param {AbortSignal} signal @returns {Promise<import('../types.js').Queues>} */
+async function load(signal) {
+  const first = await request('GET', '/queues?limit=1', { signal });
+  return { ...first, queues: await listByFailedJobs(first.totals, 100, signal) };
+}
+
+export function FailedQueuesPage() {
+  const { data, problem, again } = useLive(load, 'failed', { every: 5_000 });
+  const [queues, more] = useShowMore(data?.queues ?? [], SHOWN);
+  const [plan, setPlan] = useState(/** @type {import('./resolve.js').Plan | undefined} */ (undefined));
+  const [changes, setChanges] = useState(/** @type {Map<string, number>} */ (new Map()));
+  const closed = (/** @type {boolean} */ isChanged) => {
+    if (plan && isChanged) setChanges(new Map(changes).set(plan.queue, (changes.get(plan.queue) ?? 0) + 1));
+    setPlan(undefined);
+    again();
+  };
+  const section = (/** @type {import('../types.js').Summary} */ { name, failed_jobs: failed = 0 }) => {
+    const act = (/** @type {import('./resolve.js').Verb} */ verb, cause = {}) => setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
+    return html`<section key=${name} class="block" aria-label=${name}>
+      <div class="title">
+        <h2>${name}</h2>
+        <a href=${failedJobsLink(name)}>${plural(failed, 'failed job')}</a>
+        <${Act} kind="small" queue=${name} does=${() => act('retry')}>Retry all…<//>
+      </div>
+      <${Causes} name=${name} state="failed" total=${failed} changes=${changes.get(name) ?? 0} act=${act} isNested />
+    </section>`;
+  };
+  const total = data?.totals.failed_jobs ?? 0;
+  const unlisted = (data?.queues ?? []).reduce((rest, queue) => rest - (queue.failed_jobs ?? 0), total);
+  const dead = data ? data.totals.buried + (data.totals.ready_dead_letters ?? 0) : 0;
+  return html`<div class="title">
+      <h1>Failed jobs</h1>
+      ${total > 0 && html`<span class="quiet">${count(total)} unresolved</span>`}
+      ${dead > 0 && html`<a class="end" href=${to(['queues'], { sort: 'dead' })}>Also ${plural(dead, 'dead letter')}</a>`}
+    </div>
+    <${Fault} problem=${problem} again=${again} />
+    <${Missing} shards=${data?.silent_groups} />
+    ${data && total === 0 && html`<${Empty}>
+      <strong>No failed jobs.</strong> A job appears here when its framework gives up on it. Its queue must keep history,
+      and its worker must report the error.
+    <//>`}
+    <div>${queues.map(section)}</div>
+    <p class="pages">${more || (unlisted > 0 && `Not listed: ${plural(unlisted, 'failed job')} in other queues.`)}</p>
+    ${plan && html`<${Resolve} plan=${plan} closed=${closed} />`}`;
+}

@@ -1,0 +1,153 @@
+// The dialog that retries or dismisses failed jobs. The service decides which of them still need to run.
+
+import { request, at, problemOf } from '../api.js';
+import { Dialog, Fault } from '../parts.js';
+import { count, plural, sentence } from '../text.js';
+import { html, useEffect, useRef, useState } from '../ui.js';
+import { Criteria, filterJson } from './change.js';
+
+/** @typedef {import('../types.js').FailedJobProgress} Progress */
+/** @typedef {'retry' | 'dismiss'} Verb */
+
+/** Selects the jobs with `ids`, or else all that match `filter`. @typedef {{queue: string, verb: Verb, ids?: string[], filter?: URLSearchParams}} Plan */
+
+/** The API's limit for one request. */
+const IDS_MAX = 250;
+
+const WORDS = {
+  retry: { title: 'Retry', past: 'Retried', effect: 'Each job is queued once more, unless a later job already does its work.' },
+  dismiss: { title: 'Dismiss', past: 'Dismissed', effect: 'The jobs stay in history, but are no longer counted or retried. This cannot be undone.' },
+};
+
+/** @type {Progress} */
+const NOTHING = { done: 0, superseded: 0, unchecked: 0, without_body: 0 };
+
+/** @param {Progress} sum @param {Progress} page @returns {Progress} */
+const add = (sum, page) => ({
+  done: sum.done + page.done,
+  superseded: sum.superseded + page.superseded,
+  unchecked: sum.unchecked + page.unchecked,
+  without_body: sum.without_body + page.without_body,
+  unchecked_reason: sum.unchecked_reason ?? page.unchecked_reason,
+  start: sum.start ?? page.start,
+});
+
+/** @param {Plan} plan @returns {object[]} */
+function selectionsOf({ ids, filter }) {
+  if (ids) return Array.from({ length: Math.ceil(ids.length / IDS_MAX) }, (_, i) => ({ ids: ids.slice(i * IDS_MAX, (i + 1) * IDS_MAX) }));
+  if (!filter?.size) return [{ all: true }];
+  const { since, until, ...conditions } = Object.fromEntries(filter);
+  return [{ since, until, filter: filterJson(conditions) }];
+}
+
+/**
+ * Yields the response to each of the requests that a plan takes.
+ * @param {Plan} plan
+ * @param {{dry_run?: boolean, force?: boolean, cursor?: string}} options
+ * @returns {AsyncGenerator<Progress>}
+ */
+async function* responses(plan, options) {
+  for (const selection of selectionsOf(plan)) {
+    let { cursor } = options;
+    do {
+      const json = { ...selection, ...options, cursor };
+      const page = /** @type {Progress} */ (await request('POST', at`/queues/${plan.queue}/failed-jobs/${plan.verb}`, { json }));
+      yield page;
+      cursor = page.next;
+    } while (cursor);
+  }
+}
+
+/** @param {{progress: Progress}} props */
+function Skipped({ progress: { superseded, without_body: withoutBody } }) {
+  return html`${superseded > 0 && html`<p><strong>${plural(superseded, 'job')} skipped:</strong> a later job does the same work.</p>`}
+    ${withoutBody > 0 && html`<p><strong>${plural(withoutBody, 'job')} skipped:</strong> history did not keep the body.</p>`}`;
+}
+
+/** @param {{progress: Progress, children?: import('../parts.js').Content}} props */
+function Unchecked({ progress: { unchecked, unchecked_reason: reason = '' }, children }) {
+  if (unchecked === 0) return null;
+  return html`<div class="health warn">
+    <strong>${plural(unchecked, 'job')} may have run again already.</strong> ${sentence(reason)} ${children}
+  </div>`;
+}
+
+/** @param {{plan: Plan, closed: (isChanged: boolean) => void}} props */
+export function Resolve({ plan, closed }) {
+  const [expected, setExpected] = useState(/** @type {Progress | undefined} */ (undefined));
+  const [actual, setActual] = useState(/** @type {Progress | undefined} */ (undefined));
+  const [step, setStep] = useState(/** @type {'confirming' | 'running' | 'finished'} */ ('confirming'));
+  const [force, setForce] = useState(false);
+  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
+  const isStopped = useRef(false);
+  const stop = () => void (isStopped.current = true);
+
+  const dryRun = async () => {
+    let sum = NOTHING;
+    for await (const page of responses(plan, { dry_run: true })) {
+      if (isStopped.current) return;
+      sum = add(sum, page);
+    }
+    setExpected(sum);
+  };
+  useEffect(() => {
+    dryRun().catch((error) => setProblem(problemOf(error)));
+    return stop;
+  }, []);
+
+  const run = async () => {
+    // After an error, the run starts over. It meets the skipped jobs again, but not the resolved ones.
+    let sum = { ...(actual ?? NOTHING), unchecked: 0, without_body: 0 };
+    isStopped.current = false;
+    setActual(sum);
+    setProblem(undefined);
+    setStep('running');
+    try {
+      // This cursor leaves out the jobs that have failed since the user saw the count.
+      for await (const page of responses(plan, { force, cursor: expected?.start })) {
+        sum = add(sum, page);
+        setActual(sum);
+        if (isStopped.current) break;
+      }
+      setStep('finished');
+    } catch (error) {
+      setProblem(problemOf(error));
+      setStep('confirming');
+    }
+  };
+
+  const words = WORDS[plan.verb];
+  const matches = expected && expected.done + expected.superseded + expected.unchecked + expected.without_body;
+  const close = () => closed(actual !== undefined || matches === 0);
+  if (step === 'finished' && actual) {
+    // The new key remounts the dialog, so that its button gets the focus.
+    return html`<${Dialog} key="finished" title=${`${words.past} ${plural(actual.done, 'job')}`} close=${close}>
+      <${Skipped} progress=${actual} />
+      <${Unchecked} progress=${actual}>Such jobs were not retried.<//>
+      ${isStopped.current && html`<p>Stopped. Any remaining jobs are unchanged.</p>`}
+      <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
+    <//>`;
+  }
+  const isRunning = step === 'running';
+  const total = expected ? expected.done + (force ? expected.unchecked : 0) : 0;
+  const onlySupersedes = total === 0 && Boolean(expected?.superseded);
+  const label = onlySupersedes ? 'Mark as superseded' : total ? `${words.title} ${plural(total, 'job')}` : words.title;
+  return html`<${Dialog} title=${`${words.title} failed jobs in ${plan.queue}`} close=${close} busy=${isRunning}>
+    ${plan.filter && html`<${Criteria} filter=${plan.filter} />`}
+    <p>${matches === 0 ? 'No matching failed jobs remain.' : words.effect}</p>
+    ${!expected && !problem && html`<p role="status">Counting…</p>`}
+    ${expected && html`<${Skipped} progress=${expected} />
+      <${Unchecked} progress=${expected}>
+        <label class="tick">
+          <input type="checkbox" checked=${force} disabled=${isRunning} onChange=${() => setForce(!force)} /> Retry anyway, at the risk of repeating work
+        </label>
+      <//>`}
+    ${actual && html`<p><progress max=${total} value=${actual.done} aria-label="Progress"></progress> ${count(actual.done)} of ${count(total)}</p>`}
+    <${Fault} problem=${problem} />
+    <div class="buttons">
+      <button type="button" onClick=${isRunning ? stop : close}>${isRunning ? 'Stop' : 'Cancel'}</button>
+      <button type="button" class=${plan.verb === 'retry' ? 'first' : 'danger'} onClick=${run}
+        disabled=${isRunning || (total === 0 && !onlySupersedes)}>${actual && !isRunning ? 'Continue' : label}</button>
+    </div>
+  <//>`;
+}

@@ -1,0 +1,74 @@
+// Tests that the dashboard shows what it knows, says what it leaves out, and invents nothing.
+
+const assert = require('node:assert/strict');
+const { connect } = require('node:net');
+const { api } = require('./clients.js');
+
+/**
+ * @param {(name: string, run: (page: import('playwright-core').Page) => Promise<void>) => unknown} browserTest
+ * @param {string[]} nodes
+ * @param {string} beanstalkd
+ */
+function overviewTests(browserTest, nodes, beanstalkd) {
+  const callApi = api(nodes[1]);
+
+  browserTest('the first page leads to the longest queue and the tenant that floods it, and admits a partial table', async (page) => {
+    for (let i = 0; i < 10; i++) await callApi('PUT', `/queues/z-${i}`, {});
+    await callApi('POST', '/queues/z-9/messages', { body: 1, key: 'ann' });
+    for (let i = 0; i < 4; i++) await callApi('POST', '/queues/z-9/messages', { messages: Array(100).fill({ body: 1, key: 'zed' }) });
+    await page.goto(nodes[0]);
+    await page.locator('.queues tbody tr').first().getByText('z-9').waitFor();
+    await page.getByText(/Covers 10 of \d+ queues/).waitFor();
+    await page.getByRole('button', { name: 'Scan all queues' }).click();
+    await page.getByRole('button', { name: 'Scan again' }).waitFor();
+    assert.equal(await page.getByText(/Covers \d+ of/).count(), 0);
+    await page.getByRole('listitem').filter({ hasText: 'Key “zed” has 400 of the 401' }).getByRole('link').click();
+    await page.locator('tbody tr').first().getByText('zed').waitFor();
+  });
+
+  browserTest('a chart draws neither the time before the first activity nor the incomplete step', async (page) => {
+    await callApi('PUT', '/queues/z-chart', {});
+    const series = await callApi('GET', '/queues/z-chart/observability');
+    [70, 80, 3].forEach((sent, i) => (series.steps.at(i - 3).sent = sent));
+    await page.route('**/observability?*', (route) => route.fulfill({ json: series }));
+    await page.goto(`${nodes[0]}/#/queues/z-chart`);
+    const chart = page.getByRole('region', { name: 'Throughput' });
+    await chart.getByText('sent 153').waitFor();
+    const width = await chart.locator('.u-over').evaluate((area) => area.clientWidth);
+    for (const [x, sent] of [[width - 3, 80], [3, 153]]) {
+      await chart.locator('.u-over').hover({ position: { x, y: 20 } });
+      await chart.getByText(`sent ${sent}`).waitFor();
+    }
+  });
+
+  browserTest('a worker that only polls is listed', async (page) => {
+    await callApi('PUT', '/queues/z-polled', {});
+    const [host, port] = beanstalkd.split(':');
+    const socket = connect(Number(port), host).resume();
+    try {
+      socket.write('watch z-polled\r\nignore default\r\nreserve-with-timeout 0\r\n');
+      await page.goto(`${nodes[0]}/#/queues/z-polled/workers`);
+      await page.locator('[data-label=polling]', { hasText: '1' }).waitFor();
+    } finally {
+      socket.destroy();
+    }
+  });
+
+  browserTest('settings show exact values in human units, and refuse a duration without a unit', async (page) => {
+    await callApi('PUT', '/queues/z-units', { retention_s: 90_061, max_bytes: 2 ** 30 });
+    await page.goto(`${nodes[0]}/#/queues/z-units/settings`);
+    const retention = page.getByLabel('Retention');
+    assert.equal(await retention.inputValue(), '1 d 1 h 1 min 1 s');
+    assert.equal(await page.getByLabel('Maximum total body size').inputValue(), '1 GiB');
+    for (const text of ['7', '5 ms', '1 month']) {
+      await retention.fill(text);
+      await retention.and(page.locator(':invalid')).waitFor();
+    }
+    await retention.fill('1.5h30m');
+    await page.keyboard.press('Enter');
+    await page.getByRole('button', { name: 'No changes' }).waitFor();
+    assert.equal((await callApi('GET', '/queues/z-units')).settings.retention_s, 7_200);
+  });
+}
+
+module.exports = { overviewTests };
