@@ -36,7 +36,9 @@ function sendCommands(address, text, replies) {
   return new Promise((resolve, reject) => {
     let received = '';
     const socket = net.connect(Number(port), host, () => socket.write(text));
-    socket.setTimeout(20_000, () => socket.destroy(new Error(`${address} timed out after sending ${JSON.stringify(received)}`)));
+    socket.setTimeout(20_000, () =>
+      socket.destroy(new Error(`${address} timed out after sending ${JSON.stringify(received)}`)),
+    );
     socket.on('error', reject);
     socket.on('data', (data) => {
       received += data;
@@ -56,7 +58,12 @@ const put = (body) => `put 1024 0 60 ${Buffer.byteLength(body)}\r\n${body}\r\n`;
 function laravelJob(name, argument, uuid = crypto.randomUUID()) {
   const text = (/** @type {string} */ value) => `${Buffer.byteLength(value)}:"${value}"`;
   const command = `O:${text(name)}:2:{s:5:"order";s:${text(argument)};s:10:"chainQueue";N;}`;
-  return JSON.stringify({ uuid, displayName: name, job: 'Illuminate\\Queue\\CallQueuedHandler@call', data: { commandName: name, command } });
+  return JSON.stringify({
+    uuid,
+    displayName: name,
+    job: 'Illuminate\\Queue\\CallQueuedHandler@call',
+    data: { commandName: name, command },
+  });
 }
 
 /** The settings of a tube whose framework decides on retries. */

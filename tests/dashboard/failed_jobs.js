@@ -13,36 +13,49 @@ const { CONVERTED, api, laravelJob, put, sendCommands } = require('./clients.js'
  */
 function failedJobTests(browserTest, nodes, beanstalkd) {
   const callApi = api(nodes[1]);
-  const button = (/** @type {Page} */ page, /** @type {string} */ name) => page.getByRole('button', { name, exact: true });
-  const counts = (/** @type {string} */ queue) => callApi('GET', `/queues/${queue}`).then(({ ready, failed_jobs: failed }) => ({ ready, failed }));
+  const button = (/** @type {Page} */ page, /** @type {string} */ name) =>
+    page.getByRole('button', { name, exact: true });
+  const counts = (/** @type {string} */ queue) =>
+    callApi('GET', `/queues/${queue}`).then(({ ready, failed_jobs: failed }) => ({ ready, failed }));
   /** @type {(tube: string, body: string) => Promise<string>} */
-  const putJob = async (tube, body) => (await sendCommands(beanstalkd, `use ${tube}\r\n${put(body)}`, 2))[1].split(' ')[1];
+  const putJob = async (tube, body) =>
+    (await sendCommands(beanstalkd, `use ${tube}\r\n${put(body)}`, 2))[1].split(' ')[1];
 
   /** Postpones a job once, and then gives up on it. @param {string} tube @param {string} body @param {string} error */
   async function giveUp(tube, body, error) {
     const id = await putJob(tube, body);
-    await sendCommands(beanstalkd, `reserve-job ${id}\r\nrelease ${id} 0 0\r\nreserve-job ${id}\r\ndelete ${id}\r\n`, 6);
+    await sendCommands(
+      beanstalkd,
+      `reserve-job ${id}\r\nrelease ${id} 0 0\r\nreserve-job ${id}\r\ndelete ${id}\r\n`,
+      6,
+    );
     await callApi('POST', `/queues/${tube}/messages/${id}/report`, { error, trace: '#0 /app/Jobs/Charge.php(31)' });
     return `msg_${id}`;
   }
 
-  browserTest('a retry of one cause skips what the framework has retried, and what failed after the count', async (page) => {
-    await callApi('PUT', '/queues/f-pay', CONVERTED);
-    const repaired = laravelJob('Charge', '1');
-    await giveUp('f-pay', repaired, 'card 1 declined');
-    await giveUp('f-pay', laravelJob('Charge', '2'), 'card 2 declined');
-    await giveUp('f-pay', laravelJob('Charge', '3'), 'no account');
-    await putJob('f-pay', repaired);
-    await page.goto(nodes[0]);
-    await page.locator('.tile.bad', { hasText: 'failed jobs' }).click();
-    const cause = page.getByRole('region', { name: 'f-pay' }).getByRole('listitem').filter({ hasText: 'card # declined' });
-    await cause.getByRole('button', { name: 'Retry these' }).click();
-    await page.getByText('1 job skipped: a later job').waitFor();
-    await giveUp('f-pay', laravelJob('Charge', '4'), 'card 4 declined');
-    await button(page, 'Retry 1 job').click();
-    await page.getByRole('heading', { name: 'Retried 1 job' }).waitFor();
-    assert.deepEqual(await counts('f-pay'), { ready: 2, failed: 2 });
-  });
+  browserTest(
+    'a retry of one cause skips what the framework has retried, and what failed after the count',
+    async (page) => {
+      await callApi('PUT', '/queues/f-pay', CONVERTED);
+      const repaired = laravelJob('Charge', '1');
+      await giveUp('f-pay', repaired, 'card 1 declined');
+      await giveUp('f-pay', laravelJob('Charge', '2'), 'card 2 declined');
+      await giveUp('f-pay', laravelJob('Charge', '3'), 'no account');
+      await putJob('f-pay', repaired);
+      await page.goto(nodes[0]);
+      await page.locator('.tile.bad', { hasText: 'failed jobs' }).click();
+      const cause = page
+        .getByRole('region', { name: 'f-pay' })
+        .getByRole('listitem')
+        .filter({ hasText: 'card # declined' });
+      await cause.getByRole('button', { name: 'Retry these' }).click();
+      await page.getByText('1 job skipped: a later job').waitFor();
+      await giveUp('f-pay', laravelJob('Charge', '4'), 'card 4 declined');
+      await button(page, 'Retry 1 job').click();
+      await page.getByRole('heading', { name: 'Retried 1 job' }).waitFor();
+      assert.deepEqual(await counts('f-pay'), { ready: 2, failed: 2 });
+    },
+  );
 
   browserTest('a retry counts all pages, asks about unchecked jobs, and survives a lost response', async (page) => {
     await callApi('PUT', '/queues/f-bare', CONVERTED);
@@ -68,46 +81,64 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     assert.deepEqual(await counts('f-bare'), { ready: 1, failed: 0 });
   });
 
-  browserTest('failed jobs have the same numbers everywhere, and stop being red once they are resolved', async (page) => {
-    await callApi('PUT', '/queues/f-mail', CONVERTED);
-    const body = laravelJob('Mail', 'first');
-    const first = await giveUp('f-mail', body, 'bounced');
-    const second = await giveUp('f-mail', laravelJob('Mail', 'second'), 'bounced');
-    await page.goto(`${nodes[0]}/#/queues/f-mail`);
-    for (const [label, value] of Object.entries({ succeeded: 0, 'failed jobs': 2, 'failed attempts': 2, postponed: 2 })) {
-      await page.locator('.legend').getByText(`${label} ${value}`).waitFor();
-      await page.getByRole('region', { name: 'Counters' }).getByRole('row', { name: new RegExp(`^${label}.* ${value}$`, 'i') }).waitFor();
-      assert.equal(await page.locator(`.names [data-label="${label}"]`).innerText(), String(value));
-    }
-    await page.locator('.tile', { hasText: '2failed jobs' }).click();
-    await page.locator('code.body', { hasText: /^order.*first/ }).waitFor();
-    const download = async () => {
-      const [file] = await Promise.all([page.waitForEvent('download'), button(page, 'Download').click()]);
-      return JSON.parse(readFileSync(await file.path(), 'utf8')).messages.map((/** @type {any} */ job) => atob(job.body_base64));
-    };
-    assert.equal((await download()).length, 2);
-    await page.getByLabel(`Select ${first}`).check();
-    assert.deepEqual(await download(), [body]);
-    for (const name of ['Dismiss…', 'Dismiss 1 job', 'Close']) await button(page, name).click();
+  browserTest(
+    'failed jobs have the same numbers everywhere, and stop being red once they are resolved',
+    async (page) => {
+      await callApi('PUT', '/queues/f-mail', CONVERTED);
+      const body = laravelJob('Mail', 'first');
+      const first = await giveUp('f-mail', body, 'bounced');
+      const second = await giveUp('f-mail', laravelJob('Mail', 'second'), 'bounced');
+      await page.goto(`${nodes[0]}/#/queues/f-mail`);
+      for (const [label, value] of Object.entries({
+        succeeded: 0,
+        'failed jobs': 2,
+        'failed attempts': 2,
+        postponed: 2,
+      })) {
+        await page.locator('.legend').getByText(`${label} ${value}`).waitFor();
+        await page
+          .getByRole('region', { name: 'Counters' })
+          .getByRole('row', { name: new RegExp(`^${label}.* ${value}$`, 'i') })
+          .waitFor();
+        assert.equal(await page.locator(`.names [data-label="${label}"]`).innerText(), String(value));
+      }
+      await page.locator('.tile', { hasText: '2failed jobs' }).click();
+      await page.locator('code.body', { hasText: /^order.*first/ }).waitFor();
+      const download = async () => {
+        const [file] = await Promise.all([page.waitForEvent('download'), button(page, 'Download').click()]);
+        return JSON.parse(readFileSync(await file.path(), 'utf8')).messages.map((/** @type {any} */ job) =>
+          atob(job.body_base64),
+        );
+      };
+      assert.equal((await download()).length, 2);
+      await page.getByLabel(`Select ${first}`).check();
+      assert.deepEqual(await download(), [body]);
+      for (const name of ['Dismiss…', 'Dismiss 1 job', 'Close']) await button(page, name).click();
 
-    await page.getByRole('link', { name: second }).click();
-    await page.locator('dl', { hasText: /Charge\.php\(31\).*Failed attempts1Postponed1/s }).waitFor();
-    await page.getByRole('row', { name: 'Attempt 1: postponed' }).waitFor();
-    assert.doesNotMatch(await page.getByRole('region', { name: 'Arguments' }).innerText(), /chainQueue/);
-    for (const name of ['Retry…', 'Retry 1 job', 'Close']) await button(page, name).click();
-    await page.getByText(/^Retried as msg_/).waitFor();
-    assert.equal(await button(page, 'Send again…').count(), 0);
-    await page.goto(`${nodes[0]}/#/queues/f-mail`);
-    await page.locator('.names .settled').waitFor();
-    await page.locator('main .bad').first().waitFor({ state: 'detached' });
-    assert.deepEqual(await counts('f-mail'), { ready: 1, failed: 0 });
-  });
+      await page.getByRole('link', { name: second }).click();
+      await page.locator('dl', { hasText: /Charge\.php\(31\).*Failed attempts1Postponed1/s }).waitFor();
+      await page.getByRole('row', { name: 'Attempt 1: postponed' }).waitFor();
+      assert.doesNotMatch(await page.getByRole('region', { name: 'Arguments' }).innerText(), /chainQueue/);
+      for (const name of ['Retry…', 'Retry 1 job', 'Close']) await button(page, name).click();
+      await page.getByText(/^Retried as msg_/).waitFor();
+      assert.equal(await button(page, 'Send again…').count(), 0);
+      await page.goto(`${nodes[0]}/#/queues/f-mail`);
+      await page.locator('.names .settled').waitFor();
+      await page.locator('main .bad').first().waitFor({ state: 'detached' });
+      assert.deepEqual(await counts('f-mail'), { ready: 1, failed: 0 });
+    },
+  );
 
   browserTest('Find tries a text as an ID, body, error and queue name', async (page) => {
     await callApi('PUT', '/queues/f-lookup', CONVERTED);
     const id = await giveUp('f-lookup', laravelJob('Ship', '911500911'), 'carrier is closed');
     await page.goto(`${nodes[0]}/#/find`);
-    for (const [text, section, name] of [['911500911', 'Body contains', id], [id.slice(4), 'Message ID', id], ['carrier is', 'Error contains', id], ['lookup', 'Queue name', 'f-lookup']]) {
+    for (const [text, section, name] of [
+      ['911500911', 'Body contains', id],
+      [id.slice(4), 'Message ID', id],
+      ['carrier is', 'Error contains', id],
+      ['lookup', 'Queue name', 'f-lookup'],
+    ]) {
       await page.getByRole('textbox').fill(text);
       await page.keyboard.press('Enter');
       await page.getByRole('region', { name: section }).getByRole('link', { name, exact: true }).waitFor();

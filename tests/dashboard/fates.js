@@ -23,7 +23,8 @@ async function checkNames(page, tallies) {
     const row = rows.filter({ has: page.getByRole('link', { name, exact: true }) });
     await row.waitFor();
     // A column that has only zeros may be left out.
-    const cell = async (/** @type {string} */ label) => Number((await row.locator(`[data-label="${label}"]`).allTextContents())[0] ?? 0);
+    const cell = async (/** @type {string} */ label) =>
+      Number((await row.locator(`[data-label="${label}"]`).allTextContents())[0] ?? 0);
     const shown = {
       name,
       succeeded: await cell('succeeded'),

@@ -21,38 +21,45 @@ function nameTests(browserTest, nodes, beanstalkd) {
     return id;
   }
 
-  browserTest('a converted tube shows which class fails and why, finds a UUID, and retries that class', async (page) => {
-    await run('shop', laravelJob('App\\Jobs\\Old', '0'), 'bury');
-    await page.goto(`${nodes[0]}/#/queues/shop`);
-    await page.getByRole('button', { name: 'Convert and keep its behavior' }).click();
-    await page.getByText('Converted shop').waitFor();
-    const uuid = crypto.randomUUID();
-    await run('shop', laravelJob('App\\Jobs\\SendMail', '1'), 'delete');
-    const failed = await run('shop', laravelJob(`Charge${MARKUP}`, MARKUP, uuid), 'delete');
-    await callApi('POST', `/queues/shop/messages/${failed}/report`, { error: `declined ${MARKUP}` });
+  browserTest(
+    'a converted tube shows which class fails and why, finds a UUID, and retries that class',
+    async (page) => {
+      await run('shop', laravelJob('App\\Jobs\\Old', '0'), 'bury');
+      await page.goto(`${nodes[0]}/#/queues/shop`);
+      await page.getByRole('button', { name: 'Convert and keep its behavior' }).click();
+      await page.getByText('Converted shop').waitFor();
+      const uuid = crypto.randomUUID();
+      await run('shop', laravelJob('App\\Jobs\\SendMail', '1'), 'delete');
+      const failed = await run('shop', laravelJob(`Charge${MARKUP}`, MARKUP, uuid), 'delete');
+      await callApi('POST', `/queues/shop/messages/${failed}/report`, { error: `declined ${MARKUP}` });
 
-    await page.goto(nodes[0]);
-    const row = page.getByRole('region', { name: 'Jobs by name' }).getByRole('row', { name: `Charge${MARKUP}` });
-    await row.getByText(`declined ${MARKUP}`).waitFor();
-    await row.getByRole('button', { name: 'Retry failed…' }).click();
-    await page.getByRole('button', { name: 'Retry 1 job' }).click();
-    await page.getByRole('button', { name: 'Close' }).click();
-    assert.equal((await callApi('GET', '/queues/shop')).ready, 1);
+      await page.goto(nodes[0]);
+      const row = page.getByRole('region', { name: 'Jobs by name' }).getByRole('row', { name: `Charge${MARKUP}` });
+      await row.getByText(`declined ${MARKUP}`).waitFor();
+      await row.getByRole('button', { name: 'Retry failed…' }).click();
+      await page.getByRole('button', { name: 'Retry 1 job' }).click();
+      await page.getByRole('button', { name: 'Close' }).click();
+      assert.equal((await callApi('GET', '/queues/shop')).ready, 1);
 
-    await page.keyboard.press('/');
-    await page.keyboard.type(`${uuid}\n`);
-    await page.getByRole('link', { name: `msg_${failed}`, exact: true }).click();
-    await page.getByRole('row', { name: /Attempt 1: failed/ }).waitFor();
-    await page.getByRole('region', { name: 'Arguments' }).getByText(`"${MARKUP}"`).waitFor();
-    assert.equal(await page.locator('main img').count(), 0);
-  });
+      await page.keyboard.press('/');
+      await page.keyboard.type(`${uuid}\n`);
+      await page.getByRole('link', { name: `msg_${failed}`, exact: true }).click();
+      await page.getByRole('row', { name: /Attempt 1: failed/ }).waitFor();
+      await page.getByRole('region', { name: 'Arguments' }).getByText(`"${MARKUP}"`).waitFor();
+      assert.equal(await page.locator('main img').count(), 0);
+    },
+  );
 
   browserTest('dead letters of a plain tube are grouped by name, saved, and retried by keyboard', async (page) => {
     const long = laravelJob('Export', 'x'.repeat(5_000));
-    for (const body of [long, ...['1', '2', '3'].map((order) => laravelJob('Import', order))]) await run('plain-jobs', body, 'bury');
+    for (const body of [long, ...['1', '2', '3'].map((order) => laravelJob('Import', order))])
+      await run('plain-jobs', body, 'bury');
     await page.goto(`${nodes[0]}/#/queues/plain-jobs/messages?state=dead`);
     await page.getByRole('link', { name: 'Import (no error)' }).waitFor();
-    const [download] = await Promise.all([page.waitForEvent('download'), page.getByRole('button', { name: 'Download' }).click()]);
+    const [download] = await Promise.all([
+      page.waitForEvent('download'),
+      page.getByRole('button', { name: 'Download' }).click(),
+    ]);
     const { messages } = JSON.parse(readFileSync(await download.path(), 'utf8'));
     assert.deepEqual([messages.length, atob(messages[0].body_base64)], [4, long]);
 

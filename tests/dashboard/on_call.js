@@ -50,12 +50,15 @@ function onCallTests(browserTest, nodes, beanstalkd) {
 
   /** Delivers one message, and acknowledges it unless there is an error. @param {string} queue @param {string} [error] */
   async function work(queue, error) {
-    const [{ lease_id: lease }] = (await api(nodes[1], 'packer-1')('POST', `/queues/${queue}/pull`, { wait_s: 10 })).messages;
+    const [{ lease_id: lease }] = (await api(nodes[1], 'packer-1')('POST', `/queues/${queue}/pull`, { wait_s: 10 }))
+      .messages;
     await callApi('POST', `/queues/${queue}/settle`, error ? { fail: [{ lease_id: lease, error }] } : { ack: [lease] });
   }
 
-  const shows = (/** @type {Page} */ page, /** @type {string | RegExp} */ text) => page.getByText(text).first().waitFor();
-  const step = (/** @type {Page} */ page, /** @type {RegExp} */ name) => page.getByRole('region', { name: 'Timeline' }).getByRole('row', { name }).waitFor();
+  const shows = (/** @type {Page} */ page, /** @type {string | RegExp} */ text) =>
+    page.getByText(text).first().waitFor();
+  const step = (/** @type {Page} */ page, /** @type {RegExp} */ name) =>
+    page.getByRole('region', { name: 'Timeline' }).getByRole('row', { name }).waitFor();
 
   browserTest('a finished order is found by body, label, key, error or ID in three clicks', async (page) => {
     await callApi('PUT', '/queues/a-orders', { history_s: 3_600, retry_delay_s: 0 });
@@ -63,7 +66,13 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await work('a-orders', `out of stock ${MARKUP}`);
     await work('a-orders');
     await send('a-orders', { body: { order: 5_000 } });
-    const fields = { 'Body contains': '4711', Label: 'order=4711', Key: 'acme', 'Error contains': 'out of stock', 'Message ID': id };
+    const fields = {
+      'Body contains': '4711',
+      Label: 'order=4711',
+      Key: 'acme',
+      'Error contains': 'out of stock',
+      'Message ID': id,
+    };
     for (const [field, text] of Object.entries(fields)) {
       const user = await queueList(page);
       await user.search('a-orders', field, text);
@@ -112,7 +121,9 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       const json = await (await route.fetch({ url: url.href })).json();
       pages += 1;
       if (pages === 3) await page.clock.setSystemTime(Date.now() + 60_000);
-      await route.fulfill({ json: pages > 3 ? json : { ...json, messages: [], examined: 100_000, next: `page-${pages}` } });
+      await route.fulfill({
+        json: pages > 3 ? json : { ...json, messages: [], examined: 100_000, next: `page-${pages}` },
+      });
     });
     await page.goto(`${nodes[0]}/#/queues/a-haystack/search?text=needle`);
     await shows(page, /No matches so far. The search is not complete. History is complete since/);
@@ -125,7 +136,9 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     const statuses = [500, 422, 204];
     const receiver = createServer((request, response) => {
       const status = statuses.shift() ?? 204;
-      request.resume().on('end', () => response.writeHead(status, { connection: 'close' }).end(status === 204 ? undefined : MARKUP));
+      request
+        .resume()
+        .on('end', () => response.writeHead(status, { connection: 'close' }).end(status === 204 ? undefined : MARKUP));
     });
     await new Promise((resolve) => receiver.listen(0, '127.0.0.1', () => resolve(undefined)));
     try {
@@ -159,7 +172,10 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await user.button('Send again');
     await shows(page, `Sent ${id} again as`);
     const { messages } = await callApi('GET', '/queues/a-resend/messages?state=ready');
-    assert.deepEqual(messages.map((/** @type {any} */ copy) => [copy.body, copy.key]), [[{ order: 8 }, 'acme']]);
+    assert.deepEqual(
+      messages.map((/** @type {any} */ copy) => [copy.body, copy.key]),
+      [[{ order: 8 }, 'acme']],
+    );
     await page.getByRole('heading', { name: messages[0].id, exact: true }).waitFor();
   });
 
@@ -244,7 +260,13 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await change('Keep history for', '60 min', /deletes records older than 1 h/);
     await change('Maximum history size', '1 MB', /deletes the oldest records beyond 1 MB/);
     await change('Keep history for', '', /Turning history off deletes all records/);
-    assert.deepEqual(patches, [{ max_retries: 9 }, { history_s: 7_200 }, { history_s: 3_600 }, { history_bytes: 1_000_000 }, { history_s: null }]);
+    assert.deepEqual(patches, [
+      { max_retries: 9 },
+      { history_s: 7_200 },
+      { history_s: 3_600 },
+      { history_bytes: 1_000_000 },
+      { history_s: null },
+    ]);
     assert.equal((await callApi('GET', '/queues/a-kept')).settings.history_s, undefined);
   });
 }

@@ -12,19 +12,23 @@ const { api } = require('./clients.js');
 function overviewTests(browserTest, nodes, beanstalkd) {
   const callApi = api(nodes[1]);
 
-  browserTest('the first page leads to the longest queue and the tenant that floods it, and admits a partial table', async (page) => {
-    for (let i = 0; i < 10; i++) await callApi('PUT', `/queues/z-${i}`, {});
-    await callApi('POST', '/queues/z-9/messages', { body: 1, key: 'ann' });
-    for (let i = 0; i < 4; i++) await callApi('POST', '/queues/z-9/messages', { messages: Array(100).fill({ body: 1, key: 'zed' }) });
-    await page.goto(nodes[0]);
-    await page.locator('.queues tbody tr').first().getByText('z-9').waitFor();
-    await page.getByText(/Covers 10 of \d+ queues/).waitFor();
-    await page.getByRole('button', { name: 'Scan all queues' }).click();
-    await page.getByRole('button', { name: 'Scan again' }).waitFor();
-    assert.equal(await page.getByText(/Covers \d+ of/).count(), 0);
-    await page.getByRole('listitem').filter({ hasText: 'Key “zed” has 400 of the 401' }).getByRole('link').click();
-    await page.locator('tbody tr').first().getByText('zed').waitFor();
-  });
+  browserTest(
+    'the first page leads to the longest queue and the tenant that floods it, and admits a partial table',
+    async (page) => {
+      for (let i = 0; i < 10; i++) await callApi('PUT', `/queues/z-${i}`, {});
+      await callApi('POST', '/queues/z-9/messages', { body: 1, key: 'ann' });
+      for (let i = 0; i < 4; i++)
+        await callApi('POST', '/queues/z-9/messages', { messages: Array(100).fill({ body: 1, key: 'zed' }) });
+      await page.goto(nodes[0]);
+      await page.locator('.queues tbody tr').first().getByText('z-9').waitFor();
+      await page.getByText(/Covers 10 of \d+ queues/).waitFor();
+      await page.getByRole('button', { name: 'Scan all queues' }).click();
+      await page.getByRole('button', { name: 'Scan again' }).waitFor();
+      assert.equal(await page.getByText(/Covers \d+ of/).count(), 0);
+      await page.getByRole('listitem').filter({ hasText: 'Key “zed” has 400 of the 401' }).getByRole('link').click();
+      await page.locator('tbody tr').first().getByText('zed').waitFor();
+    },
+  );
 
   browserTest('a chart draws neither the time before the first activity nor the incomplete step', async (page) => {
     await callApi('PUT', '/queues/z-chart', {});
@@ -35,7 +39,10 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     const chart = page.getByRole('region', { name: 'Throughput' });
     await chart.getByText('sent 153').waitFor();
     const width = await chart.locator('.u-over').evaluate((area) => area.clientWidth);
-    for (const [x, sent] of [[width - 3, 80], [3, 153]]) {
+    for (const [x, sent] of [
+      [width - 3, 80],
+      [3, 153],
+    ]) {
       await chart.locator('.u-over').hover({ position: { x, y: 20 } });
       await chart.getByText(`sent ${sent}`).waitFor();
     }

@@ -41,7 +41,17 @@ async function takeScreenshots(url, directory, retried) {
 /** @param {string} trellis @param {string} directory @param {number} port */
 async function main(trellis, directory, port) {
   const data = mkdtempSync(join(tmpdir(), 'trellis-'));
-  const args = ['local', '--data-dir', data, '--base-port', String(port), '--set', 'push_allow=127.0.0.0/8', '--set', 'cluster_name=shop'];
+  const args = [
+    'local',
+    '--data-dir',
+    data,
+    '--base-port',
+    String(port),
+    '--set',
+    'push_allow=127.0.0.0/8',
+    '--set',
+    'cluster_name=shop',
+  ];
   const cluster = spawn(trellis, args, { stdio: ['ignore', 'pipe', 'pipe'] });
   const ended = new Promise((resolve) => cluster.on('exit', resolve));
   try {

@@ -42,10 +42,12 @@ beforeEach(async () => {
   page.on('pageerror', (error) => pageErrors.push(String(error.stack)));
   page.on('console', (message) => {
     // Browsers log every HTTP error response. Those are expected, and the page displays them.
-    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) pageErrors.push(message.text());
+    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource'))
+      pageErrors.push(message.text());
   });
   page.on('request', (request) => {
-    if (!nodes.some((node) => request.url().startsWith(`${node}/`))) pageErrors.push(`unexpected request to ${request.url()}`);
+    if (!nodes.some((node) => request.url().startsWith(`${node}/`)))
+      pageErrors.push(`unexpected request to ${request.url()}`);
   });
   page.on('dialog', (dialog) => pageErrors.push(`unexpected dialog: ${dialog.message()}`));
 });
@@ -62,7 +64,8 @@ const browserTest = (name, run) =>
 
 /** @param {string} path @param {string} [node] */
 const visit = (path, node = nodes[0]) => page.goto(`${node}/#/${path}`);
-const button = (/** @type {string | RegExp} */ name) => page.getByRole('button', { name, exact: typeof name === 'string' });
+const button = (/** @type {string | RegExp} */ name) =>
+  page.getByRole('button', { name, exact: typeof name === 'string' });
 const link = (/** @type {string} */ name) => page.getByRole('link', { name, exact: true });
 const shows = (/** @type {string | RegExp} */ text) => page.getByText(text).first().waitFor();
 
@@ -139,14 +142,20 @@ browserTest('JSON of any shape is shown and edited as it was written', async () 
       const kind = draw(depth > 4 ? 2 : 4);
       if (kind === 0) return texts[draw(texts.length)];
       if (kind === 1) return words[draw(words.length)];
-      const parts = Array.from({ length: draw(4) }, () => (kind === 2 ? '' : `${texts[draw(texts.length)]}${space()}:`) + space() + make(depth + 1) + space());
+      const parts = Array.from(
+        { length: draw(4) },
+        () => (kind === 2 ? '' : `${texts[draw(texts.length)]}${space()}:`) + space() + make(depth + 1) + space(),
+      );
       return kind === 2 ? `[${parts.join(',')}]` : `{${parts.join(',')}}`;
     };
     const plain = (/** @type {string} */ json) => json.replace(/("(?:[^"\\]|\\.)*")|\s+/g, '$1');
     for (let i = 0; i < 3_000; i++) {
       const json = make(0);
-      const [message] = JSON.parse(exact(`{"messages":[{"id":"body","body": ${json},"labels":{"body":"x"}}]}`, 3)).messages;
-      const isSame = message.body === json && message.labels.body === 'x' && plain(spread(json)) === plain(json) && read(json);
+      const [message] = JSON.parse(
+        exact(`{"messages":[{"id":"body","body": ${json},"labels":{"body":"x"}}]}`, 3),
+      ).messages;
+      const isSame =
+        message.body === json && message.labels.body === 'x' && plain(spread(json)) === plain(json) && read(json);
       if (!isSame) return json;
     }
     return undefined;
@@ -170,13 +179,19 @@ browserTest('user input is rendered as text', async () => {
   await page.locator('.error', { hasText: nasty }).waitFor();
   await page.getByRole('link', { name: /^msg_/ }).click();
   await page.locator('.json', { hasText: nasty }).waitFor();
-  await visit(`queues/${encodeURIComponent(nasty)}/messages/${encodeURIComponent(nasty)}?state=${encodeURIComponent(nasty)}`);
+  await visit(
+    `queues/${encodeURIComponent(nasty)}/messages/${encodeURIComponent(nasty)}?state=${encodeURIComponent(nasty)}`,
+  );
   await page.locator('h1', { hasText: nasty }).waitFor();
   assert.equal(await page.locator('img[src=x], main script, main b, main i').count(), 0);
 });
 
 browserTest('the list of queues first shows the queues that need attention, with the reason', async () => {
-  await callApi('PUT', '/queues/ledger', { per_key: { ordered: true }, retry_delay_s: 3_600, retry_delay_max_s: 3_600 });
+  await callApi('PUT', '/queues/ledger', {
+    per_key: { ordered: true },
+    retry_delay_s: 3_600,
+    retry_delay_max_s: 3_600,
+  });
   await send('ledger', 2, (i) => ({ body: i, key: '<b>ann</b>' }));
   await fail('ledger', 'deadlock');
   await visit('queues?prefix=ledger');
@@ -256,7 +271,10 @@ browserTest('a schedule is previewed, created, run, paused, edited and deleted',
   await button('Resume report').click();
   await page.locator('tbody', { hasText: 'in 1' }).waitFor();
   const { schedules } = await callApi('GET', '/schedules');
-  assert.deepEqual(schedules.map((/** @type {any} */ its) => [its.name, its.queue, its.cron, its.paused]), [['report', 'reports', '*/15 * * * *', false]]);
+  assert.deepEqual(
+    schedules.map((/** @type {any} */ its) => [its.name, its.queue, its.cron, its.paused]),
+    [['report', 'reports', '*/15 * * * *', false]],
+  );
   await link('reports').click();
   await link('Messages').click();
   await shows('{"kind": 12345678901234567890}');
@@ -269,7 +287,16 @@ browserTest('a schedule is previewed, created, run, paused, edited and deleted',
 browserTest('a cron expression is described in words where possible', async () => {
   const script = readFileSync('crates/http/dashboard/cron.js', 'utf8');
   const { inWords } = await import(`data:text/javascript,${encodeURIComponent(script)}`);
-  const all = ['30 9 * * MON-FRI', '@daily', '*/5 8-17 * * *', '0 0 1 * MON', '0 12 * * 0,6', '0 6 3 jan,jul *', '0 */6 * * *', '7 * * * *'];
+  const all = [
+    '30 9 * * MON-FRI',
+    '@daily',
+    '*/5 8-17 * * *',
+    '0 0 1 * MON',
+    '0 12 * * 0,6',
+    '0 6 3 jan,jul *',
+    '0 */6 * * *',
+    '7 * * * *',
+  ];
   const none = ['0 0 L * *', '0 0 * * MON#1', '*/7 * * * *', '0 0 1-31 * MON', '60 * * * *', '* * * *', ''];
   const words = [
     'Monday to Friday at 09:30',
@@ -292,7 +319,9 @@ browserTest('webhooks are signed with a secret that is shown once', async () => 
     let body = '';
     request.on('data', (part) => (body += part));
     request.on('end', () => {
-      const [id, at, signature] = ['id', 'timestamp', 'signature'].map((name) => String(request.headers[`webhook-${name}`]));
+      const [id, at, signature] = ['id', 'timestamp', 'signature'].map((name) =>
+        String(request.headers[`webhook-${name}`]),
+      );
       received.push({ id, at, signature, body });
       response.writeHead(status, { connection: 'close' }).end();
     });
@@ -365,8 +394,27 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   await callApi('POST', '/queues/fit/pull', { timeout_s: 600 });
   await callApi('PUT', '/schedules/fit', { cron: '0 9 * * MON-FRI', queue: 'fit' });
   const { messages } = await callApi('GET', '/queues/fit/dead-letters');
-  const of = ['', '/messages?state=failed', '/messages?state=dead', '/messages?state=in_flight', `/messages/${messages[0].id}`, '/search', '/keys', '/settings'];
-  const pages = ['', 'failed', 'find?q=fit', 'queues', 'busy', 'busy/workers', 'schedules', 'cluster', ...of.map((its) => `queues/fit${its}`)];
+  const of = [
+    '',
+    '/messages?state=failed',
+    '/messages?state=dead',
+    '/messages?state=in_flight',
+    `/messages/${messages[0].id}`,
+    '/search',
+    '/keys',
+    '/settings',
+  ];
+  const pages = [
+    '',
+    'failed',
+    'find?q=fit',
+    'queues',
+    'busy',
+    'busy/workers',
+    'schedules',
+    'cluster',
+    ...of.map((its) => `queues/fit${its}`),
+  ];
   /** @type {string[]} */
   const found = [];
   const check = async (/** @type {string} */ what, /** @type {object} */ rules) => {
@@ -434,13 +482,20 @@ browserTest('a user can find the failing queue, its error, and the result of a r
   await fail('patients', 'no such doctor');
   await visit('queues');
   await page.getByLabel('Sort').selectOption('most failures first');
-  await page.getByRole('row').nth(1).locator('[data-label="failed attempts"]').getByRole('link', { name: '80' }).click();
+  await page
+    .getByRole('row')
+    .nth(1)
+    .locator('[data-label="failed attempts"]')
+    .getByRole('link', { name: '80' })
+    .click();
   await shows('no such doctor');
   await button('Retry…').click();
   await button('Retry 80 messages').click();
   await shows('Remaining: 80.');
   const { messages } = await callApi('POST', '/queues/patients/pull', { max: 80 });
-  await callApi('POST', '/queues/patients/settle', { ack: messages.map((/** @type {any} */ message) => message.lease_id) });
+  await callApi('POST', '/queues/patients/settle', {
+    ack: messages.map((/** @type {any} */ message) => message.lease_id),
+  });
   await shows(/patients has finished 80 messages with 0 failed attempts. Remaining: 0/);
 });
 
@@ -456,7 +511,10 @@ browserTest('dead letters move from a dead-letter queue back to their source', a
   await page.getByRole('heading', { name: 'Redrove 30 messages' }).waitFor();
   await shows('Skipped 1 message');
   await button('Close').click();
-  assert.deepEqual([(await callApi('GET', '/queues/ward')).ready, (await callApi('GET', '/queues/morgue')).ready], [30, 1]);
+  assert.deepEqual(
+    [(await callApi('GET', '/queues/ward')).ready, (await callApi('GET', '/queues/morgue')).ready],
+    [30, 1],
+  );
 });
 
 browserTest('only what was counted is deleted, and only what matches the filter', async () => {
@@ -524,7 +582,9 @@ browserTest('a tube becomes a queue, and a stale form does not overwrite its set
   await shows(/The settings have changed since/);
   assert.equal((await callApi('GET', '/queues/tube')).settings.retry_delay_s, 9);
   await button('Reload and discard my changes').click();
-  await page.waitForFunction(() => /** @type {HTMLInputElement} */ (document.querySelector('[name=retry_delay_s]')).value === '9 s');
+  await page.waitForFunction(
+    () => /** @type {HTMLInputElement} */ (document.querySelector('[name=retry_delay_s]')).value === '9 s',
+  );
 });
 
 browserTest('a retention that discards messages is saved only after a confirmation', async () => {
@@ -553,7 +613,11 @@ browserTest('keys from the body and limits per key are editable, and the keys sa
   await button('Save 5 changes').click();
   await button('No changes').waitFor();
   const { settings } = await callApi('GET', '/queues/tenants');
-  assert.deepEqual(settings.from_body, { key: ['/tenant'], labels: { job: '/a=b' }, dedup: { id: [''], mode: 'latest' } });
+  assert.deepEqual(settings.from_body, {
+    key: ['/tenant'],
+    labels: { job: '/a=b' },
+    dedup: { id: [''], mode: 'latest' },
+  });
   await send('tenants', 3, (i) => ({ body: { tenant: 'ann', i } }));
   await callApi('POST', '/queues/tenants/pull', {});
   await visit('queues/tenants/keys');
@@ -613,7 +677,13 @@ browserTest('a long queue is deleted in as many requests as it takes', async () 
     selections.push(selection);
     const rest = selections.length < 12 ? `rest-${selections.length}` : first;
     if (selections.length < 13) {
-      const json = { status: 409, code: 'not_empty', title: 'Queue is not empty', detail: 'some are left', selection: rest };
+      const json = {
+        status: 409,
+        code: 'not_empty',
+        title: 'Queue is not empty',
+        detail: 'some are left',
+        selection: rest,
+      };
       return route.fulfill({ status: 409, contentType: 'application/problem+json', json });
     }
     return route.continue();
@@ -642,7 +712,11 @@ browserTest('a token is requested, stored per tab, and determines which buttons 
   await page.route('**/v1/**', async (route) => {
     const request = route.request();
     const problem = (/** @type {number} */ status, /** @type {string} */ code) =>
-      route.fulfill({ status, contentType: 'application/problem+json', json: { status, code, title: code, detail: 'says the test' } });
+      route.fulfill({
+        status,
+        contentType: 'application/problem+json',
+        json: { status, code, title: code, detail: 'says the test' },
+      });
     if (request.headers().authorization !== 'Bearer trl_1_viewer') return problem(401, 'no_token');
     return request.method() === 'GET' ? route.continue() : problem(403, 'not_allowed');
   });

@@ -9,7 +9,13 @@ const CUSTOMERS = ['acme', 'globex', 'initech', 'umbrella'];
 
 const QUEUES = {
   'emails-failed': {},
-  emails: { max_retries: 1, retry_delay_s: 2, dead_letter_queue: 'emails-failed', per_key: { fair: true }, history_s: 86_400 },
+  emails: {
+    max_retries: 1,
+    retry_delay_s: 2,
+    dead_letter_queue: 'emails-failed',
+    per_key: { fair: true },
+    history_s: 86_400,
+  },
   invoices: { concurrency: 8, max_retries: 5, history_s: 604_800 },
   'order-webhooks': { max_retries: 8, retry_delay_s: 4, history_s: 86_400 },
   thumbnails: { retention_s: 86_400 },
@@ -17,12 +23,20 @@ const QUEUES = {
 };
 
 /** The classes of a Laravel application, with their usual run times. @type {[string, number][]} */
-const CLASSES = [['ChargeCard', 180], ['SendReceipt', 60], ['SyncInventory', 25], ['RenderInvoicePdf', 900], ['UpdateSearchIndex', 15]];
+const CLASSES = [
+  ['ChargeCard', 180],
+  ['SendReceipt', 60],
+  ['SyncInventory', 25],
+  ['RenderInvoicePdf', 900],
+  ['UpdateSearchIndex', 15],
+];
 
 /** Runs one job as Laravel does, which reports a last failure after the deletion. @param {string} url @param {string} address @param {number} order */
 async function runLaravelJob(url, address, order) {
   const [name, ms] = CLASSES[order % CLASSES.length];
-  const id = (await sendCommands(address, `use laravel\r\n${put(laravelJob(`App\\Jobs\\${name}`, String(order)))}`, 2))[1].split(' ')[1];
+  const id = (
+    await sendCommands(address, `use laravel\r\n${put(laravelJob(`App\\Jobs\\${name}`, String(order)))}`, 2)
+  )[1].split(' ')[1];
   const { messages } = await api(url, 'artisan')('POST', '/queues/laravel/pull', {});
   await sleep(ms * (0.5 + Math.random()));
   await api(url)('POST', '/queues/laravel/settle', { ack: [messages[0].lease_id] });
@@ -38,7 +52,11 @@ function laravelError(order) {
 }
 
 /** @param {number} order */
-const paid = (order) => ({ body: { event: 'order.paid', order }, key: CUSTOMERS[order % 4], labels: { order: String(order) } });
+const paid = (order) => ({
+  body: { event: 'order.paid', order },
+  key: CUSTOMERS[order % 4],
+  labels: { order: String(order) },
+});
 
 /** @param {number} order */
 const email = (order) => ({
@@ -55,7 +73,10 @@ function emailError({ order }) {
 
 /** A webhook receiver that fails twice for order 4711. */
 async function startReceiver() {
-  const failures = /** @type {[number, string][]} */ ([[503, 'upstream is restarting'], [500, 'deadlock detected']]);
+  const failures = /** @type {[number, string][]} */ ([
+    [503, 'upstream is restarting'],
+    [500, 'deadlock detected'],
+  ]);
   const receiver = createServer(async (request, response) => {
     const body = Buffer.concat(await request.toArray()).toString();
     const [status, text] = (body.includes('4711') && failures.shift()) || [200, 'ok'];
@@ -128,7 +149,10 @@ async function startTraffic(url, beanstalkd) {
     produce('thumbnails', 6, (n) => ({ body: { image: `uploads/${n}.jpg`, width: 320 } })),
     ...[1, 2, 3, 4].map((n) => work('emails', `mailer-${n}`, 5, 700, emailError)),
     ...[1, 2, 3].map((n) => work('thumbnails', `resizer-${n}`, 4, 1_300)),
-    repeat(async () => void (await Promise.all([sendCommands(beanstalkd, `use exports\r\n${put('orders.csv')}`, 2), sleep(3_000)]))),
+    repeat(
+      async () =>
+        void (await Promise.all([sendCommands(beanstalkd, `use exports\r\n${put('orders.csv')}`, 2), sleep(3_000)])),
+    ),
   ]);
   const stop = async () => {
     isRunning = false;

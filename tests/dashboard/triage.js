@@ -7,8 +7,10 @@ const { api } = require('./clients.js');
 /** @typedef {import('playwright-core').Locator} Locator */
 
 const PHONE = { width: 360, height: 740 };
-const TRACEBACK = 'Traceback (most recent call last):\n  File "/srv/app/worker.py", line 88, in run\n    handle(message)\nKeyError: locale';
-const ERROR_PAGE = 'HTTP 502: <html>\n<head><title>Bad Gateway</title></head>\n<body><center>nginx</center></body></html>';
+const TRACEBACK =
+  'Traceback (most recent call last):\n  File "/srv/app/worker.py", line 88, in run\n    handle(message)\nKeyError: locale';
+const ERROR_PAGE =
+  'HTTP 502: <html>\n<head><title>Bad Gateway</title></head>\n<body><center>nginx</center></body></html>';
 
 /**
  * @param {(name: string, run: (page: Page) => Promise<void>) => unknown} browserTest
@@ -17,8 +19,10 @@ const ERROR_PAGE = 'HTTP 502: <html>\n<head><title>Bad Gateway</title></head>\n<
 function triageTests(browserTest, nodes) {
   const callApi = api(nodes[1]);
   const visit = (/** @type {Page} */ page, /** @type {string} */ path) => page.goto(`${nodes[0]}/#/${path}`);
-  const shows = (/** @type {Page | Locator} */ scope, /** @type {string | RegExp} */ text) => scope.getByText(text).first().waitFor();
-  const button = (/** @type {Page} */ page, /** @type {string} */ name) => page.getByRole('button', { name, exact: true });
+  const shows = (/** @type {Page | Locator} */ scope, /** @type {string | RegExp} */ text) =>
+    scope.getByText(text).first().waitFor();
+  const button = (/** @type {Page} */ page, /** @type {string} */ name) =>
+    page.getByRole('button', { name, exact: true });
   const link = (/** @type {Page} */ page, /** @type {string} */ name) => page.getByRole('link', { name, exact: true });
   const region = (/** @type {Page} */ page, /** @type {string} */ name) => page.getByRole('region', { name });
   const hasFocus = (/** @type {Locator} */ target) => target.and(target.page().locator(':focus')).waitFor();
@@ -64,28 +68,44 @@ function triageTests(browserTest, nodes) {
     await shows(region(page, 'Lost messages'), '1 expired in t-stale');
   });
 
-  browserTest('the first page opens with past throughput, recent failures and one line for each queue in trouble', async (page) => {
-    const [id] = await failing('t-proxy', {}, [ERROR_PAGE]);
-    await page.setViewportSize(PHONE);
-    await visit(page, '');
-    const line = region(page, 'Needs attention').getByRole('listitem').filter({ hasText: 't-proxy' });
-    await line.locator('.tag.bad', { hasText: 'dropping' }).waitFor();
-    assert.ok((await box(line)).height < 35);
-    assert.ok((await box(page.locator('header'))).height < 80);
-    const latest = region(page, 'Recent failures').getByRole('listitem').first().getByRole('link', { name: 'HTTP 502: Bad Gateway' });
-    assert.equal(await latest.getAttribute('href'), `#/queues/t-proxy/messages/${id}`);
-    await shows(page.locator('.legend'), /^lost [1-9]/);
-  });
+  browserTest(
+    'the first page opens with past throughput, recent failures and one line for each queue in trouble',
+    async (page) => {
+      const [id] = await failing('t-proxy', {}, [ERROR_PAGE]);
+      await page.setViewportSize(PHONE);
+      await visit(page, '');
+      const line = region(page, 'Needs attention').getByRole('listitem').filter({ hasText: 't-proxy' });
+      await line.locator('.tag.bad', { hasText: 'dropping' }).waitFor();
+      assert.ok((await box(line)).height < 35);
+      assert.ok((await box(page.locator('header'))).height < 80);
+      const latest = region(page, 'Recent failures')
+        .getByRole('listitem')
+        .first()
+        .getByRole('link', { name: 'HTTP 502: Bad Gateway' });
+      assert.equal(await latest.getAttribute('href'), `#/queues/t-proxy/messages/${id}`);
+      await shows(page.locator('.legend'), /^lost [1-9]/);
+    },
+  );
 
   browserTest('the first page reports losses and failures where an earlier release refuses its query', async (page) => {
     await failing('t-old', {}, Array(9).fill('no route'));
     let isOwnNode = true;
     await page.route('**/v1/queues?*', async (route) => {
       const isNew = route.request().url().includes('range=');
-      if (isNew && isOwnNode) return route.fulfill({ status: 400, json: { status: 400, code: 'malformed', title: 'Invalid request' } });
+      if (isNew && isOwnNode)
+        return route.fulfill({ status: 400, json: { status: 400, code: 'malformed', title: 'Invalid request' } });
       const json = await (await route.fetch()).json();
-      if (isNew) return route.fulfill({ json: { ...json, totals: {}, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] } });
-      const queues = json.queues.map((/** @type {object} */ queue) => ({ ...queue, last_failure: undefined, failed_jobs: undefined, failed_attempts_last_hour: undefined, dropped_last_hour: undefined }));
+      if (isNew)
+        return route.fulfill({
+          json: { ...json, totals: {}, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] },
+        });
+      const queues = json.queues.map((/** @type {object} */ queue) => ({
+        ...queue,
+        last_failure: undefined,
+        failed_jobs: undefined,
+        failed_attempts_last_hour: undefined,
+        dropped_last_hour: undefined,
+      }));
       return route.fulfill({ json: { ...json, queues } });
     });
     await visit(page, '');
@@ -101,7 +121,12 @@ function triageTests(browserTest, nodes) {
   browserTest('memory is shown for each shard, and for the fullest on the first page', async (page) => {
     await page.route('**/v1/cluster', async (route) => {
       const json = await (await route.fetch()).json();
-      const shard = (/** @type {number} */ group, /** @type {number} */ used) => ({ ...json, group, queues: [], memory: { used, allowed: 1e9 } });
+      const shard = (/** @type {number} */ group, /** @type {number} */ used) => ({
+        ...json,
+        group,
+        queues: [],
+        memory: { used, allowed: 1e9 },
+      });
       await route.fulfill({ json: { ...json, groups: [shard(0, 1e8), shard(1, 9e8)] } });
     });
     await visit(page, '');
@@ -126,7 +151,10 @@ function triageTests(browserTest, nodes) {
 
   browserTest('triage returns to its filter and to the next row', async (page) => {
     const ids = await failing('t-triage', { exhausted: 'bury' }, ['smtp', 'smtp', 'dns', 'smtp']);
-    for (const [list, opened, next] of [['messages?state=dead&error=smtp', ids[1], ids[3]], ['search?error=smtp', ids[0], ids[3]]]) {
+    for (const [list, opened, next] of [
+      ['messages?state=dead&error=smtp', ids[1], ids[3]],
+      ['search?error=smtp', ids[0], ids[3]],
+    ]) {
       await visit(page, `queues/t-triage/${list}`);
       await link(page, opened).press('Enter');
       await page.getByRole('heading', { name: opened }).waitFor();
@@ -155,7 +183,11 @@ function triageTests(browserTest, nodes) {
     await link(page, 'no mailbox').waitFor({ state: 'detached' });
     await page.keyboard.press('Tab');
     await hasFocus(link(page, 'dns'));
-    for (const [path, label] of [['queues/t-focus/messages?state=dead', 'Error contains'], ['queues/t-focus/search', 'Error contains'], ['queues', 'Name contains']]) {
+    for (const [path, label] of [
+      ['queues/t-focus/messages?state=dead', 'Error contains'],
+      ['queues/t-focus/search', 'Error contains'],
+      ['queues', 'Name contains'],
+    ]) {
       await visit(page, path);
       await page.reload();
       await page.getByLabel(label).fill('nowhere');
@@ -167,37 +199,53 @@ function triageTests(browserTest, nodes) {
     }
   });
 
-  browserTest('a long error is one line in a list, keeps its line breaks on its page, and does not squeeze the timeline', async (page) => {
-    const [id] = await failing('t-errors', { exhausted: 'bury', history_s: 3_600 }, [TRACEBACK, ERROR_PAGE]);
-    await visit(page, 'queues/t-errors/messages?state=dead');
-    await link(page, id).waitFor();
-    assert.deepEqual(await page.locator('tbody .error').allInnerTexts(), ['KeyError: locale', 'HTTP 502: Bad Gateway']);
-    await link(page, id).click();
-    assert.equal(await page.locator('dl pre').innerText(), TRACEBACK);
-    await region(page, 'Timeline').locator('summary').click();
-    assert.ok((await box(page.getByRole('row', { name: 'Attempt 1' }))).height < 45);
-  });
+  browserTest(
+    'a long error is one line in a list, keeps its line breaks on its page, and does not squeeze the timeline',
+    async (page) => {
+      const [id] = await failing('t-errors', { exhausted: 'bury', history_s: 3_600 }, [TRACEBACK, ERROR_PAGE]);
+      await visit(page, 'queues/t-errors/messages?state=dead');
+      await link(page, id).waitFor();
+      assert.deepEqual(await page.locator('tbody .error').allInnerTexts(), [
+        'KeyError: locale',
+        'HTTP 502: Bad Gateway',
+      ]);
+      await link(page, id).click();
+      assert.equal(await page.locator('dl pre').innerText(), TRACEBACK);
+      await region(page, 'Timeline').locator('summary').click();
+      assert.ok((await box(page.getByRole('row', { name: 'Attempt 1' }))).height < 45);
+    },
+  );
 
-  browserTest('dead letters have the same count and causes through either queue, and can be listed newest first', async (page) => {
-    await callApi('PUT', '/queues/t-parked', {});
-    const ids = await failing('t-source', { dead_letter_queue: 't-parked' }, ['late', 'late', 'late']);
-    for (const queue of ['t-source', 't-parked']) {
-      await visit(page, `queues?prefix=${queue}`);
-      await page.getByRole('row', { name: queue }).locator('[data-label=dead]').getByRole('link', { name: '3' }).click();
-      await link(page, 'Dead letters 3').waitFor();
-      await region(page, 'Causes').getByRole('listitem').filter({ hasText: '3late' }).waitFor();
-      await page.getByLabel('Order').selectOption('newest first');
-      await page.locator('tbody tr').first().getByRole('link', { name: ids[2] }).waitFor();
-      await link(page, 'Overview').last().click();
-      await page.locator('.tile', { hasText: '3dead letters' }).waitFor();
-      await page.locator('.tile', { hasText: '0ready' }).waitFor();
-    }
-  });
+  browserTest(
+    'dead letters have the same count and causes through either queue, and can be listed newest first',
+    async (page) => {
+      await callApi('PUT', '/queues/t-parked', {});
+      const ids = await failing('t-source', { dead_letter_queue: 't-parked' }, ['late', 'late', 'late']);
+      for (const queue of ['t-source', 't-parked']) {
+        await visit(page, `queues?prefix=${queue}`);
+        await page
+          .getByRole('row', { name: queue })
+          .locator('[data-label=dead]')
+          .getByRole('link', { name: '3' })
+          .click();
+        await link(page, 'Dead letters 3').waitFor();
+        await region(page, 'Causes').getByRole('listitem').filter({ hasText: '3late' }).waitFor();
+        await page.getByLabel('Order').selectOption('newest first');
+        await page.locator('tbody tr').first().getByRole('link', { name: ids[2] }).waitFor();
+        await link(page, 'Overview').last().click();
+        await page.locator('.tile', { hasText: '3dead letters' }).waitFor();
+        await page.locator('.tile', { hasText: '0ready' }).waitFor();
+      }
+    },
+  );
 
   browserTest('any part of a name finds a queue, and trace context stays out of lists', async (page) => {
     const trace = '00-0123456789abcdef0123456789abcdef-0123456789abcdef-01';
     await callApi('PUT', '/queues/t-partner-Callbacks', {});
-    await callApi('POST', '/queues/t-partner-Callbacks/messages', { body: 1, labels: { kind: 'paid', traceparent: trace } });
+    await callApi('POST', '/queues/t-partner-Callbacks/messages', {
+      body: 1,
+      labels: { kind: 'paid', traceparent: trace },
+    });
     await visit(page, 'queues?name=callback');
     await page.getByRole('row', { name: 't-partner-Callbacks' }).getByRole('link', { name: '1', exact: true }).click();
     await link(page, 'kind=paid').waitFor();

@@ -158,8 +158,7 @@ export const getGlobal = async (path, options) => (may('read', '*') ? request('G
 
 /** @param {string} method */
 function unanswered(method) {
-  const detail =
-    method === 'GET' ? '' : 'The request may have taken effect. Check before you retry.';
+  const detail = method === 'GET' ? '' : 'The request may have taken effect. Check before you retry.';
   return new Problem({ code: 'unanswered', title: 'This node is not responding', detail });
 }
 

@@ -15,7 +15,15 @@ import { html, render, signal, useEffect, useLayoutEffect, useState } from './ui
 /** @typedef {import('./types.js').Cluster} Cluster */
 
 /** The navigation labels. @type {Record<string, string>} */
-const NAMES = { '': 'Overview', queues: 'Queues', failed: 'Failed', search: 'Search', busy: 'In flight', schedules: 'Schedules', cluster: 'Cluster' };
+const NAMES = {
+  '': 'Overview',
+  queues: 'Queues',
+  failed: 'Failed',
+  search: 'Search',
+  busy: 'In flight',
+  schedules: 'Schedules',
+  cluster: 'Cluster',
+};
 
 /** Prefetched after the first render, so that they still open if the node goes down. */
 const lazyPages = signal(/** @type {Record<string, any>} */ ({}));
@@ -26,7 +34,19 @@ let isLoading = false;
 async function loadPages() {
   if (isLoading) return;
   isLoading = true;
-  const pages = [import('./pages/queue.js'), import('./pages/busy.js'), import('./pages/schedules.js'), import('./pages/queues.js'), import('./pages/message.js'), import('./pages/cluster.js'), import('./pages/names.js'), import('./pages/search.js'), import('./pages/failed_queues.js'), import('./pages/find.js'), import('./shortcuts.js')];
+  const pages = [
+    import('./pages/queue.js'),
+    import('./pages/busy.js'),
+    import('./pages/schedules.js'),
+    import('./pages/queues.js'),
+    import('./pages/message.js'),
+    import('./pages/cluster.js'),
+    import('./pages/names.js'),
+    import('./pages/search.js'),
+    import('./pages/failed_queues.js'),
+    import('./pages/find.js'),
+    import('./shortcuts.js'),
+  ];
   try {
     lazyPages.value = Object.assign({}, ...(await Promise.all(pages)));
   } catch (error) {
@@ -46,13 +66,16 @@ function Lazy({ its, title, ...props }) {
 function Page({ cluster, activity }) {
   const [page, ...rest] = route.value.path;
   const [name] = rest;
-  if (page === undefined) return html`<${OverviewPage} activity=${activity} cluster=${cluster} Names=${lazyPages.value.JobNames} />`;
+  if (page === undefined)
+    return html`<${OverviewPage} activity=${activity} cluster=${cluster} Names=${lazyPages.value.JobNames} />`;
   if (page === 'failed') return html`<${Lazy} its="FailedQueuesPage" title="Failed jobs" />`;
   if (page === 'find') return html`<${Lazy} its="FindPage" title="Find" cluster=${cluster} />`;
   if (page === 'search') return html`<${Lazy} its="SearchAllPage" title="Search" cluster=${cluster} />`;
   if (page === 'queues' && name === undefined) return html`<${Lazy} its="QueuesPage" title="Queues" />`;
-  if (page === 'queues') return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
-  if (page === 'messages' && name) return html`<${Lazy} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
+  if (page === 'queues')
+    return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
+  if (page === 'messages' && name)
+    return html`<${Lazy} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
   if (page === 'busy') return html`<${Lazy} its="BusyPage" title="In flight" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Lazy} its="SchedulesPage" title="Schedules" />`;
   if (page === 'cluster') return html`<${Lazy} its="ClusterPage" title="Cluster" cluster=${cluster} />`;
@@ -119,7 +142,8 @@ function Banner({ cluster, problem }) {
 /** A banner shown while webhooks and schedules are paused. */
 function Outgoing() {
   const { data, again } = useLive(
-    (stop) => /** @type {Promise<import('./types.js').Outgoing | undefined>} */ (getGlobal('/outgoing', { signal: stop })),
+    (stop) =>
+      /** @type {Promise<import('./types.js').Outgoing | undefined>} */ (getGlobal('/outgoing', { signal: stop })),
     'outgoing',
     { every: 15_000 },
   );
@@ -134,9 +158,11 @@ function Outgoing() {
     again();
   };
   return html`<div class="trouble" role="alert">
-    <strong>Webhooks and schedules are paused.</strong> ${data.state === 'restored'
-      ? 'This cluster was restored or recovered. If this is a drill, keep them paused: they would reach the real receivers.'
-      : 'They were paused manually.'} <${Act} kind="small" queue="*" does=${resume}>Resume webhooks and schedules<//>
+    <strong>Webhooks and schedules are paused.</strong> ${
+      data.state === 'restored'
+        ? 'This cluster was restored or recovered. If this is a drill, keep them paused: they would reach the real receivers.'
+        : 'They were paused manually.'
+    } <${Act} kind="small" queue="*" does=${resume}>Resume webhooks and schedules<//>
   </div>`;
 }
 
@@ -154,11 +180,15 @@ function App() {
     'cluster',
     { every: 3_000 },
   );
-  const { data: activity } = useLive(async (stop) => (needsToken.value ? undefined : loadActivity(stop)), 'activity', { every: 5_000 });
+  const { data: activity } = useLive(async (stop) => (needsToken.value ? undefined : loadActivity(stop)), 'activity', {
+    every: 5_000,
+  });
   const path = route.value.path;
   const at = path[0] === 'find' ? 'search' : (path[0] ?? '');
   useLayoutEffect(() => {
-    document.title = [...path.slice(1).reverse(), NAMES[at] ?? 'Queues', clusterName(data), 'Trellis'].filter(Boolean).join(' · ');
+    document.title = [...path.slice(1).reverse(), NAMES[at] ?? 'Queues', clusterName(data), 'Trellis']
+      .filter(Boolean)
+      .join(' · ');
   }, [path.join('/'), clusterName(data)]);
   useLayoutEffect(() => {
     // Navigation may have removed the focused element.
@@ -166,7 +196,10 @@ function App() {
     scrollTo(0, 0);
   }, [path.join('/')]);
   /** @type {Record<string, boolean>} */
-  const needsAttention = { cluster: clusterConcerns(data).length > 0, failed: Boolean(activity?.trend?.totals.failed_jobs) };
+  const needsAttention = {
+    cluster: clusterConcerns(data).length > 0,
+    failed: Boolean(activity?.trend?.totals.failed_jobs),
+  };
   const link = (/** @type {string} */ page, /** @type {string} */ text) =>
     html`<a href=${to([page])} aria-current=${at === page ? 'page' : undefined}
       ...${needsAttention[page] ? { class: 'marked', title: 'Needs attention' } : {}}>${text}</a>`;

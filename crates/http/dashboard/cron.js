@@ -1,7 +1,20 @@
 // Describes cron expressions in English, if a short description exists.
 
 const DAYS = ['Sunday', 'Monday', 'Tuesday', 'Wednesday', 'Thursday', 'Friday', 'Saturday'];
-const MONTHS = ['January', 'February', 'March', 'April', 'May', 'June', 'July', 'August', 'September', 'October', 'November', 'December'];
+const MONTHS = [
+  'January',
+  'February',
+  'March',
+  'April',
+  'May',
+  'June',
+  'July',
+  'August',
+  'September',
+  'October',
+  'November',
+  'December',
+];
 
 /** @type {Record<string, string>} */
 const ALIASES = {
@@ -47,7 +60,8 @@ const listed = (words) => (words.length < 2 ? words.join('') : `${words.slice(0,
 
 const pad = (/** @type {number} */ n) => String(n).padStart(2, '0');
 
-const ordinal = (/** @type {number} */ n) => `${n}${n % 100 > 10 && n % 100 < 14 ? 'th' : (['th', 'st', 'nd', 'rd'][n % 10] ?? 'th')}`;
+const ordinal = (/** @type {number} */ n) =>
+  `${n}${n % 100 > 10 && n % 100 < 14 ? 'th' : (['th', 'st', 'nd', 'rd'][n % 10] ?? 'th')}`;
 
 /** @param {number[]} all */
 const isConsecutive = (all) => all.every((n, i) => n === all[0] + i);
@@ -67,7 +81,8 @@ function stride(all, round) {
  * @param {number[]} all
  * @param {(n: number) => string} name
  */
-const named = (all, name) => (all.length > 2 && isConsecutive(all) ? `${name(all[0])} to ${name(all[all.length - 1])}` : listed(all.map(name)));
+const named = (all, name) =>
+  all.length > 2 && isConsecutive(all) ? `${name(all[0])} to ${name(all[all.length - 1])}` : listed(all.map(name));
 
 /**
  * @param {number[]} minutes
@@ -75,17 +90,25 @@ const named = (all, name) => (all.length > 2 && isConsecutive(all) ? `${name(all
  */
 function timeOf(minutes, hours) {
   const last = hours[hours.length - 1];
-  const between = hours.length === 24 ? '' : hours.length === 1 || isConsecutive(hours) ? ` from ${pad(hours[0])}:00 to ${pad(last)}:59` : undefined;
+  const between =
+    hours.length === 24
+      ? ''
+      : hours.length === 1 || isConsecutive(hours)
+        ? ` from ${pad(hours[0])}:00 to ${pad(last)}:59`
+        : undefined;
   const every = stride(minutes, 60);
-  if (every && every < 60) return between === undefined ? undefined : `every ${every === 1 ? 'minute' : `${every} minutes`}${between}`;
+  if (every && every < 60)
+    return between === undefined ? undefined : `every ${every === 1 ? 'minute' : `${every} minutes`}${between}`;
   if (minutes.length * hours.length <= LIST_MAX) {
     return `at ${listed(hours.flatMap((hour) => minutes.map((minute) => `${pad(hour)}:${pad(minute)}`)))}`;
   }
   if (minutes.length > LIST_MAX) return undefined;
-  const past = minutes.length === 1 && minutes[0] === 0 ? '' : ` at ${listed(minutes.map((minute) => `:${pad(minute)}`))}`;
+  const past =
+    minutes.length === 1 && minutes[0] === 0 ? '' : ` at ${listed(minutes.map((minute) => `:${pad(minute)}`))}`;
   if (hours.length === 24) return `every hour${past}`;
   if (stride(hours, 24)) return `every ${stride(hours, 24)} hours${past}`;
-  if (isConsecutive(hours) && minutes.length === 1) return `every hour from ${pad(hours[0])}:${pad(minutes[0])} to ${pad(last)}:${pad(minutes[0])}`;
+  if (isConsecutive(hours) && minutes.length === 1)
+    return `every hour from ${pad(hours[0])}:${pad(minutes[0])} to ${pad(last)}:${pad(minutes[0])}`;
   return undefined;
 }
 
@@ -115,7 +138,10 @@ export function inWords(expression) {
   const year = anyMonth ? '' : named(months, (n) => MONTHS[n - 1]);
   const dates = [];
   if (!anyDay) dates.push(`on the ${named(days, ordinal)} of ${year || 'each month'}`);
-  if (!anyWeekday) dates.push(`${week.length > 2 && isConsecutive(week) ? '' : 'on '}${named(week, (n) => DAYS[n % 7])}${year && ` in ${year}`}`);
+  if (!anyWeekday)
+    dates.push(
+      `${week.length > 2 && isConsecutive(week) ? '' : 'on '}${named(week, (n) => DAYS[n % 7])}${year && ` in ${year}`}`,
+    );
   if (anyDay && anyWeekday) dates.push(`${time.startsWith('at') ? 'every day' : ''}${year && ` in ${year}`}`.trim());
   const description = `${dates.join(' and also ')} ${time}`.trim();
   return description[0].toUpperCase() + description.slice(1);

@@ -24,7 +24,8 @@ export function brief(error, most = LINE_MAX) {
 }
 
 /** An error in a list. @param {{error?: string}} props */
-export const BriefError = ({ error }) => (error ? html`<span class="error" title=${error}>${brief(error)}</span>` : null);
+export const BriefError = ({ error }) =>
+  error ? html`<span class="error" title=${error}>${brief(error)}</span>` : null;
 
 /** An error that expands to its full text, with line breaks. @param {{error: string, open?: boolean}} props */
 export function FullError({ error, open }) {

@@ -57,7 +57,8 @@ export function useLive(load, about, { every = 2_000, hold = false } = {}) {
           if (!stop.signal.aborted) setState({ about, data });
         } catch (error) {
           const problem = problemOf(error);
-          if (!stop.signal.aborted) setState((old) => ({ about, data: old.about === about ? old.data : undefined, problem }));
+          if (!stop.signal.aborted)
+            setState((old) => ({ about, data: old.about === about ? old.data : undefined, problem }));
         }
         await sleep();
       }

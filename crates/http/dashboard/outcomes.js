@@ -10,7 +10,8 @@ const deletedAfterError = (counts) => (counts.given_up ?? 0) + (counts.retried_a
 export const succeeded = (counts) => Math.max(0, counts.done - deletedAfterError(counts));
 
 /** @param {Rates} counts */
-export const failedAttempts = (counts) => Math.max(0, counts.failed - (counts.postponed ?? 0)) + deletedAfterError(counts);
+export const failedAttempts = (counts) =>
+  Math.max(0, counts.failed - (counts.postponed ?? 0)) + deletedAfterError(counts);
 
 /** A name's `failed` already includes reported failures. @param {import('./types.js').JobName} name */
 export const failedAttemptsOfName = ({ failed, postponed = 0 }) => Math.max(0, failed - postponed);

@@ -92,7 +92,16 @@ export function QuerySelect({ label, name, options, submits }) {
  * @param {{does: () => void, needs?: 'produce' | 'admin', queue?: string, kind?: string, disabled?: boolean, hint?: string,
  *   shortcut?: string, children?: Content}} props
  */
-export function Act({ does, needs = 'admin', queue = route.value.path[1] ?? '', kind = '', disabled = false, hint, shortcut, children }) {
+export function Act({
+  does,
+  needs = 'admin',
+  queue = route.value.path[1] ?? '',
+  kind = '',
+  disabled = false,
+  hint,
+  shortcut,
+  children,
+}) {
   if (!may(needs, queue)) return null;
   return html`<button type="button" class=${kind} disabled=${disabled} title=${hint} aria-keyshortcuts=${shortcut} onClick=${does}>${children}</button>`;
 }

@@ -19,7 +19,11 @@ addEventListener('keydown', (event) => {
   if (target.closest('input:not([type=checkbox]), textarea, select, dialog')) return;
   const control = document.querySelector(`main [aria-keyshortcuts="${key}"]`);
   if (key === 'j' || key === 'k') move(key === 'j' ? 1 : -1);
-  else if (key === 'x' || key === 'X') target.closest('tr')?.querySelector('input')?.dispatchEvent(new MouseEvent('click', { shiftKey: key === 'X' }));
+  else if (key === 'x' || key === 'X')
+    target
+      .closest('tr')
+      ?.querySelector('input')
+      ?.dispatchEvent(new MouseEvent('click', { shiftKey: key === 'X' }));
   else if (control instanceof HTMLInputElement) control.focus();
   else if (control instanceof HTMLElement) control.click();
   else return;

@@ -40,7 +40,9 @@ export async function loadTrend(range, signal) {
  */
 export async function listByFailedJobs(totals, limit, signal) {
   if (!totals?.failed_jobs) return [];
-  const { queues } = /** @type {Queues} */ (await request('GET', `/queues?sort=failed_jobs&limit=${limit}`, { signal }));
+  const { queues } = /** @type {Queues} */ (
+    await request('GET', `/queues?sort=failed_jobs&limit=${limit}`, { signal })
+  );
   return queues.filter((queue) => queue.failed_jobs);
 }
 
@@ -54,14 +56,27 @@ export async function loadActivity(signal) {
   // The second list also covers the shards and feature levels that do not record the latest failure.
   const [trend, byFailures] = await Promise.all([loadTrend('1h', signal), list('sort=failures&limit=20')]);
   const byFailedJobs = await listByFailedJobs(trend?.totals, 20, signal);
-  const failing = [...new Map([...byFailures, ...byFailedJobs, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values()]
-    .filter((queue) => queue.failed_jobs || failedAttemptsLastHour(queue) || queue.dropped_last_hour || (queue.last_failure && queue.last_failure.age_s < 3_600))
+  const failing = [
+    ...new Map([...byFailures, ...byFailedJobs, ...(trend?.queues ?? [])].map((queue) => [queue.name, queue])).values(),
+  ]
+    .filter(
+      (queue) =>
+        queue.failed_jobs ||
+        failedAttemptsLastHour(queue) ||
+        queue.dropped_last_hour ||
+        (queue.last_failure && queue.last_failure.age_s < 3_600),
+    )
     .sort((a, b) => (a.last_failure?.age_s ?? 3_600) - (b.last_failure?.age_s ?? 3_600));
-  const losses = new Map(failing.map(({ name, dropped_last_hour: dropped = 0 }) => [name, { name, dropped, expired: 0 }]));
+  const losses = new Map(
+    failing.map(({ name, dropped_last_hour: dropped = 0 }) => [name, { name, dropped, expired: 0 }]),
+  );
   // Lists do not count expired messages. Expiry needs attention, except where it cleans up a dead-letter queue.
   const expiring = sum(trend?.series, 'expired') > 0 ? await list('needs_attention=true&sort=oldest') : [];
   expiring.sort((a, b) => Number(b.status?.code === 'dropping') - Number(a.status?.code === 'dropping'));
-  const unknown = [...failing.filter((queue) => queue.dropped_last_hour === undefined), ...expiring.filter((queue) => queue.managed)];
+  const unknown = [
+    ...failing.filter((queue) => queue.dropped_last_hour === undefined),
+    ...expiring.filter((queue) => queue.managed),
+  ];
   const inspect = async (/** @type {Summary} */ { name }) => {
     const series = await request('GET', at`/queues/${name}/observability`, { signal });
     losses.set(name, { name, dropped: sum(series, 'dropped'), expired: sum(series, 'expired') });
@@ -69,7 +84,12 @@ export async function loadActivity(signal) {
   // A queue may have been deleted meanwhile.
   await Promise.allSettled(unknown.slice(0, INSPECTED_MAX).map(inspect));
   const size = (/** @type {Loss} */ loss) => loss.dropped + loss.expired;
-  return { trend, failing, losses: [...losses.values()].filter(size).sort((a, b) => size(b) - size(a)), dropped: sum(trend?.series, 'dropped') };
+  return {
+    trend,
+    failing,
+    losses: [...losses.values()].filter(size).sort((a, b) => size(b) - size(a)),
+    dropped: sum(trend?.series, 'dropped'),
+  };
 }
 
 /** The banner of every page while messages are being lost. @param {{activity?: Activity}} props */

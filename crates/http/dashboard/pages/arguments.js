@@ -4,7 +4,8 @@ import { html } from '../ui.js';
 import { Json } from './body.js';
 
 /** The properties that Laravel's traits add to every job. The body still shows them. */
-const FRAMEWORK_FIELD = /^(job|connection|queue|delay|afterCommit|middleware|chained|chain(Connection|Queue|CatchCallbacks)|messageGroup|deduplicator|debounceOwner|uniqueLockOwner|batchId|fakeBatch)$/;
+const FRAMEWORK_FIELD =
+  /^(job|connection|queue|delay|afterCommit|middleware|chained|chain(Connection|Queue|CatchCallbacks)|messageGroup|deduplicator|debounceOwner|uniqueLockOwner|batchId|fakeBatch)$/;
 
 /** @param {{name?: string, value: import('../json.js').Value}} member */
 function isUnusedFrameworkField({ name = '', value }) {

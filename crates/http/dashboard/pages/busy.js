@@ -28,7 +28,10 @@ export function BusyPage({ cluster }) {
 /** @param {{cluster?: import('../types.js').Cluster}} props */
 function InFlight({ cluster }) {
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').InFlight>} */ (request('GET', `/in-flight?limit=${SHOWN}`, { signal: stop })),
+    (stop) =>
+      /** @type {Promise<import('../types.js').InFlight>} */ (
+        request('GET', `/in-flight?limit=${SHOWN}`, { signal: stop })
+      ),
     'in-flight',
   );
   const messages = data?.messages ?? [];
@@ -36,8 +39,9 @@ function InFlight({ cluster }) {
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
     ${data && messages.length === 0 && html`<${Empty}>No messages are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
-    ${messages.length > 0 &&
-    html`<table class="list busy">
+    ${
+      messages.length > 0 &&
+      html`<table class="list busy">
       <thead>
         <tr>
           <th scope="col">Message</th><th scope="col">Queue</th><th scope="col">Worker</th>
@@ -58,6 +62,7 @@ function InFlight({ cluster }) {
           </tr>`;
         })}
       </tbody>
-    </table>`}
+    </table>`
+    }
     ${messages.length === SHOWN && html`<p class="pages">Showing the first ${count(SHOWN)}${data?.more && ' among the oldest 100,000'}.</p>`}`;
 }

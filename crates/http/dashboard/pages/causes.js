@@ -29,13 +29,20 @@ export function Causes({ name, state, total, changes, act, isNested }) {
   const counted = useRef(-1);
   const load = async (/** @type {AbortSignal} */ signal) => {
     const found = /** @type {import('../types.js').Causes} */ (await request('GET', path, { signal }));
-    counted.current = found.at_least ? (total ?? -1) : found.causes.reduce((sum, cause) => sum + cause.count, found.other);
+    counted.current = found.at_least
+      ? (total ?? -1)
+      : found.causes.reduce((sum, cause) => sum + cause.count, found.other);
     return found;
   };
   const { data, problem, again } = useLive(load, path, { every: REFRESH_MS, hold: counted.current === total });
   useEffect(() => void (changes && again()), [changes]);
-  const rows = (data?.causes ?? []).flatMap((row) => (row.names ? Object.entries(row.names).map(([job, part]) => ({ ...row, job, count: part })) : { ...row, job: '' }));
-  const [causes, more] = useShowMore(rows.sort((a, b) => b.count - a.count), 5);
+  const rows = (data?.causes ?? []).flatMap((row) =>
+    row.names ? Object.entries(row.names).map(([job, part]) => ({ ...row, job, count: part })) : { ...row, job: '' },
+  );
+  const [causes, more] = useShowMore(
+    rows.sort((a, b) => b.count - a.count),
+    5,
+  );
   if (!data?.causes.length) return problem?.status !== 404 && html`<${Fault} problem=${problem} again=${again} />`;
   const item = (/** @type {typeof rows[0]} */ { cause, job, count: messages, example_error: example }) => {
     const filter = { cause, ...(job && { name: job }) };

@@ -32,18 +32,21 @@ const WORDS = {
 /** @param {Plan} plan */
 function consequence({ verb, state }) {
   if (verb === 'move') return 'The messages are appended to another queue or tube. There is no automatic undo.';
-  if (verb === 'redrive') return 'Dead letters return to their source queues with their failure counts reset. Other messages stay here.';
+  if (verb === 'redrive')
+    return 'Dead letters return to their source queues with their failure counts reset. Other messages stay here.';
   if (verb === 'retry') {
     return state === 'dead'
       ? 'The messages become ready with their failure counts reset, including those in the dead-letter queue.'
       : 'The messages become ready immediately, with their failure counts reset.';
   }
-  if (state === 'in_flight') return 'Workers are not interrupted, but messages that fail will not be retried. This cannot be undone.';
+  if (state === 'in_flight')
+    return 'Workers are not interrupted, but messages that fail will not be retried. This cannot be undone.';
   return 'The messages will not be delivered. This cannot be undone.';
 }
 
 /** Converts the filter of a URL to that of a request body. @param {Record<string, string>} filter */
-export const filterJson = ({ older_s: older, ...rest }) => (older === undefined ? rest : { ...rest, older_s: Number(older) });
+export const filterJson = ({ older_s: older, ...rest }) =>
+  older === undefined ? rest : { ...rest, older_s: Number(older) };
 
 /** @param {Plan} plan */
 async function select({ queue, state, filter }) {
@@ -52,7 +55,18 @@ async function select({ queue, state, filter }) {
 }
 
 /** @type {Record<string, string>} */
-const CRITERIA = { name: 'Name', text: 'Body contains', state: 'State', cause: 'Cause', error: 'Error contains', key: 'Key', reason: 'Reason', older_s: 'Older than', since: 'Since', until: 'Until' };
+const CRITERIA = {
+  name: 'Name',
+  text: 'Body contains',
+  state: 'State',
+  cause: 'Cause',
+  error: 'Error contains',
+  key: 'Key',
+  reason: 'Reason',
+  older_s: 'Older than',
+  since: 'Since',
+  until: 'Until',
+};
 
 /** @param {string} field @param {string} value */
 function describeCriterion(field, value) {
@@ -72,7 +86,8 @@ export function Criteria({ filter }) {
 /** @typedef {import('../types.js').Stats} Stats */
 
 /** @param {string} queue @returns {Promise<Stats>} */
-const stats = (queue, /** @type {AbortSignal | undefined} */ stop = undefined) => request('GET', at`/queues/${queue}/stats`, { signal: stop });
+const stats = (queue, /** @type {AbortSignal | undefined} */ stop = undefined) =>
+  request('GET', at`/queues/${queue}/stats`, { signal: stop });
 
 /**
  * Shows how many messages have completed or failed since a retry.
@@ -91,7 +106,11 @@ function Outcome({ queue, before }) {
 /** @param {{plan: Plan, closed: (isChanged: boolean) => void}} props `isChanged` is false after a cancellation. */
 export function Change({ plan, closed }) {
   const { queue, verb, state, chosen } = plan;
-  const [selection, setSelection] = useState(/** @type {Selection | undefined} */ (chosen && { selection: '', count: chosen.length, sample: chosen.slice(0, 5) }));
+  const [selection, setSelection] = useState(
+    /** @type {Selection | undefined} */ (
+      chosen && { selection: '', count: chosen.length, sample: chosen.slice(0, 5) }
+    ),
+  );
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const [step, setStep] = useState(/** @type {'asks' | 'works' | 'over'} */ ('asks'));
   const [done, setDone] = useState(0);
@@ -112,7 +131,11 @@ export function Change({ plan, closed }) {
     setStep('works');
     setProblem(undefined);
     isStopped.current = false;
-    const action = { action: verb, ...(verb === 'move' && { to }), ...(verb === 'delete' && state === 'in_flight' && { in_flight: true }) };
+    const action = {
+      action: verb,
+      ...(verb === 'move' && { to }),
+      ...(verb === 'delete' && state === 'in_flight' && { in_flight: true }),
+    };
     const target = chosen ? { ids: chosen.map((message) => message.id) } : { selection: selection.selection };
     try {
       if (verb === 'retry' && !before) setBefore(await stats(queue));
@@ -144,36 +167,46 @@ export function Change({ plan, closed }) {
   }
   const isConfirmed = verb !== 'delete' || chosen || typed === queue;
   return html`<${Dialog} title=${all ? `${words.title} ${all} in ${queue}` : 'Counting…'} close=${close} busy=${step === 'works'}>
-    ${selection?.count === 0 && !selection.at_least
-      ? html`<p>No matching messages remain.</p>
+    ${
+      selection?.count === 0 && !selection.at_least
+        ? html`<p>No matching messages remain.</p>
           <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
-      : html`<form onSubmit=${execute}>
+        : html`<form onSubmit=${execute}>
           ${!chosen && html`<${Criteria} filter=${plan.filter} />`}
           <p>${consequence(plan)}</p>
           <ul class="sample">
             ${selection?.sample.map((message) => html`<li key=${message.id}>${message.name} ${message.id} <code class="body">${preview(message) ?? bytes(message.body_bytes)}</code></li>`)}
             ${selection && selection.count > selection.sample.length && html`<li>and ${count(selection.count - selection.sample.length)} more</li>`}
           </ul>
-          ${verb === 'move' &&
-          html`<${Field} label="Destination queue">
+          ${
+            verb === 'move' &&
+            html`<${Field} label="Destination queue">
             <input required autofocus value=${to} onInput=${(/** @type {any} */ event) => setTo(event.target.value)} />
-          <//>`}
-          ${verb === 'delete' &&
-          !chosen &&
-          html`<${Field} label=${`Type ${queue} to confirm`}>
+          <//>`
+          }
+          ${
+            verb === 'delete' &&
+            !chosen &&
+            html`<${Field} label=${`Type ${queue} to confirm`}>
             <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
-          <//>`}
-          ${(step === 'works' || done > 0) &&
-          html`<p><progress max=${selection?.count} value=${done} aria-label="Progress"></progress> ${count(done)} of ${all}</p>`}
+          <//>`
+          }
+          ${
+            (step === 'works' || done > 0) &&
+            html`<p><progress max=${selection?.count} value=${done} aria-label="Progress"></progress> ${count(done)} of ${all}</p>`
+          }
           <${Fault} problem=${problem} />
           <div class="buttons">
-            ${step === 'works'
-              ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
-              : html`<button type="button" onClick=${close}>Cancel</button>
+            ${
+              step === 'works'
+                ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
+                : html`<button type="button" onClick=${close}>Cancel</button>
                   <button class=${verb === 'delete' ? 'danger' : 'first'} disabled=${!selection || !isConfirmed}>
                     ${done > 0 ? 'Continue' : `${words.title} ${all ?? ''}`}
-                  </button>`}
+                  </button>`
+            }
           </div>
-        </form>`}
+        </form>`
+    }
   <//>`;
 }

@@ -93,7 +93,11 @@ function Chart({ series, kinds, isGauge = false }) {
       const dark = matchMedia('(prefers-color-scheme: dark)');
       const build = () => {
         const colour = (/** @type {string} */ name) => getComputedStyle(box).getPropertyValue(name).trim();
-        const axis = { stroke: colour('--quiet'), grid: { stroke: colour('--edge'), width: 1 }, ticks: { show: false } };
+        const axis = {
+          stroke: colour('--quiet'),
+          grid: { stroke: colour('--edge'), width: 1 },
+          ticks: { show: false },
+        };
         const lines = kinds.map(([label, its]) => ({
           label,
           stroke: colour(its),
@@ -101,15 +105,26 @@ function Chart({ series, kinds, isGauge = false }) {
           points: { size: 5, fill: colour(its) },
         }));
         const size = { width: box.clientWidth, height: HEIGHT };
-        const whole = (/** @type {unknown} */ _, /** @type {number[]} */ ticks) => ticks.map((tick) => (Number.isInteger(tick) ? count(tick) : ''));
+        const whole = (/** @type {unknown} */ _, /** @type {number[]} */ ticks) =>
+          ticks.map((tick) => (Number.isInteger(tick) ? count(tick) : ''));
         const options = {
           ...size,
           series: [{}, ...lines],
-          axes: [{ ...axis, space: 70, size: 30, incrs: TICKS_S, values: times }, { ...axis, size: 60, values: whole }],
-          scales: { y: { range: (/** @type {unknown} */ _, /** @type {number} */ __, /** @type {number} */ most) => [0, Math.max(most || 0, 4) * 1.05] } },
+          axes: [
+            { ...axis, space: 70, size: 30, incrs: TICKS_S, values: times },
+            { ...axis, size: 60, values: whole },
+          ],
+          scales: {
+            y: {
+              range: (/** @type {unknown} */ _, /** @type {number} */ __, /** @type {number} */ most) => [
+                0,
+                Math.max(most || 0, 4) * 1.05,
+              ],
+            },
+          },
           cursor: { y: false, drag: { x: false, y: false } },
- legend: { show: false },
- hooks: { setCursor: [(/** @type {any} */ { cursor }) => setPointed(cursor.idx ?? -1)] },
+          legend: { show: false },
+          hooks: { setCursor: [(/** @type {any} */ { cursor }) => setPointed(cursor.idx ?? -1)] },
         };
         box.replaceChildren();
         const plot = new Plot(/** @type {any} */ (options), /** @type {any} */ (newest.current), box);
@@ -135,7 +150,9 @@ function Chart({ series, kinds, isGauge = false }) {
   }, []);
   useEffect(() => chart.current?.setData(data), [series]);
   const isBlank = data[1].every((value) => value === null);
-  const note = steps.some(hasActivity) ? `The first point appears when this ${series?.step_s === 60 ? 'minute' : 'hour'} ends.` : 'No activity in this period.';
+  const note = steps.some(hasActivity)
+    ? `The first point appears when this ${series?.step_s === 60 ? 'minute' : 'hour'} ends.`
+    : 'No activity in this period.';
   const step = steps.find((its) => timeOf(its) === data[0][pointed] && data[1][pointed] !== null);
   return html`<div class="chart-box">
     <div ref=${place}></div>
@@ -162,7 +179,9 @@ function Legend({ steps, step, kinds, isGauge }) {
 
 /** @param {Step} sum @param {Step} step @returns {Step} */
 function addSteps(sum, step) {
-  const counters = /** @type {(keyof import('../types.js').Counts)[]} */ (Object.keys(step).filter((field) => field !== 'at'));
+  const counters = /** @type {(keyof import('../types.js').Counts)[]} */ (
+    Object.keys(step).filter((field) => field !== 'at')
+  );
   return { ...sum, ...Object.fromEntries(counters.map((field) => [field, (sum[field] ?? 0) + (step[field] ?? 0)])) };
 }
 

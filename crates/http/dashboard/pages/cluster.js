@@ -13,18 +13,22 @@ import { MemoryLine } from './memory.js';
 export function ClusterPage({ cluster }) {
   if (!cluster) return html`<h1>Cluster</h1>`;
   const { groups: shards, members } = cluster;
-  const name = clusterName(cluster) ?? (cluster.name && html`ID ${cluster.name}. Set <code>cluster_name</code> to name it.`);
+  const name =
+    clusterName(cluster) ?? (cluster.name && html`ID ${cluster.name}. Set <code>cluster_name</code> to name it.`);
   const title = html`<div class="title"><h1>Cluster</h1><span class="quiet">${name}</span></div>`;
-  if (!shards) return html`${title}<${MemoryLine} memory=${cluster.memory} /><${Nodes} members=${members} cluster=${cluster} />`;
+  if (!shards)
+    return html`${title}<${MemoryLine} memory=${cluster.memory} /><${Nodes} members=${members} cluster=${cluster} />`;
   return html`${title}
     <p>Each queue belongs to one shard. Every node shows all queues.</p>
     ${shards.map(
       (shard) => html`<section key=${shard.group}>
         <h2>Shard ${shard.group}</h2>
         <p>${owned(shard)}</p>
-        ${shard.silent
-          ? html`<p class="health warn">This shard is unreachable. Its queues are unavailable until a majority of its nodes returns.</p>`
-          : html`<${MemoryLine} memory=${shard.memory} /><${Nodes} members=${shard.members} cluster=${cluster} />`}
+        ${
+          shard.silent
+            ? html`<p class="health warn">This shard is unreachable. Its queues are unavailable until a majority of its nodes returns.</p>`
+            : html`<${MemoryLine} memory=${shard.memory} /><${Nodes} members=${shard.members} cluster=${cluster} />`
+        }
       </section>`,
     )}`;
 }
@@ -45,13 +49,15 @@ function Nodes({ members, cluster }) {
   const needed = Math.floor(voters.length / 2) + 1;
   const spare = present - needed;
   return html`<p class=${spare > 0 ? 'health good' : 'health warn'}>
-      ${spare > 0
-        ? `Can tolerate ${spare === 1 ? 'one node failure' : `${spare} node failures`}.`
-        : spare === 0
-          ? voters.length === 1
-            ? 'A single node tolerates no failures. Add two more nodes.'
-            : 'No fault tolerance: if another node fails, the queues become unavailable.'
-          : 'No majority: the queues are unavailable until more nodes return.'}
+      ${
+        spare > 0
+          ? `Can tolerate ${spare === 1 ? 'one node failure' : `${spare} node failures`}.`
+          : spare === 0
+            ? voters.length === 1
+              ? 'A single node tolerates no failures. Add two more nodes.'
+              : 'No fault tolerance: if another node fails, the queues become unavailable.'
+            : 'No majority: the queues are unavailable until more nodes return.'
+      }
     </p>
     <table class="list">
       <thead>
@@ -69,7 +75,8 @@ function Nodes({ members, cluster }) {
 function Row({ member, cluster, href }) {
   const { name, disk } = member;
   const role = member.leader ? 'leader' : member.voter ? 'follower' : 'learner (non-voting)';
-  const problem = (/** @type {string} */ state, /** @type {string | null} */ reason) => html`<span class="tag warn">${state}</span> ${sentence(reason ?? '')}`;
+  const problem = (/** @type {string} */ state, /** @type {string | null} */ reason) =>
+    html`<span class="tag warn">${state}</span> ${sentence(reason ?? '')}`;
   const free = disk && disk.total > 0 ? `${bytes(disk.free)} of ${bytes(disk.total)}` : DASH;
   return html`<tr>
     <th scope="row">

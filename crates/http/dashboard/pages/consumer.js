@@ -17,7 +17,9 @@ const DAY_S = 86_400;
 function graceText({ outage_grace_s: grace }) {
   if (grace === undefined) return '';
   if (Number.isNaN(grace)) return DURATION_INPUT.title;
-  return grace ? `An outage of the receiver costs no retries for up to ${span(grace)}.` : 'Every failed delivery costs a retry.';
+  return grace
+    ? `An outage of the receiver costs no retries for up to ${span(grace)}.`
+    : 'Every failed delivery costs a retry.';
 }
 
 /** Explains why a webhook is not receiving messages. @param {{consumer: Consumer}} props */
@@ -33,7 +35,10 @@ function DeliveryWarning({ consumer: { stopped, rests_s: rests } }) {
 /** Names the consumer on the queue's overview, unless workers pull. @param {{queue: Queue}} props */
 export function ConsumerLine({ queue: { name, consumer } }) {
   if (!consumer || consumer.kind === 'pull') return null;
-  const who = consumer.kind === 'url' ? html`Each message is sent to <code>${consumer.url}</code>.` : 'Messages are delivered to WebSocket workers on /v1/work.';
+  const who =
+    consumer.kind === 'url'
+      ? html`Each message is sent to <code>${consumer.url}</code>.`
+      : 'Messages are delivered to WebSocket workers on /v1/work.';
   return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change consumer</a></p><${DeliveryWarning} consumer=${consumer} />`;
 }
 
@@ -58,11 +63,13 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
   };
   return html`<section class="consumer" aria-labelledby="consumer">
     <h2 id="consumer">Consumer</h2>
-    ${isUrl
-      ? html`<p>Each message is sent to <code>${consumer.url}</code> as a signed <code>POST</code> (a webhook). A 2xx response acknowledges it. ${graceText(consumer)}</p>`
-      : consumer?.kind === 'function'
-        ? html`<p>WebSocket workers on <code>/v1/work</code> receive messages in batches. beanstalkd clients can also reserve them.</p>`
-        : html`<p>Workers pull messages over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`}
+    ${
+      isUrl
+        ? html`<p>Each message is sent to <code>${consumer.url}</code> as a signed <code>POST</code> (a webhook). A 2xx response acknowledges it. ${graceText(consumer)}</p>`
+        : consumer?.kind === 'function'
+          ? html`<p>WebSocket workers on <code>/v1/work</code> receive messages in batches. beanstalkd clients can also reserve them.</p>`
+          : html`<p>Workers pull messages over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`
+    }
     ${consumer && html`<${DeliveryWarning} consumer=${consumer} />`}
     <${Fault} problem=${problem} />
     <div class="buttons start">
@@ -99,10 +106,17 @@ function WebhookForm({ name, consumer, close }) {
   const save = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      const json = { kind: 'url', url, ...(own && { secret: own }), ...(grace !== currentGrace && { outage_grace_s: parseDuration(grace) }) };
+      const json = {
+        kind: 'url',
+        url,
+        ...(own && { secret: own }),
+        ...(grace !== currentGrace && { outage_grace_s: parseDuration(grace) }),
+      };
       const response = await request('PUT', at`/queues/${name}/consumer`, { json });
       const isKept = !response.secret && !own;
-      notify(`Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`);
+      notify(
+        `Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`,
+      );
       if (response.secret) setSecret(response.secret);
       else close();
     } catch (error) {
@@ -110,7 +124,8 @@ function WebhookForm({ name, consumer, close }) {
     }
   };
   if (secret) return html`<${Secret} text=${secret} close=${close} />`;
-  const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value.trim());
+  const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) =>
+    set(event.target.value.trim());
   return html`<${Dialog} title=${`Webhook for ${name}`} close=${close}>
     <form onSubmit=${save}>
       <p>Waiting messages are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
@@ -137,7 +152,9 @@ function Rotate({ name, close }) {
   const rotate = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      const response = await request('POST', at`/queues/${name}/consumer/rotate-secret`, { json: { overlap_s: Number(overlap) } });
+      const response = await request('POST', at`/queues/${name}/consumer/rotate-secret`, {
+        json: { overlap_s: Number(overlap) },
+      });
       setSecret(response.secret);
     } catch (error) {
       setProblem(problemOf(error));

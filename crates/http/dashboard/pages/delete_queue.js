@@ -45,8 +45,11 @@ function DeleteQueue({ queue, close }) {
   };
   return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
     <form onSubmit=${drop}>
-      <p>This deletes the queue’s settings, statistics and message history${total > 0 && html`, and <strong>${plural(total, 'message')}</strong>, including
-        any in flight`}. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
+      <p>This deletes the queue’s settings, statistics and message history${
+        total > 0 &&
+        html`, and <strong>${plural(total, 'message')}</strong>, including
+        any in flight`
+      }. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
       <${Field} label=${`Type ${name} to confirm`}>
         <input required autofocus autocomplete="off" value=${typed} onInput=${(/** @type {any} */ event) => setTyped(event.target.value)} />
       <//>
@@ -68,7 +71,9 @@ const TRIES = 5;
  */
 async function dropAll(path) {
   for (let rest = '', tries = TRIES; ; ) {
-    const { selection } = rest ? { selection: rest } : await request('POST', `${path}/selections`, { json: { all: true } });
+    const { selection } = rest
+      ? { selection: rest }
+      : await request('POST', `${path}/selections`, { json: { all: true } });
     try {
       await request('DELETE', `${path}?${new URLSearchParams({ selection })}`);
       return;

@@ -47,7 +47,8 @@ export function FailedJobsPage({ name, queue, again }) {
     setPlan(undefined);
     if (isChanged) refresh();
   };
-  const act = (/** @type {Verb} */ verb) => setPlan({ queue: name, verb, ...(chosen.size ? { ids: [...chosen.keys()] } : { filter }) });
+  const act = (/** @type {Verb} */ verb) =>
+    setPlan({ queue: name, verb, ...(chosen.size ? { ids: [...chosen.keys()] } : { filter }) });
   const actOnCause = (/** @type {Verb} */ verb, /** @type {Record<string, string>} */ cause) =>
     setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
   const isFiltered = filter.size > 0;
@@ -60,19 +61,26 @@ export function FailedJobsPage({ name, queue, again }) {
     <${Fault} problem=${problem} again=${resume} />
     <div>
       ${isOutdated && html`<p class="health warn">More jobs have failed. <button type="button" class="small" onClick=${refresh}>Show them</button></p>`}
-      ${messages.length > 0 && html`<div class="bulk">
+      ${
+        messages.length > 0 &&
+        html`<div class="bulk">
           <span>Apply to ${target}:</span>
           <${Act} kind="small first" shortcut="r" does=${() => act('retry')}>Retry…<//>
           <${Act} kind="small minor" shortcut="d" does=${() => act('dismiss')}>Dismiss…<//>
           <${Save} name=${name} query=${search} chosen=${[...chosen.values()]} />
           ${chosen.size > 0 && html`<button type="button" class="small" onClick=${clear}>Clear selection</button>`}
         </div>
-        <${List} name=${name} state="failed" messages=${messages} chosen=${chosen} choose=${setChosen} />`}
+        <${List} name=${name} state="failed" messages=${messages} chosen=${chosen} choose=${setChosen} />`
+      }
       ${found?.messages.length === 0 && !isOutdated && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`}
       <p class="pages">
         ${isRunning && html`<span role="status">Loading…</span>`}
-        ${found?.next && !isRunning && html`<span>Showing the newest ${count(messages.length)}.</span>
-          <button type="button" class="small" onClick=${resume}>Show more</button>`}
+        ${
+          found?.next &&
+          !isRunning &&
+          html`<span>Showing the newest ${count(messages.length)}.</span>
+          <button type="button" class="small" onClick=${resume}>Show more</button>`
+        }
         <button type="button" class="small" onClick=${refresh}>Refresh</button>
         <a href=${to(['queues', name, 'search'], { state: 'failed' })}>Include resolved jobs</a>
         <small class="shortcuts">Keys: j and k move, x selects, X selects a range, r retries, d dismisses, / filters</small>

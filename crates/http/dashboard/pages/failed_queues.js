@@ -32,7 +32,8 @@ export function FailedQueuesPage() {
     again();
   };
   const section = (/** @type {import('../types.js').Summary} */ { name, failed_jobs: failed = 0 }) => {
-    const act = (/** @type {import('./resolve.js').Verb} */ verb, cause = {}) => setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
+    const act = (/** @type {import('./resolve.js').Verb} */ verb, cause = {}) =>
+      setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
     return html`<section key=${name} class="block" aria-label=${name}>
       <div class="title">
         <h2>${name}</h2>
@@ -52,10 +53,14 @@ export function FailedQueuesPage() {
     </div>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
-    ${data && total === 0 && html`<${Empty}>
+    ${
+      data &&
+      total === 0 &&
+      html`<${Empty}>
       <strong>No failed jobs.</strong> A job appears here when its framework gives up on it. Its queue must keep history,
       and its worker must report the error.
-    <//>`}
+    <//>`
+    }
     <div>${queues.map(section)}</div>
     <p class="pages">${more || (unlisted > 0 && `Not listed: ${plural(unlisted, 'failed job')} in other queues.`)}</p>
     ${plan && html`<${Resolve} plan=${plan} closed=${closed} />`}`;

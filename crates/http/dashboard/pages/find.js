@@ -39,11 +39,14 @@ export function FindPage({ cluster }) {
   const couldBeId = /^[1-9]\d{0,18}$/.test(text);
   const couldBeQueue = /^[\w+/;.$()-]{1,200}$/.test(text);
   return html`<div class="title"><h1>Find${text && ` “${text}”`}</h1><${FindForm} /></div>
-    ${text && html`<div key=${text}>
+    ${
+      text &&
+      html`<div key=${text}>
       ${couldBeQueue && html`<${QueueMatches} name=${text} />`}
       ${couldBeId && html`<${IdMatch} id=${text} cluster=${cluster} />`}
       ${searchesFor(text).map(({ title, query }) => html`<${MessageMatches} title=${title} query=${query} cluster=${cluster} />`)}
-    </div>`}
+    </div>`
+    }
     <p class="quiet">Finished messages can be found only in queues that keep history.</p>`;
 }
 

@@ -17,7 +17,9 @@ const REFRESH_MS = 30_000;
 
 /** @param {Summary} queue @param {AbortSignal} signal @returns {Promise<Concern[]>} */
 async function findFlood({ name, ready }, signal) {
-  const { keys } = /** @type {import('../types.js').Keys} */ (await request('GET', at`/queues/${name}/keys?sort=backlog&limit=1`, { signal }));
+  const { keys } = /** @type {import('../types.js').Keys} */ (
+    await request('GET', at`/queues/${name}/keys?sort=backlog&limit=1`, { signal })
+  );
   const flooding = keys.filter(({ key, waiting }) => key && waiting >= READY_MIN && waiting * 2 > ready);
   return flooding.map(({ key, waiting }) => ({
     name,
@@ -32,7 +34,8 @@ async function findFlood({ name, ready }, signal) {
 export function useFloods(queues) {
   const long = queues.filter((queue) => queue.managed && backlog(queue) >= READY_MIN);
   // A queue may have been deleted meanwhile, or its shard may not sort keys yet.
-  const load = (/** @type {AbortSignal} */ signal) => Promise.all(long.map((queue) => findFlood(queue, signal).catch(() => [])));
+  const load = (/** @type {AbortSignal} */ signal) =>
+    Promise.all(long.map((queue) => findFlood(queue, signal).catch(() => [])));
   const { data = [] } = useLive(load, String(long.length > 0), { every: REFRESH_MS });
   return data.flat().filter((flood) => long.some(({ name }) => name === flood.name));
 }

@@ -17,14 +17,18 @@ function nodeConcerns({ name, present, why_absent: reason, slow, disk }) {
   if (!present) return concern(name, 'unreachable', 'bad', reason ?? 'the node is not responding');
   if (slow) return concern(name, 'slow', 'warn', slow);
   const isDiskLow = disk && disk.free < disk.total * DISK_FREE_SHARE_MIN;
-  return isDiskLow ? concern(name, 'low disk space', 'warn', `${bytes(disk.free)} of ${bytes(disk.total)} is free`) : [];
+  return isDiskLow
+    ? concern(name, 'low disk space', 'warn', `${bytes(disk.free)} of ${bytes(disk.total)} is free`)
+    : [];
 }
 
 /** @param {import('../types.js').Cluster} [cluster] @returns {Concern[]} */
 export function clusterConcerns(cluster) {
   if (!cluster?.groups) return cluster?.members.flatMap(nodeConcerns) ?? [];
   return cluster.groups.flatMap(({ group, silent, members }) =>
-    silent ? concern(`Shard ${group}`, 'unreachable', 'bad', 'its queues are unavailable') : members.flatMap(nodeConcerns),
+    silent
+      ? concern(`Shard ${group}`, 'unreachable', 'bad', 'its queues are unavailable')
+      : members.flatMap(nodeConcerns),
   );
 }
 
@@ -34,6 +38,8 @@ export function useScheduleConcerns() {
   const load = (signal) => getGlobal('/schedules', { signal });
   const { data } = useLive(load, 'schedules', { every: 60_000 });
   return (data?.schedules ?? []).flatMap(({ name, error, paused }) =>
-    error && !paused ? { name, tag: 'schedule failing', tone: 'warn', detail: sentence(error), href: to(['schedules']) } : [],
+    error && !paused
+      ? { name, tag: 'schedule failing', tone: 'warn', detail: sentence(error), href: to(['schedules']) }
+      : [],
   );
 }

@@ -35,7 +35,10 @@ const STEADY_ROWS = 4;
 export function History({ name }) {
   const [range, setRange] = useState('1h');
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<Series>} */ (request('GET', `${at`/queues/${name}/observability`}?range=${range}`, { signal: stop })),
+    (stop) =>
+      /** @type {Promise<Series>} */ (
+        request('GET', `${at`/queues/${name}/observability`}?range=${range}`, { signal: stop })
+      ),
     `${name}?${range}`,
     { every: 5_000 },
   );

@@ -20,7 +20,11 @@ const PAGE_SIZE = 50;
  * @returns {Promise<import('../types.js').Keys & {sort: string}>}
  */
 async function load(name, sort, cursor, signal) {
-  const params = new URLSearchParams({ limit: String(PAGE_SIZE), ...(sort !== 'name' && { sort }), ...(cursor && { cursor }) });
+  const params = new URLSearchParams({
+    limit: String(PAGE_SIZE),
+    ...(sort !== 'name' && { sort }),
+    ...(cursor && { cursor }),
+  });
   try {
     return { ...(await request('GET', `${at`/queues/${name}/keys`}?${params}`, { signal })), sort };
   } catch (error) {
@@ -36,18 +40,22 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
   const sort = route.value.query.get('sort') ?? (cursor ? 'name' : 'backlog');
   // Sorting by backlog reads every key.
   const every = sort === 'name' ? 2_000 : 10_000;
-  const { data, problem, again } = useLive((stop) => load(name, sort, cursor, stop), `${name} ${sort} ${cursor}`, { every });
+  const { data, problem, again } = useLive((stop) => load(name, sort, cursor, stop), `${name} ${sort} ${cursor}`, {
+    every,
+  });
   const order = (/** @type {string} */ its) =>
     html`<a href=${to(['queues', name, 'keys'], { sort: its })} aria-current=${its === data?.sort ? 'true' : undefined}>Sort by ${its}</a>`;
   if (data?.keys.length === 0 && !cursor) {
     return html`<${Empty}>No messages have a key. Use keys, such as customer IDs, for FIFO ordering
       or fair scheduling. The queue’s settings can take them from the bodies.<//>`;
   }
-  const messages = (/** @type {string} */ key, /** @type {string} */ state) => to(['queues', name, 'messages'], { state, key });
+  const messages = (/** @type {string} */ key, /** @type {string} */ state) =>
+    to(['queues', name, 'messages'], { state, key });
   return html`<${Fault} problem=${problem} again=${again} />
     <nav class="states bulk" aria-label="Order">${order('backlog')}${order('name')}</nav>
-    ${data &&
-    html`<table class="list">
+    ${
+      data &&
+      html`<table class="list">
       <thead>
         <tr>
           <th scope="col">Key</th><th scope="col" class="number">Ready</th><th scope="col" class="number">Share of backlog</th>
@@ -74,5 +82,6 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
       ${data.sort === 'backlog' && data.keys.length === PAGE_SIZE && html`<span>Showing the ${PAGE_SIZE} largest. Sort by name to see all.</span>`}
       ${cursor && html`<a href=${to(['queues', name, 'keys'], { sort })}>First page</a>`}
       ${data.next && html`<a href=${to(['queues', name, 'keys'], { sort, cursor: data.next })}>Next page</a>`}
-    </p>`}`;
+    </p>`
+    }`;
 }

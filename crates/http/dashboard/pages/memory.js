@@ -13,15 +13,19 @@ const WARN_PERCENT = 80;
 const percent = ({ used, allowed }) => Math.floor((100 * used) / Math.max(allowed, 1));
 
 /** @param {Memory} memory */
-const describe = (memory) => `Messages use ${bytes(memory.used)} of ${bytes(memory.allowed)} of memory. At the limit, new messages are refused.`;
+const describe = (memory) =>
+  `Messages use ${bytes(memory.used)} of ${bytes(memory.allowed)} of memory. At the limit, new messages are refused.`;
 
 /** Shows the fullest shard. Earlier releases do not report memory. @param {{cluster?: import('../types.js').Cluster}} props */
 export function MemoryTile({ cluster }) {
-  const [memory] = (cluster?.groups ?? [cluster]).flatMap((shard) => shard?.memory ?? []).sort((a, b) => percent(b) - percent(a));
+  const [memory] = (cluster?.groups ?? [cluster])
+    .flatMap((shard) => shard?.memory ?? [])
+    .sort((a, b) => percent(b) - percent(a));
   if (!memory) return null;
   const label = `of ${bytes(memory.allowed)} memory${cluster?.groups ? ', fullest shard' : ''}`;
   return html`<${Tile} label=${label} value=${`${percent(memory)}%`} tone=${percent(memory) < WARN_PERCENT ? '' : 'bad'} href=${to(['cluster'])} hint=${describe(memory)} />`;
 }
 
 /** @param {{memory?: Memory}} props */
-export const MemoryLine = ({ memory }) => memory && html`<p class=${percent(memory) < WARN_PERCENT ? 'health' : 'health bad'}>${describe(memory)}</p>`;
+export const MemoryLine = ({ memory }) =>
+  memory && html`<p class=${percent(memory) < WARN_PERCENT ? 'health' : 'health bad'}>${describe(memory)}</p>`;

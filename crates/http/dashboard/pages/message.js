@@ -34,7 +34,9 @@ const FAILED_OUTCOMES = ['failed', 'timed_out', 'disconnected'];
 /** @param {Message} message */
 function canChange(message) {
   const { finished } = message;
-  return !finished || Boolean(finished.moved_to) || isUnresolved(message) || now() - Date.parse(finished.at) < REPORT_MS;
+  return (
+    !finished || Boolean(finished.moved_to) || isUnresolved(message) || now() - Date.parse(finished.at) < REPORT_MS
+  );
 }
 
 /**
@@ -50,7 +52,15 @@ async function load(name, id, signal) {
     // During an upgrade, the message's shard may not have timelines yet.
     if (!name || problemOf(error).code !== 'route_not_found') throw error;
     const message = await request('GET', at`/queues/${name}/messages/${id}`, { signal, bodies: 1 });
-    return { id, status: 'live', summary: '', message: { queue: name, ...message }, attempts: [], missing_attempts: 0, exits: [] };
+    return {
+      id,
+      status: 'live',
+      summary: '',
+      message: { queue: name, ...message },
+      attempts: [],
+      missing_attempts: 0,
+      exits: [],
+    };
   }
 }
 
@@ -98,7 +108,13 @@ export function MessagePage({ name, id, cluster, managed }) {
     again();
   };
   const list = listLink(name ?? queue, isFailedJob ? 'failed' : message?.state);
-  const listName = route.value.query.has('from') ? 'Search results' : isFailedJob ? 'Failed jobs' : message && isDeadLetter(message) ? 'Dead letters' : 'Messages';
+  const listName = route.value.query.has('from')
+    ? 'Search results'
+    : isFailedJob
+      ? 'Failed jobs'
+      : message && isDeadLetter(message)
+        ? 'Dead letters'
+        : 'Messages';
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
     setChange(message && state && { queue, verb, state, chosen: [message], filter: new URLSearchParams() });
   const closed = (/** @type {boolean} */ isChanged) => {
@@ -112,25 +128,34 @@ export function MessagePage({ name, id, cluster, managed }) {
     <div class="title">
       <h2>${message?.name && `${message.name} `}${data.id}</h2>
       ${data.status === 'gap' ? html`<span class="tag warn">outcome unknown</span>` : html`<${StateTag} message=${message} />`}
-      ${message &&
-      html`<span class="buttons">
+      ${
+        message &&
+        html`<span class="buttons">
         ${isEditable && html`<${Act} needs="produce" queue=${queue} does=${() => setOpen('edit')}>Edit and send…<//>`}
-        ${isUnresolved(message) && html`<${Act} kind="first" queue=${queue} shortcut="r" does=${() => setOpen('retry')}>Retry…<//>
-          <${Act} kind="minor" queue=${queue} shortcut="d" does=${() => setOpen('dismiss')}>Dismiss…<//>`}
+        ${
+          isUnresolved(message) &&
+          html`<${Act} kind="first" queue=${queue} shortcut="r" does=${() => setOpen('retry')}>Retry…<//>
+          <${Act} kind="minor" queue=${queue} shortcut="d" does=${() => setOpen('dismiss')}>Dismiss…<//>`
+        }
         ${canResend && html`<${Act} queue=${queue} shortcut="r" does=${() => setOpen('resend')}>Send again…<//>`}
         ${state && verbs(state, [message]).map((verb) => html`<${Act} kind=${KINDS[verb]} queue=${queue} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
-      </span>`}
+      </span>`
+      }
     </div>
     <${Fault} problem=${problem} again=${again} />
-    ${data.status === 'gap' &&
-    html`<p class="health warn" role="status">${data.message ? data.summary : capitalize(data.summary)}.${message && ' Its last known state is shown.'}</p>`}
+    ${
+      data.status === 'gap' &&
+      html`<p class="health warn" role="status">${data.message ? data.summary : capitalize(data.summary)}.${message && ' Its last known state is shown.'}</p>`
+    }
     ${message && html`<${Facts} message=${message} timeline=${data} name=${name} cluster=${cluster} />`}
     ${message?.finished && html`<${Copies} key=${message.finished.resolution} isRetry=${isFailedJob} queue=${queue} id=${data.id} />`}
     ${message?.arguments && html`<${Arguments} text=${message.arguments} />`}
     <${TimelineTable} timeline=${data} cluster=${cluster} />
-    ${message?.finished?.has_body === false
-      ? html`<p class="quiet">History did not keep the body (${bytes(message.body_bytes)}).</p>`
-      : message && html`<${Body} message=${message} />`}
+    ${
+      message?.finished?.has_body === false
+        ? html`<p class="quiet">History did not keep the body (${bytes(message.body_bytes)}).</p>`
+        : message && html`<${Body} message=${message} />`
+    }
     ${change && html`<${Change} plan=${change} closed=${closed} />`}
     ${['retry', 'dismiss'].includes(open) && html`<${Resolve} plan=${{ queue, verb: open, ids: [data.id] }} closed=${resolved} />`}
     ${open === 'edit' && html`<${Send} name=${queue} like=${message} close=${() => setOpen('')} />`}
@@ -140,12 +165,18 @@ export function MessagePage({ name, id, cluster, managed }) {
 /** The copies that were sent of a finished message. @param {{queue: string, id: string, isRetry: boolean}} props */
 function Copies({ queue, id, isRetry }) {
   const { data } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Messages>} */ (request('GET', at`/queues/${queue}/search?label.resent_from=${id}`, { signal: stop, bodies: 3 })),
+    (stop) =>
+      /** @type {Promise<import('../types.js').Messages>} */ (
+        request('GET', at`/queues/${queue}/search?label.resent_from=${id}`, { signal: stop, bodies: 3 })
+      ),
     id,
     { every: 15_000 },
   );
   if (!data?.messages.length) return null;
-  const copies = data.messages.map((copy) => html` <a href=${to(['queues', queue, 'messages', copy.id])}>${copy.id}</a> <${StateTag} message=${copy} />`);
+  const copies = data.messages.map(
+    (copy) =>
+      html` <a href=${to(['queues', queue, 'messages', copy.id])}>${copy.id}</a> <${StateTag} message=${copy} />`,
+  );
   return html`<p class=${isRetry ? 'health' : 'health warn'}>${isRetry ? 'Retried' : 'Already sent again'} as${copies}</p>`;
 }
 
@@ -172,8 +203,11 @@ function Facts({ message, timeline: { attempts, missing_attempts: missing }, nam
     <dt>Priority</dt><dd>${count(message.priority)}</dd>
     ${(message.key || Object.keys(labels).length > 0) && html`<dt>Key and labels</dt><dd><${Tags} name=${queue} state=${state} message=${message} /></dd>`}
     ${trace && html`<dt>Trace</dt><dd><a href=${to(['queues', queue, 'search'], { 'label.traceparent': trace })}><code>${trace}</code></a></dd>`}
-    ${message.attributes && html`<dt>SQS attributes</dt>
-    <dd>${Object.entries(message.attributes).map(([key, { type, value }]) => html`<div>${key} (${type}): <code title=${value}>${value.length > 200 ? `${value.slice(0, 200)}…` : value}</code></div>`)}</dd>`}
+    ${
+      message.attributes &&
+      html`<dt>SQS attributes</dt>
+    <dd>${Object.entries(message.attributes).map(([key, { type, value }]) => html`<div>${key} (${type}): <code title=${value}>${value.length > 200 ? `${value.slice(0, 200)}…` : value}</code></div>`)}</dd>`
+    }
     ${died && html`<dt>Source queue</dt><dd><a href=${to(['queues', died.queue])}>${died.queue}</a>, <${Moment} at=${died.at} /></dd>`}
   </dl>`;
 }

@@ -63,7 +63,11 @@ const NEWEST_SHOWN = 100;
 async function load(name, query, signal) {
   const { order, ...params } = Object.fromEntries(query);
   /** @type {(more: Record<string, string>) => Promise<Messages>} */
-  const list = (more) => request('GET', `${at`/queues/${name}/messages`}?${new URLSearchParams({ ...params, ...more })}`, { signal, bodies: 3 });
+  const list = (more) =>
+    request('GET', `${at`/queues/${name}/messages`}?${new URLSearchParams({ ...params, ...more })}`, {
+      signal,
+      bodies: 3,
+    });
   if (order !== 'newest') return list({ limit: '50' });
   // The API lists only the oldest first. The sort is stable, so messages without a time of death end up reversed.
   const diedAt = (/** @type {Message} */ { died }) => (died ? Date.parse(died.at) : 0);
@@ -74,16 +78,40 @@ async function load(name, query, signal) {
     messages = [...page.messages.reverse(), ...messages].sort((a, b) => diedAt(b) - diedAt(a)).slice(0, NEWEST_SHOWN);
     [matches, examined, next] = [matches + page.messages.length, examined + page.examined, page.next ?? ''];
   } while (next && Date.now() < deadline);
-  if (next) return { messages, examined, next, note: `These are the newest of ${count(matches)}. Newer ones are on the next page.` };
-  return { messages, examined, note: matches > messages.length ? `Showing the newest ${messages.length} of ${count(matches)}.` : undefined };
+  if (next)
+    return {
+      messages,
+      examined,
+      next,
+      note: `These are the newest of ${count(matches)}. Newer ones are on the next page.`,
+    };
+  return {
+    messages,
+    examined,
+    note: matches > messages.length ? `Showing the newest ${messages.length} of ${count(matches)}.` : undefined,
+  };
 }
 
 /** Keeps the parts of the current filter that every tab has. @param {string} name @param {Tab} state */
-const tabLink = (name, state) => to(['queues', name, 'messages'], { ...Object.fromEntries(route.value.query), cursor: '', order: '', reason: '', period_s: '', state });
+const tabLink = (name, state) =>
+  to(['queues', name, 'messages'], {
+    ...Object.fromEntries(route.value.query),
+    cursor: '',
+    order: '',
+    reason: '',
+    period_s: '',
+    state,
+  });
 
 /** @param {{name: string, queue?: import('../types.js').Queue, current: Tab, hidesReady?: boolean}} props */
 export function StateTabs({ name, queue, current, hidesReady }) {
-  const counts = queue && { ready: backlog(queue), delayed: queue.delayed, in_flight: queue.in_flight, failed: queue.failed_jobs, dead: deadLetters(queue) };
+  const counts = queue && {
+    ready: backlog(queue),
+    delayed: queue.delayed,
+    in_flight: queue.in_flight,
+    failed: queue.failed_jobs,
+    dead: deadLetters(queue),
+  };
   const hidden = [hidesReady && 'ready', !queue?.managed && 'failed'];
   const tab = (/** @type {[Tab, string]} */ [state, text]) =>
     html`<a href=${tabLink(name, state)} aria-current=${state === current ? 'true' : undefined}>${text} <span class="count">${count(counts?.[state])}</span></a>`;
@@ -130,23 +158,28 @@ export function MessagesPage({ name, cluster, queue }) {
     <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} changes=${changes} act=${planCause} />`}</div>
     <${Filter} name=${name} tab=${tab} asked=${asked} messages=${data?.messages ?? []} />
     <${Fault} problem=${problem} again=${again} />
-    <div>${data?.messages.length
-      ? html`<div class="bulk">
+    <div>${
+      data?.messages.length
+        ? html`<div class="bulk">
             <span>Apply to ${whose}:</span>
             ${verbs(state, data.messages).map((verb) => html`<${Act} kind=${verb === 'delete' ? 'small minor' : 'small'} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
             <${Save} name=${name} query=${new URLSearchParams([...filter, ['state', state]])} chosen=${[...chosen.values()]} />
             ${chosen.size > 0 && html`<button type="button" class="small" onClick=${() => setChosen(new Map())}>Clear selection</button>`}
           </div>
           <${List} name=${name} state=${tab} messages=${data.messages} cluster=${cluster} chosen=${chosen} choose=${setChosen} />`
-      : data && html`<${Nothing} state=${state} data=${data} filter=${filter} name=${name} managed=${queue?.managed} />`}
-    ${data &&
-    html`<p class="pages">
+        : data &&
+          html`<${Nothing} state=${state} data=${data} filter=${filter} name=${name} managed=${queue?.managed} />`
+    }
+    ${
+      data &&
+      html`<p class="pages">
       ${asked.get('cursor') && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: '' })}>First page</a>`}
       ${data.next && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: data.next })}>Next page</a>`}
       ${data.note && html`<span>${data.note}</span>`}
       <small class="shortcuts">Keys: j and k move, x selects, X selects a range, r retries, m moves, d deletes, / filters</small>
       ${filter.size > 0 && html`<span>${plural(data.examined, 'message')} scanned for this page</span>`}
-    </p>`}</div>
+    </p>`
+    }</div>
     ${change && html`<${Change} plan=${change} closed=${closed} />`}`;
 }
 
@@ -169,7 +202,14 @@ export function Filter({ name, tab, asked, messages }) {
     const [labelName, ...value] = label.split('=');
     const kept = { state: asked.get('state') ?? '', cause: asked.get('cause') ?? '', ...Object.fromEntries(labels) };
     const older = age && String(parseDuration(age));
-    go(to(['queues', name, 'messages'], { ...kept, ...fields, older_s: older, ...(label && { [`label.${labelName}`]: value.join('=') }) }));
+    go(
+      to(['queues', name, 'messages'], {
+        ...kept,
+        ...fields,
+        older_s: older,
+        ...(label && { [`label.${labelName}`]: value.join('=') }),
+      }),
+    );
   };
   const without = (/** @type {string} */ part) => {
     const next = new URLSearchParams(asked);
@@ -257,11 +297,18 @@ const labelsOf = (message) => Object.entries(message.labels ?? {}).filter(([labe
  */
 export function Tags({ name, state, message, within }) {
   const only = (/** @type {string} */ part, /** @type {string} */ value) =>
-    to(['queues', name, state ? 'messages' : 'search'], { ...Object.fromEntries(within ?? []), ...(state && { state }), cursor: '', q: '', [part]: value });
+    to(['queues', name, state ? 'messages' : 'search'], {
+      ...Object.fromEntries(within ?? []),
+      ...(state && { state }),
+      cursor: '',
+      q: '',
+      [part]: value,
+    });
   const { key } = message;
   return html`${key && html`<a class="tag" href=${only('key', key)} title="Filter by this key">${key}</a>`}
   ${labelsOf(message).map(
-    ([label, value]) => html`<a class="tag" href=${only(`label.${label}`, value)} title="Filter by this label">${label}=${value}</a>`,
+    ([label, value]) =>
+      html`<a class="tag" href=${only(`label.${label}`, value)} title="Filter by this label">${label}=${value}</a>`,
   )}`;
 }
 
@@ -275,12 +322,15 @@ export function StateDetails({ message, cluster }) {
   const why = html`<${BriefError} error=${error} />`;
   if (finished) {
     const isSettled = finished.resolution || finished.retried_as_copy;
-    const sequel = finished.resolution ? `, then ${finished.resolution}` : failed && !finished.failed && `, after ${failed}`;
+    const sequel = finished.resolution
+      ? `, then ${finished.resolution}`
+      : failed && !finished.failed && `, after ${failed}`;
     return html`<span class=${isSettled ? 'settled' : undefined}>
       ${outcome(finished)} <${Moment} at=${finished.at} />${sequel} ${outcome(finished) !== 'succeeded' && why}
     </span>`;
   }
-  if (state === 'delayed') return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
+  if (state === 'delayed')
+    return html`in ${span((message.ready_in_ms ?? 0) / 1_000)} ${failed && html`after ${failed}`} ${why}`;
   if (state === 'in_flight') {
     const left = span((message.lease_ends_in_ms ?? 0) / 1_000);
     return html`${holder(message, cluster)}, for <${Since} message=${message} />; ${left} left ${failed && html`after ${failed}`} ${why}`;
@@ -297,7 +347,8 @@ export function StateDetails({ message, cluster }) {
  * A message that has moved to a dead-letter queue is ready there, with its failure count reset.
  * @param {Message} message
  */
-export const isDeadLetter = ({ state, died, failures }) => state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
+export const isDeadLetter = ({ state, died, failures }) =>
+  state === 'dead' || (state === 'ready' && died !== undefined && failures === 0);
 
 /** How a message left a queue. @param {import('../types.js').Exit} exit */
 export function outcome(exit) {
@@ -312,7 +363,13 @@ export function outcome(exit) {
 export function StateTag({ message }) {
   const { state, finished } = message;
   const isDead = isDeadLetter(message);
-  const text = finished ? (finished.moved_to ? 'moved' : (finished.resolution ?? outcome(finished))) : isDead ? 'dead' : state?.replace('_', ' ');
+  const text = finished
+    ? finished.moved_to
+      ? 'moved'
+      : (finished.resolution ?? outcome(finished))
+    : isDead
+      ? 'dead'
+      : state?.replace('_', ' ');
   const tone = ['failed', 'dropped', 'expired'].includes(text ?? '') ? 'bad' : isDead ? 'warn' : '';
   return html`<span class=${`tag ${tone}`}>${text}</span>`;
 }
@@ -325,8 +382,10 @@ export function Since({ message: { held_since: since } }) {
 
 /** @param {{state: State, data: Messages, filter: URLSearchParams, name: string, managed?: boolean}} props */
 function Nothing({ state, data, filter, name, managed }) {
-  if (data.next) return html`<${Empty}>No matches in the first ${count(data.examined)} messages. Try the next page.<//>`;
-  if (filter.size) return html`<${Empty}>No matching messages. <a href=${to(['queues', name, 'messages'], { state })}>Show all</a><//>`;
+  if (data.next)
+    return html`<${Empty}>No matches in the first ${count(data.examined)} messages. Try the next page.<//>`;
+  if (filter.size)
+    return html`<${Empty}>No matching messages. <a href=${to(['queues', name, 'messages'], { state })}>Show all</a><//>`;
   const texts = {
     ready: managed ? 'No ready messages. Use “Send a message” to add one.' : 'No ready messages.',
     delayed: 'No delayed messages.',

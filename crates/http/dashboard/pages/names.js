@@ -71,7 +71,10 @@ export function JobNames({ queues, total = 1 }) {
   const [wantsAll, setWantsAll] = useState(false);
   // The choice of queues can change every few seconds, which must not start a scan each time.
   const about = wantsAll ? 'all' : String(queues.length);
-  const { data, problem, again } = useLive((stop) => load(wantsAll ? undefined : queues, stop), about, { every: REFRESH_MS, hold: wantsAll });
+  const { data, problem, again } = useLive((stop) => load(wantsAll ? undefined : queues, stop), about, {
+    every: REFRESH_MS,
+    hold: wantsAll,
+  });
   const [dialog, setDialog] = useState(/** @type {unknown} */ (undefined));
   const close = () => {
     setDialog(undefined);
@@ -81,7 +84,9 @@ export function JobNames({ queues, total = 1 }) {
   const isPartial = data !== undefined && !data.coversAll && data.scanned < total;
   const isShown = rows.length > 0 || isPartial || wantsAll;
   return html`<${Fault} problem=${problem} again=${again} />
-    ${isShown && html`<section class="block" aria-label="Jobs by name">
+    ${
+      isShown &&
+      html`<section class="block" aria-label="Jobs by name">
       <div class="title">
         <h2>Jobs by name</h2>
         ${isPartial && html`<small>Covers ${count(data.scanned)} of ${count(total)} queues${!wantsAll && ': those that fail or are longest'}</small>`}
@@ -90,7 +95,8 @@ export function JobNames({ queues, total = 1 }) {
       </div>
       ${rows.length > 0 && html`<${Table} all=${rows} showsQueue=${total > 1} open=${setDialog} close=${close} />`}
       ${data?.rows.length === 0 && html`<p class="quiet">No job in these queues has a name.</p>`}
-    </section>`}
+    </section>`
+    }
     ${dialog}`;
 }
 
@@ -100,11 +106,16 @@ export function JobNames({ queues, total = 1 }) {
 function Table({ all, ...options }) {
   const [order, setOrder] = useState(/** @type {Column | undefined} */ (undefined));
   const rank = (/** @type {Row} */ row) => (order ? (order.value(row) ?? -1) : unresolved(row));
-  const [rows, more] = useShowMore(all.toSorted((a, b) => rank(b) - rank(a) || b.done - a.done), 20);
+  const [rows, more] = useShowMore(
+    all.toSorted((a, b) => rank(b) - rank(a) || b.done - a.done),
+    20,
+  );
   const columns = COLUMNS.filter(({ isOptional, value }) => !isOptional || all.some(value));
   const periods = all.flatMap(({ scan }) => scan.history_s ?? []);
   const [shortest, longest] = [span(Math.min(...periods), 1), span(Math.max(...periods), 1)];
-  const heading = (/** @type {Column} */ column) => html`<th scope="col" class="number" aria-sort=${column === order ? 'descending' : undefined}>
+  const heading = (
+    /** @type {Column} */ column,
+  ) => html`<th scope="col" class="number" aria-sort=${column === order ? 'descending' : undefined}>
     <button type="button" class="sort" onClick=${() => setOrder(column)}>${column.label}</button></th>`;
   return html`<table class="list names">
       <thead><tr><th scope="col">Job</th>${columns.map(heading)}<th scope="col"><span class="hidden">Actions</span></th></tr></thead>

@@ -29,13 +29,17 @@ const SAMPLES = 30;
 export function OverviewPage({ activity, cluster, Names }) {
   const samples = useRef(/** @type {{at: number, sent: number}[]} */ ([]));
   const { data, problem, again } = useLive(async (stop) => {
-    const found = /** @type {Queues} */ (await request('GET', `/queues?sort=backlog&limit=${QUEUES_SHOWN}`, { signal: stop }));
+    const found = /** @type {Queues} */ (
+      await request('GET', `/queues?sort=backlog&limit=${QUEUES_SHOWN}`, { signal: stop })
+    );
     samples.current = [...samples.current.slice(1 - SAMPLES), { at: Date.now(), sent: found.totals.sent }];
     return found;
   }, 'overview');
   const totals = data?.totals;
   const dead = totals && totals.buried + (totals.ready_dead_letters ?? 0);
-  const notable = [...new Set([...(activity?.failing ?? []), ...(data?.queues ?? [])].map(({ name }) => name))].slice(0, QUEUES_SHOWN).sort();
+  const notable = [...new Set([...(activity?.failing ?? []), ...(data?.queues ?? [])].map(({ name }) => name))]
+    .slice(0, QUEUES_SHOWN)
+    .sort();
   const others = [...useFloods(data?.queues ?? []), ...useScheduleConcerns()];
   return html`<div class="title"><h1>Overview</h1><${FindForm} /></div>
     <${Fault} problem=${problem} again=${again} />
@@ -54,9 +58,11 @@ export function OverviewPage({ activity, cluster, Names }) {
     </ul>
     <div class="panels"><${Trend} activity=${activity} /><${Failures} activity=${activity} /></div>
     <div>${Names && data && activity && html`<${Names} queues=${notable} total=${data.totals.queues} />`}</div>
-    ${data &&
-    html`<div class="title block"><h2>Longest queues</h2><a class="end" href=${to(['queues'])}>All queues and tubes (${count(data.totals.queues)})</a></div>
-      <${QueueTable} queues=${data.queues.toSorted((a, b) => backlog(b) - backlog(a))} />`}`;
+    ${
+      data &&
+      html`<div class="title block"><h2>Longest queues</h2><a class="end" href=${to(['queues'])}>All queues and tubes (${count(data.totals.queues)})</a></div>
+      <${QueueTable} queues=${data.queues.toSorted((a, b) => backlog(b) - backlog(a))} />`
+    }`;
 }
 
 /** Messages sent per second; undefined without enough samples. @param {{at: number, sent: number}[]} samples */
@@ -69,7 +75,9 @@ function sendRate(samples) {
 /** @param {{activity?: Activity}} props */
 function Trend({ activity }) {
   const [range, setRange] = useState('1h');
-  const longer = useLive(async (stop) => (range === '1h' ? undefined : loadTrend(range, stop)), range, { every: 30_000 });
+  const longer = useLive(async (stop) => (range === '1h' ? undefined : loadTrend(range, stop)), range, {
+    every: 30_000,
+  });
   const trend = range === '1h' ? activity?.trend : longer.data;
   const missing = trend?.silent_groups ?? [];
   return html`<div>
@@ -93,7 +101,11 @@ function Failures({ activity }) {
       ${failing.slice(0, FAILURES_SHOWN).map((queue) => {
         const { name, last_failure: last } = queue;
         const attempts = failedAttemptsLastHour(queue);
-        const summary = queue.failed_jobs ? plural(queue.failed_jobs, 'failed job') : attempts ? `${plural(attempts, 'failed attempt')} in 1 h` : '';
+        const summary = queue.failed_jobs
+          ? plural(queue.failed_jobs, 'failed job')
+          : attempts
+            ? `${plural(attempts, 'failed attempt')} in 1 h`
+            : '';
         return html`<li key=${name} class=${isSettled(queue) ? 'settled' : undefined}>
           <div class="line">
             <a href=${failuresLink(queue)}>${name}</a>

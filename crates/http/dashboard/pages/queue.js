@@ -41,9 +41,10 @@ export function QueuePage({ name, rest, cluster }) {
   const ListPage = route.value.query.get('state') === 'failed' ? FailedJobsPage : MessagesPage;
   return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
     <${Heading} name=${name} queue=${queue} again=${again} />
-    ${problem?.code === 'queue_not_found' && !queue
-      ? html`<${Fault} problem=${problem} again=${again} />`
-      : html`<nav class="tabs" aria-label=${name}>
+    ${
+      problem?.code === 'queue_not_found' && !queue
+        ? html`<${Fault} problem=${problem} again=${again} />`
+        : html`<nav class="tabs" aria-label=${name}>
           ${tab('', 'Overview')}${tab('messages', 'Messages', { state: firstState })}${tab('search', 'Search')}
           ${tab('workers', 'Workers')}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
         </nav>
@@ -54,7 +55,8 @@ export function QueuePage({ name, rest, cluster }) {
         ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
         ${page === 'keys' && queue && (queue.managed ? html`<${KeysPage} queue=${queue} />` : html`<${Plain} name=${name} again=${again} />`)}
         ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} again=${again} />`}
-        ${page === '' && data && html`<${Overview} stats=${data} again=${again} />`}`}`;
+        ${page === '' && data && html`<${Overview} stats=${data} again=${again} />`}`
+    }`;
 }
 
 /** @param {{name: string, queue?: Queue, again: () => void}} props */
@@ -79,11 +81,13 @@ function Heading({ name, queue, again }) {
       ${queue && isPaused && html`<span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
       <${StatusTag} status=${queue?.status} />
       ${queue?.settings?.closed && queue.status?.code !== 'closed' && html`<span class="tag warn">closed</span>`}
-      ${queue &&
-      html`<span class="buttons">
+      ${
+        queue &&
+        html`<span class="buttons">
         <${Act} needs="produce" does=${() => setOpen('send')}>Send a message<//>
         ${isPaused ? html`<${Act} does=${resume}>Resume<//>` : html`<${Act} does=${() => setOpen('pause')}>Pause<//>`}
-      </span>`}
+      </span>`
+      }
     </div>
     ${open === 'send' && html`<${Send} name=${name} isTube=${!queue?.managed} close=${close} />`}
     ${open === 'pause' && html`<${Pause} name=${name} close=${close} />`}`;
@@ -114,18 +118,24 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
       <${Tile} label="dead letters" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="longest wait" value=${span(backlog(queue) ? queue.oldest_age_s : null)} hint="How long a ready message has been waiting" />
     </ul>
-    ${last &&
-    html`<p class=${isSettled(queue) ? 'wrap settled' : 'wrap'}>Latest failure: <a href=${to(['queues', name, 'messages', last.message_id])}>${last.message_id}</a>,${' '}
-      <${Moment} at=${last.at} /> <${BriefError} error=${last.error} /></p>`}
+    ${
+      last &&
+      html`<p class=${isSettled(queue) ? 'wrap settled' : 'wrap'}>Latest failure: <a href=${to(['queues', name, 'messages', last.message_id])}>${last.message_id}</a>,${' '}
+      <${Moment} at=${last.at} /> <${BriefError} error=${last.error} /></p>`
+    }
     <${ConsumerLine} queue=${queue} />
-    ${settings?.dead_letter_queue &&
-    html`<p>Messages that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
-      <a href=${inState('dead')}>View dead letters</a></p>`}
+    ${
+      settings?.dead_letter_queue &&
+      html`<p>Messages that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
+      <a href=${inState('dead')}>View dead letters</a></p>`
+    }
     <${JobNames} key=${queue.managed} queues=${[name]} />
     <${History} name=${name} />
-    ${queue.managed && totals
-      ? html`<div class="panels block"><${Totals} totals=${totals} rates=${rates} /><div><${Percentiles} wait=${wait} run=${run} />${facts}</div></div>`
-      : html`${facts}<${Plain} name=${name} again=${again} />`}`;
+    ${
+      queue.managed && totals
+        ? html`<div class="panels block"><${Totals} totals=${totals} rates=${rates} /><div><${Percentiles} wait=${wait} run=${run} />${facts}</div></div>`
+        : html`${facts}<${Plain} name=${name} again=${again} />`
+    }`;
 }
 
 /** @param {{name: string, close: () => void}} props */

@@ -113,9 +113,12 @@ function Row({ queue, again }) {
     <td class=${backlog(queue) ? 'number' : 'number nothing'} data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
     <td class="actions">
       <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
-      ${again && html`<${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
+      ${
+        again &&
+        html`<${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
         ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
-      <//>`}
+      <//>`
+      }
     </td>
   </tr>`;
 }

@@ -19,10 +19,22 @@ const PAGE_SIZE = 50;
 /** A search by name reads at most this many pages of 100 before it offers to continue. */
 const SEARCH_PAGES_MAX = 10;
 
-const SORTS = { '': 'by name', backlog: 'most ready first', oldest: 'longest wait first', failures: 'most failures first', dead: 'most dead letters first' };
+const SORTS = {
+  '': 'by name',
+  backlog: 'most ready first',
+  oldest: 'longest wait first',
+  failures: 'most failures first',
+  dead: 'most dead letters first',
+};
 
 /** @type {Record<string, ((queue: Summary) => number | null | undefined) | undefined>} */
-const SORT_VALUES = { backlog, oldest: (queue) => queue.oldest_age_s, failures: failedAttemptsLastHour, dead: (queue) => queue.dead, failed_jobs: (queue) => queue.failed_jobs };
+const SORT_VALUES = {
+  backlog,
+  oldest: (queue) => queue.oldest_age_s,
+  failures: failedAttemptsLastHour,
+  dead: (queue) => queue.dead,
+  failed_jobs: (queue) => queue.failed_jobs,
+};
 
 /**
  * @param {Record<string, string>} query
@@ -34,7 +46,8 @@ export async function loadQueues({ name, prefix = '', sort = '', cursor = '' }, 
   const list = (params) => request('GET', `/queues?${new URLSearchParams(params)}`, { signal });
   const value = SORT_VALUES[sort];
   // The API ranks by its raw counters, which can differ from the numbers shown.
-  const sorted = (/** @type {Queues} */ its) => (value ? { ...its, queues: its.queues.toSorted((a, b) => (value(b) ?? -1) - (value(a) ?? -1)) } : its);
+  const sorted = (/** @type {Queues} */ its) =>
+    value ? { ...its, queues: its.queues.toSorted((a, b) => (value(b) ?? -1) - (value(a) ?? -1)) } : its;
   if (!name) return sorted(await list({ prefix, cursor, limit: String(PAGE_SIZE), ...(sort && { sort }) }));
   // The API matches only prefixes, so other matches are found by reading its pages.
   let page = await list({ prefix, cursor });
@@ -43,7 +56,8 @@ export async function loadQueues({ name, prefix = '', sort = '', cursor = '' }, 
     page = await list({ prefix, cursor: page.next });
     found.push(...page.queues.filter(hasName(name)));
   }
-  if (page.next && !cursor && name.startsWith(prefix)) found.push(...(await list({ prefix: name, cursor: page.next })).queues);
+  if (page.next && !cursor && name.startsWith(prefix))
+    found.push(...(await list({ prefix: name, cursor: page.next })).queues);
   return sorted({ ...page, queues: found });
 }
 
@@ -51,7 +65,9 @@ export function QueuesPage() {
   const query = Object.fromEntries(route.value.query);
   const { name = '', prefix = '', sort, cursor } = query;
   const [isNew, setNew] = useState(false);
-  const { data, problem, again } = useLive((stop) => loadQueues(query, stop), route.value.query.toString(), { every: name ? 5_000 : 2_000 });
+  const { data, problem, again } = useLive((stop) => loadQueues(query, stop), route.value.query.toString(), {
+    every: name ? 5_000 : 2_000,
+  });
   // Earlier releases refuse this order, and count no failed jobs.
   const offersFailedJobs = sort === 'failed_jobs' || Boolean(data?.totals.failed_jobs);
   const sorts = offersFailedJobs ? { ...SORTS, failed_jobs: 'most failed jobs first' } : SORTS;
@@ -74,15 +90,19 @@ export function QueuesPage() {
     </div>
     <${Fault} problem=${problem} again=${again} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
-    <div>${data &&
-    html`${data.queues.length > 0
-        ? html`<${QueueTable} queues=${data.queues} again=${again} />`
-        : html`<${Empty}>${data.next ? 'No matches so far. Try the next page.' : 'No queue has such a name.'} <a href=${to(['queues'])}>Show all</a><//>`}
+    <div>${
+      data &&
+      html`${
+        data.queues.length > 0
+          ? html`<${QueueTable} queues=${data.queues} again=${again} />`
+          : html`<${Empty}>${data.next ? 'No matches so far. Try the next page.' : 'No queue has such a name.'} <a href=${to(['queues'])}>Show all</a><//>`
+      }
       <p class="pages">
         ${cursor && html`<a href=${link({})}>First page</a>`}
         ${data.next && html`<a href=${link({ cursor: data.next })}>Next page</a>`}
         ${name && data.next && html`<span>Not all names have been searched.</span>`}
         ${sort && !name && data.queues.length >= PAGE_SIZE && html`<span>Showing the first ${PAGE_SIZE}.</span>`}
-      </p>`}</div>
+      </p>`
+    }</div>
     ${isNew && html`<${NewQueue} close=${() => setNew(false)} />`}`;
 }

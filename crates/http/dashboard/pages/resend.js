@@ -17,7 +17,9 @@ export function Resend({ name, id, close }) {
   const send = async () => {
     setBusy(true);
     try {
-      const { messages } = await request('POST', at`/queues/${name}/messages/${id}/resend`, { headers: { 'idempotency-key': key } });
+      const { messages } = await request('POST', at`/queues/${name}/messages/${id}/resend`, {
+        headers: { 'idempotency-key': key },
+      });
       notify(`Sent ${id} again as ${messages[0].id}`);
       close();
       go(to(['queues', name, 'messages', messages[0].id]));
@@ -45,8 +47,10 @@ export function Resend({ name, id, close }) {
 async function findUnsent(name, query, signal) {
   const path = at`/queues/${name}/search`;
   const [sent, ids] = [new Set(), new Set(/** @type {string[]} */ ([]))];
-  for await (const copy of readAll(path, new URLSearchParams({ resent: 'true' }), signal)) sent.add(copy.labels?.resent_from);
-  for await (const { id, finished } of readAll(path, query, signal)) if (finished?.has_body && !sent.has(id)) ids.add(id);
+  for await (const copy of readAll(path, new URLSearchParams({ resent: 'true' }), signal))
+    sent.add(copy.labels?.resent_from);
+  for await (const { id, finished } of readAll(path, query, signal))
+    if (finished?.has_body && !sent.has(id)) ids.add(id);
   return [...ids].sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
 }
 
@@ -66,7 +70,9 @@ export function ResendMatches({ name, query, close }) {
     try {
       for (let sent = done; sent < all.length && !stop.signal.aborted; setDone(++sent)) {
         // The key is the same for everyone, so that two operators send one copy.
-        await request('POST', at`/queues/${name}/messages/${all[sent]}/resend`, { headers: { 'idempotency-key': `resend-${all[sent]}` } });
+        await request('POST', at`/queues/${name}/messages/${all[sent]}/resend`, {
+          headers: { 'idempotency-key': `resend-${all[sent]}` },
+        });
       }
       if (stop.signal.aborted) return;
       notify(`Sent ${plural(all.length, 'message')} again`);

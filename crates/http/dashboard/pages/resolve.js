@@ -15,8 +15,16 @@ import { Criteria, filterJson } from './change.js';
 const IDS_MAX = 250;
 
 const WORDS = {
-  retry: { title: 'Retry', past: 'Retried', effect: 'Each job is queued once more, unless a later job already does its work.' },
-  dismiss: { title: 'Dismiss', past: 'Dismissed', effect: 'The jobs stay in history, but are no longer counted or retried. This cannot be undone.' },
+  retry: {
+    title: 'Retry',
+    past: 'Retried',
+    effect: 'Each job is queued once more, unless a later job already does its work.',
+  },
+  dismiss: {
+    title: 'Dismiss',
+    past: 'Dismissed',
+    effect: 'The jobs stay in history, but are no longer counted or retried. This cannot be undone.',
+  },
 };
 
 /** @type {Progress} */
@@ -34,7 +42,10 @@ const add = (sum, page) => ({
 
 /** @param {Plan} plan @returns {object[]} */
 function selectionsOf({ ids, filter }) {
-  if (ids) return Array.from({ length: Math.ceil(ids.length / IDS_MAX) }, (_, i) => ({ ids: ids.slice(i * IDS_MAX, (i + 1) * IDS_MAX) }));
+  if (ids)
+    return Array.from({ length: Math.ceil(ids.length / IDS_MAX) }, (_, i) => ({
+      ids: ids.slice(i * IDS_MAX, (i + 1) * IDS_MAX),
+    }));
   if (!filter?.size) return [{ all: true }];
   const { since, until, ...conditions } = Object.fromEntries(filter);
   return [{ since, until, filter: filterJson(conditions) }];
@@ -51,7 +62,9 @@ async function* responses(plan, options) {
     let { cursor } = options;
     do {
       const json = { ...selection, ...options, cursor };
-      const page = /** @type {Progress} */ (await request('POST', at`/queues/${plan.queue}/failed-jobs/${plan.verb}`, { json }));
+      const page = /** @type {Progress} */ (
+        await request('POST', at`/queues/${plan.queue}/failed-jobs/${plan.verb}`, { json })
+      );
       yield page;
       cursor = page.next;
     } while (cursor);
@@ -136,12 +149,15 @@ export function Resolve({ plan, closed }) {
     ${plan.filter && html`<${Criteria} filter=${plan.filter} />`}
     <p>${matches === 0 ? 'No matching failed jobs remain.' : words.effect}</p>
     ${!expected && !problem && html`<p role="status">Counting…</p>`}
-    ${expected && html`<${Skipped} progress=${expected} />
+    ${
+      expected &&
+      html`<${Skipped} progress=${expected} />
       <${Unchecked} progress=${expected}>
         <label class="tick">
           <input type="checkbox" checked=${force} disabled=${isRunning} onChange=${() => setForce(!force)} /> Retry anyway, at the risk of repeating work
         </label>
-      <//>`}
+      <//>`
+    }
     ${actual && html`<p><progress max=${total} value=${actual.done} aria-label="Progress"></progress> ${count(actual.done)} of ${count(total)}</p>`}
     <${Fault} problem=${problem} />
     <div class="buttons">

@@ -12,11 +12,15 @@ import { readAll } from './scan.js';
 async function download({ name, query, chosen }, signal, report) {
   const parts = [];
   const path = query.get('state') === 'failed' ? at`/queues/${name}/search` : at`/queues/${name}/messages`;
-  const messages = chosen.length > 0 ? chosen : readAll(path, new URLSearchParams([...query, ['encoding', 'base64']]), signal);
+  const messages =
+    chosen.length > 0 ? chosen : readAll(path, new URLSearchParams([...query, ['encoding', 'base64']]), signal);
   for await (let message of messages) {
     // Lists omit long bodies, and the chosen messages were listed as JSON.
     if (message.body_base64 === undefined) {
-      const { message: full } = await request('GET', at`/messages/${message.id}?encoding=base64`, { signal, bodies: 2 });
+      const { message: full } = await request('GET', at`/messages/${message.id}?encoding=base64`, {
+        signal,
+        bodies: 2,
+      });
       message = { ...message, body: undefined, body_base64: full?.body_base64, attributes: full?.attributes };
     }
     report(parts.push(`${parts.length ? ',\n' : ''}${JSON.stringify(message)}`));

@@ -46,7 +46,11 @@ async function searchNextQueue(params, names, signal) {
     if (problemOf(error).code !== 'queue_not_found') throw error;
   }
   const next = page.next ? `${queue} ${page.next}` : names.find((name) => name > queue);
-  return { ...page, messages: page.messages.map((message) => ({ ...message, queue: message.died?.queue ?? queue })), next };
+  return {
+    ...page,
+    messages: page.messages.map((message) => ({ ...message, queue: message.died?.queue ?? queue })),
+    next,
+  };
 }
 
 /** Lists the queues and tubes that can have a match. @param {string | null} state @param {AbortSignal} signal */
@@ -87,7 +91,9 @@ export function useSearch(name, query) {
         const params = new URLSearchParams(query);
         params.set('limit', String(wanted - (found?.messages.length ?? 0)));
         if (found?.next) params.set('cursor', found.next);
-        const page = await (name ? request('GET', `${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 }) : searchNextQueue(params, names, signal));
+        const page = await (name
+          ? request('GET', `${at`/queues/${name}/search`}?${params}`, { signal, bodies: 3 })
+          : searchNextQueue(params, names, signal));
         if (signal.aborted) return;
         found = append(found, page);
       } while (found.next && found.messages.length < wanted && Date.now() < deadline);

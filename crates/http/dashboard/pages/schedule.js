@@ -16,7 +16,14 @@ import { Secret } from './consumer.js';
  */
 export function clock(moment, zone) {
   /** @type {Intl.DateTimeFormatOptions} */
-  const parts = { weekday: 'short', day: 'numeric', month: 'short', year: 'numeric', hour: '2-digit', minute: '2-digit' };
+  const parts = {
+    weekday: 'short',
+    day: 'numeric',
+    month: 'short',
+    year: 'numeric',
+    hour: '2-digit',
+    minute: '2-digit',
+  };
   try {
     return new Intl.DateTimeFormat('en-GB', { ...parts, timeZone: zone }).format(new Date(moment));
   } catch {
@@ -31,7 +38,8 @@ export function clock(moment, zone) {
  */
 export function Next({ times: [first, ...more], zone, empty }) {
   if (!first) return html`<span class="quiet">${empty}</span>`;
-  const time = (/** @type {string} */ moment) => html`${clock(moment, zone)} <small>(<${Moment} at=${moment} />)</small>`;
+  const time = (/** @type {string} */ moment) =>
+    html`${clock(moment, zone)} <small>(<${Moment} at=${moment} />)</small>`;
   if (more.length === 0) return time(first);
   return html`<details class="times"><summary>${time(first)}</summary>${more.map((moment) => html`<div>${time(moment)}</div>`)}</details>`;
 }
@@ -96,7 +104,10 @@ export function ScheduleForm({ schedule, close }) {
   useEffect(() => {
     if (form.to !== 'url' || !schedule) return;
     const found = request('GET', at`/queues/${schedule.queue}`);
-    found.then(({ consumer }) => set({ url: consumer?.url ?? '' }), (error) => setProblem(problemOf(error)));
+    found.then(
+      ({ consumer }) => set({ url: consumer?.url ?? '' }),
+      (error) => setProblem(problemOf(error)),
+    );
   }, []);
   const save = async (/** @type {Event} */ event) => {
     event.preventDefault();
@@ -106,7 +117,9 @@ export function ScheduleForm({ schedule, close }) {
       const response = await request('PUT', at`/schedules/${form.name}`, { text: serialize(form, schedule), headers });
       // No secret means that the schedule's queue already existed, perhaps from a request whose response was lost.
       const isKept = !schedule && form.to === 'url' && !response.secret;
-      const kept = isKept ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${response.queue} to replace it` : '';
+      const kept = isKept
+        ? `. The secret is unchanged; use “Rotate secret…” in the settings of ${response.queue} to replace it`
+        : '';
       notify(`${schedule ? 'Updated' : 'Created'} ${form.name}${kept}`);
       if (response.secret) setSecret(response.secret);
       else close();
@@ -134,23 +147,27 @@ export function ScheduleForm({ schedule, close }) {
         <${Field} label="Type">
           <select ...${input('kind')}><option value="cron">recurring</option><option value="once">one-time</option></select>
         <//>
-        ${form.kind === 'once'
-          ? html`<${Field} label="When" hint=${`In this browser’s time zone (${own()}).`}><input type="datetime-local" required ...${input('at')} /><//>`
-          : html`<${Field} label="When" hint=${inWords(form.cron) ?? 'Cron fields: minute, hour, day of month, month, day of week.'}>
+        ${
+          form.kind === 'once'
+            ? html`<${Field} label="When" hint=${`In this browser’s time zone (${own()}).`}><input type="datetime-local" required ...${input('at')} /><//>`
+            : html`<${Field} label="When" hint=${inWords(form.cron) ?? 'Cron fields: minute, hour, day of month, month, day of week.'}>
                 <input required list="common" spellcheck="false" placeholder="30 9 * * MON-FRI" ...${input('cron')} />
               <//>
               <datalist id="common">${COMMON.map((cron) => html`<option value=${cron}>${inWords(cron)}</option>`)}</datalist>
               <${Field} label="Time zone"><input required list="zones" ...${input('zone')} /><//>
-              <datalist id="zones">${['UTC', ...Intl.supportedValuesOf('timeZone')].map((zone) => html`<option value=${zone} />`)}</datalist>`}
+              <datalist id="zones">${['UTC', ...Intl.supportedValuesOf('timeZone')].map((zone) => html`<option value=${zone} />`)}</datalist>`
+        }
       </div>
       <${Preview} form=${form} />
       <div class="fields">
         <${Field} label="Target">
           <select ...${input('to')} disabled=${Boolean(schedule)}><option value="queue">a queue</option><option value="url">a webhook</option></select>
         <//>
-        ${isUrl
-          ? html`<${Field} label="URL" hint="Receives a signed POST request."><input type="url" required placeholder="https://" ...${input('url')} /><//>`
-          : html`<${Field} label="Queue"><input required maxlength="200" ...${input('queue')} /><//>`}
+        ${
+          isUrl
+            ? html`<${Field} label="URL" hint="Receives a signed POST request."><input type="url" required placeholder="https://" ...${input('url')} /><//>`
+            : html`<${Field} label="Queue"><input required maxlength="200" ...${input('queue')} /><//>`
+        }
       </div>
       <${Field} label="Message body" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
       <${Field} label="Missed runs" hint="A run is missed if the cluster has no majority or the queue is full.">
@@ -171,7 +188,9 @@ export function ScheduleForm({ schedule, close }) {
 
 /** Shows the next runs, as the node computes them. @param {{form: ReturnType<typeof formOf>}} props */
 function Preview({ form }) {
-  const [response, setResponse] = useState(/** @type {{next?: string[], problem?: import('../api.js').Problem}} */ ({}));
+  const [response, setResponse] = useState(
+    /** @type {{next?: string[], problem?: import('../api.js').Problem}} */ ({}),
+  );
   const { kind, cron, zone, at: once } = form;
   const isEmpty = kind === 'once' ? !once : !cron.trim();
   useEffect(() => {

@@ -21,7 +21,10 @@ export function SchedulesPage() {
   const [form, setForm] = useState(/** @type {{schedule?: Schedule} | undefined} */ (undefined));
   const [removed, setRemoved] = useState(/** @type {Schedule | undefined} */ (undefined));
   const { data, problem, again } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Schedules>} */ (request('GET', `/schedules?${params}`, { signal: stop, bodies: 3 })),
+    (stop) =>
+      /** @type {Promise<import('../types.js').Schedules>} */ (
+        request('GET', `/schedules?${params}`, { signal: stop, bodies: 3 })
+      ),
     params.toString(),
   );
   const close = () => {
@@ -36,9 +39,10 @@ export function SchedulesPage() {
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
     ${data?.schedules.length === 0 && !cursor && html`<${First} />`}
-    ${data &&
-    data.schedules.length > 0 &&
-    html`<table class="list schedules">
+    ${
+      data &&
+      data.schedules.length > 0 &&
+      html`<table class="list schedules">
       <thead>
         <tr>
           <th scope="col">Schedule</th><th scope="col">Target</th><th scope="col">Next run</th><th scope="col">Last run</th>
@@ -51,7 +55,8 @@ export function SchedulesPage() {
             html`<${Row} key=${schedule.name} schedule=${schedule} again=${again} edit=${() => setForm({ schedule })} remove=${() => setRemoved(schedule)} />`,
         )}
       </tbody>
-    </table>`}
+    </table>`
+    }
     <p class="pages">
       ${cursor && html`<a href=${to(['schedules'])}>First page</a>`}
       ${data?.next && html`<a href=${to(['schedules'], { cursor: data.next })}>Next page</a>`}
@@ -73,7 +78,9 @@ function Row({ schedule, again, edit, remove }) {
   };
   const run = () => post('run', ({ id }) => (id ? `Sent ${id} to ${queue}` : `Ran ${name}`));
   const togglePause = () =>
-    paused ? post('resume', () => `Resumed ${name}; runs that fell within the pause are skipped`) : post('pause', () => `Paused ${name}`);
+    paused
+      ? post('resume', () => `Resumed ${name}; runs that fell within the pause are skipped`)
+      : post('pause', () => `Paused ${name}`);
   /** @type {(text: string, does: () => void, more?: {hint?: string, kind?: string}) => any} */
   const button = (text, does, { hint, kind = '' } = {}) =>
     html`<${Act} kind=${`small ${kind}`} queue="*" does=${does} hint=${hint}>${text}<span class="hidden"> ${name}</span><//> `;
@@ -98,7 +105,8 @@ function Row({ schedule, again, edit, remove }) {
 /** The URL of a webhook schedule, without its query, which may hold a secret. @param {{queue: string}} props */
 function Receiver({ queue }) {
   const { data } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Queue>} */ (request('GET', at`/queues/${queue}`, { signal: stop })),
+    (stop) =>
+      /** @type {Promise<import('../types.js').Queue>} */ (request('GET', at`/queues/${queue}`, { signal: stop })),
     queue,
     { every: 30_000 },
   );
@@ -116,8 +124,13 @@ function Rule({ schedule: { cron, zone, at: once } }) {
 function Last({ schedule: { last_at: when, last_status: status, last_missed: missed, error } }) {
   const failing = (error || status === 'failed') && html`<span class="tag bad">failing</span>`;
   if (!when) return failing || html`<span class="quiet">never</span>`;
-  const before = missed ? html` <span class="tag warn" title="The cluster had no majority, or the queue was full">${plural(missed, 'earlier run')} missed</span>` : '';
-  const result = status === 'skipped' ? html`<span class="tag warn" title="The cluster had no majority, or the queue was full">skipped</span>` : 'sent';
+  const before = missed
+    ? html` <span class="tag warn" title="The cluster had no majority, or the queue was full">${plural(missed, 'earlier run')} missed</span>`
+    : '';
+  const result =
+    status === 'skipped'
+      ? html`<span class="tag warn" title="The cluster had no majority, or the queue was full">skipped</span>`
+      : 'sent';
   return html`${failing || result} <${Moment} at=${when} />${before}`;
 }
 

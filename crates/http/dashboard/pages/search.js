@@ -14,10 +14,22 @@ import { messageLink, useRows } from './triage.js';
 
 /** @typedef {import('../types.js').Cluster} Cluster */
 
-const STATES = { '': 'any', in_flight: 'in flight', ready: 'ready', delayed: 'delayed', dead: 'dead', finished: 'finished', done: 'succeeded', failed: 'failed', dropped: 'dropped', expired: 'expired' };
+const STATES = {
+  '': 'any',
+  in_flight: 'in flight',
+  ready: 'ready',
+  delayed: 'delayed',
+  dead: 'dead',
+  finished: 'finished',
+  done: 'succeeded',
+  failed: 'failed',
+  dropped: 'dropped',
+  expired: 'expired',
+};
 
 /** @param {{cluster?: Cluster}} props */
-export const SearchAllPage = ({ cluster }) => html`<h1>Search all queues</h1><${SearchPage} name="" cluster=${cluster} />`;
+export const SearchAllPage = ({ cluster }) =>
+  html`<h1>Search all queues</h1><${SearchPage} name="" cluster=${cluster} />`;
 
 /** @param {{name: string, cluster?: Cluster}} props `name` is empty for all queues. */
 export function SearchPage({ name, cluster }) {
@@ -32,11 +44,13 @@ export function SearchPage({ name, cluster }) {
   return html`<${Form} query=${query} search=${search} />
     <${Fault} problem=${problem} again=${resume} />
     <${Missing} shards=${silent} />
-    ${found?.messages.length
-      ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>
+    ${
+      found?.messages.length
+        ? html`<p class="quiet"><${Coverage} name=${name} history=${found.history} /></p>
           <${Actions} name=${name} messages=${found.messages} query=${query} changed=${restart} />
           <${Results} name=${name} messages=${found.messages} cluster=${cluster} />`
-      : found && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`}
+        : found && html`<${Empty}><strong>${nothing}</strong> <${Coverage} name=${name} history=${found.history} /><//>`
+    }
     <p class="pages" role="status">
       ${isRunning && html`<span>Searching…</span>`}
       ${found && html`<span>${count(found.messages.length)} found${found.next && ' so far'}, ${plural(found.examined, 'record')} scanned</span>`}
@@ -54,7 +68,10 @@ function Form({ query, search }) {
     const [labelName, ...value] = label.split('=');
     search(label ? { ...next, [`label.${labelName}`]: value.join('=') } : next);
   };
-  const label = [...query].find(([field]) => field.startsWith('label.'))?.join('=').slice('label.'.length);
+  const label = [...query]
+    .find(([field]) => field.startsWith('label.'))
+    ?.join('=')
+    .slice('label.'.length);
   const text = (/** @type {string} */ field) => query.get(field) ?? '';
   return html`<${QueryForm} submit=${submit}>
     <label>Body contains <input name="text" size="14" ref=${first} maxlength="1000" aria-keyshortcuts="/" defaultValue=${text('text')} /></label>
@@ -91,14 +108,20 @@ function Actions({ name, messages, query, changed }) {
     changed();
   };
   const actionable = messages.filter((message) => !message.finished?.failed || isUnresolved(message));
-  const groups = new Set(actionable.map(({ queue = name, state, finished }) => `${queue} ${state ?? (finished?.failed ? 'failed' : finished?.outcome)}`));
+  const groups = new Set(
+    actionable.map(
+      ({ queue = name, state, finished }) => `${queue} ${state ?? (finished?.failed ? 'failed' : finished?.outcome)}`,
+    ),
+  );
   const offers = [...groups].flatMap((group) => {
     const [queue, state] = group.split(' ');
     const [matches, where] = [new URLSearchParams({ ...Object.fromEntries(query), state }), name ? '' : ` in ${queue}`];
-    if (['ready', 'delayed', 'dead'].includes(state)) return html`<a href=${to(['queues', queue, 'messages'], matches)}>Act on the ${state} matches${where}</a>`;
+    if (['ready', 'delayed', 'dead'].includes(state))
+      return html`<a href=${to(['queues', queue, 'messages'], matches)}>Act on the ${state} matches${where}</a>`;
     if (state === 'failed') {
       for (const part of ['state', 'unresolved']) matches.delete(part);
-      const retry = () => setDialog(html`<${Resolve} plan=${{ queue, verb: 'retry', filter: matches }} closed=${close} />`);
+      const retry = () =>
+        setDialog(html`<${Resolve} plan=${{ queue, verb: 'retry', filter: matches }} closed=${close} />`);
       return html`<${Act} kind="small" queue=${queue} does=${retry}>Retry the failed matches${where}…<//>`;
     }
     if (!['dropped', 'expired'].includes(state)) return [];

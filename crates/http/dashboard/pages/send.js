@@ -11,7 +11,11 @@ export function Send({ name, close, isTube, like }) {
   const [body, setBody] = useState(like?.body === undefined ? '' : spread(like.body));
   const [delay, setDelay] = useState('');
   const [key, setKey] = useState(like?.key ?? '');
-  const [labels, setLabels] = useState(Object.entries(like?.labels ?? {}).map((label) => label.join('=')).join('\n'));
+  const [labels, setLabels] = useState(
+    Object.entries(like?.labels ?? {})
+      .map((label) => label.join('='))
+      .join('\n'),
+  );
   const [repeat, setRepeat] = useState({ text: '', key: '' });
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const send = async (/** @type {Event} */ event) => {
@@ -31,7 +35,8 @@ export function Send({ name, close, isTube, like }) {
     try {
       const sent = isTube
         ? await request('POST', at`/queues/${name}/put`, { json: { ...rest, body_base64: toBase64(body) } })
-        : (await request('POST', at`/queues/${name}/messages`, { text, headers: { 'idempotency-key': again.key } })).messages[0];
+        : (await request('POST', at`/queues/${name}/messages`, { text, headers: { 'idempotency-key': again.key } }))
+            .messages[0];
       notify(`Sent ${sent.id} to ${name}`);
       close();
     } catch (error) {
@@ -39,7 +44,11 @@ export function Send({ name, close, isTube, like }) {
     }
   };
   const input = (/** @type {(text: string) => void} */ set) => (/** @type {any} */ event) => set(event.target.value);
-  const hint = isTube ? 'The text is sent unchanged.' : body === '' || isJson(body) ? 'JSON' : 'Not valid JSON. It will be sent as a JSON string.';
+  const hint = isTube
+    ? 'The text is sent unchanged.'
+    : body === '' || isJson(body)
+      ? 'JSON'
+      : 'Not valid JSON. It will be sent as a JSON string.';
   return html`<${Dialog} title=${`Send a message to ${name}`} close=${close}>
     <form onSubmit=${send}>
       <${Field} label="Body" hint=${hint}>
@@ -64,4 +73,5 @@ function named(line) {
 }
 
 /** @param {string} text */
-const toBase64 = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(''));
+const toBase64 = (text) =>
+  btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(''));

@@ -23,7 +23,11 @@ import { DURATION_INPUT, SIZE_INPUT, formatDuration, formatSize, parseDuration, 
 const WHOLE_BODY = '*';
 
 /** @param {string} text */
-const lines = (text) => text.split('\n').map((line) => line.trim()).filter(Boolean);
+const lines = (text) =>
+  text
+    .split('\n')
+    .map((line) => line.trim())
+    .filter(Boolean);
 
 /** @type {Kind} */
 const COUNT = { control: 'input', format: String, parse: Number, attributes: { type: 'number', min: 1 } };
@@ -48,8 +52,12 @@ const POINTERS = {
 const LABELS = {
   ...POINTERS,
   empty: {},
-  format: (labels) => Object.entries(labels).map((label) => label.join('=')).join('\n'),
-  parse: (text) => Object.fromEntries(lines(text).map((line) => [line.split('=', 1)[0], line.slice(line.indexOf('=') + 1)])),
+  format: (labels) =>
+    Object.entries(labels)
+      .map((label) => label.join('='))
+      .join('\n'),
+  parse: (text) =>
+    Object.fromEntries(lines(text).map((line) => [line.split('=', 1)[0], line.slice(line.indexOf('=') + 1)])),
 };
 /** @type {(options: Record<string, string>) => Kind} */
 const choice = (options) => ({ control: 'select', format: String, parse: String, options });
@@ -57,14 +65,34 @@ const choice = (options) => ({ control: 'select', format: String, parse: String,
 /** The fields under each heading. A new setting needs only a row here. @type {Record<string, SettingField[]>} */
 export const SECTIONS = {
   Retries: [
-    { path: 'max_retries', label: 'Maximum retries', kind: COUNT_FROM_ZERO, hint: 'Leave empty if the framework decides when to give up.' },
+    {
+      path: 'max_retries',
+      label: 'Maximum retries',
+      kind: COUNT_FROM_ZERO,
+      hint: 'Leave empty if the framework decides when to give up.',
+    },
     { path: 'retry_delay_s', label: 'Initial backoff', kind: DURATION, hint: backoffHint, required: true },
     { path: 'retry_delay_max_s', label: 'Maximum backoff', kind: DURATION, required: true },
-    { path: 'dead_letter_queue', label: 'Dead-letter queue', kind: NAME, hint: 'Receives messages that exhaust their retries. Optional.' },
-    { path: 'exhausted', label: 'Otherwise, exhausted messages are', kind: choice({ bury: 'buried, and can be retried', drop: 'dropped permanently' }) },
+    {
+      path: 'dead_letter_queue',
+      label: 'Dead-letter queue',
+      kind: NAME,
+      hint: 'Receives messages that exhaust their retries. Optional.',
+    },
+    {
+      path: 'exhausted',
+      label: 'Otherwise, exhausted messages are',
+      kind: choice({ bury: 'buried, and can be retried', drop: 'dropped permanently' }),
+    },
   ],
   Delivery: [
-    { path: 'processing_timeout_s', label: 'Visibility timeout', kind: DURATION, hint: 'A worker can override it. beanstalkd jobs use their own TTR.', required: true },
+    {
+      path: 'processing_timeout_s',
+      label: 'Visibility timeout',
+      kind: DURATION,
+      hint: 'A worker can override it. beanstalkd jobs use their own TTR.',
+      required: true,
+    },
     { path: 'concurrency', label: 'Maximum messages in flight', kind: COUNT },
     { path: 'rate.starts', label: 'Rate limit, in deliveries', kind: COUNT },
     { path: 'rate.per_s', label: 'Rate period', kind: DURATION, hint: 'Such as 1 s or 5 min.' },
@@ -82,19 +110,48 @@ export const SECTIONS = {
   'From the JSON body of new messages': [
     { path: 'from_body.key', label: 'Key', kind: POINTERS, hint: 'One JSON Pointer per line, such as /tenant_id.' },
     { path: 'from_body.labels', label: 'Labels', kind: LABELS, hint: 'One per line, such as job=/displayName.' },
-    { path: 'from_body.dedup.id', label: 'Deduplication ID', kind: POINTERS, hint: `One pointer per line, or ${WHOLE_BODY} for the whole body.` },
-    { path: 'from_body.dedup.mode', label: 'Of two waiting duplicates, keep', kind: choice({ latest: 'the latest', until_started: 'the first' }) },
-    { path: 'from_body.dedup.max_wait_s', label: 'Debounce for at most', kind: DURATION, hint: 'Such as 5 min. Each duplicate restarts the delay.' },
+    {
+      path: 'from_body.dedup.id',
+      label: 'Deduplication ID',
+      kind: POINTERS,
+      hint: `One pointer per line, or ${WHOLE_BODY} for the whole body.`,
+    },
+    {
+      path: 'from_body.dedup.mode',
+      label: 'Of two waiting duplicates, keep',
+      kind: choice({ latest: 'the latest', until_started: 'the first' }),
+    },
+    {
+      path: 'from_body.dedup.max_wait_s',
+      label: 'Debounce for at most',
+      kind: DURATION,
+      hint: 'Such as 5 min. Each duplicate restarts the delay.',
+    },
   ],
   'Message history': [
     { path: 'history_s', label: 'Keep history for', kind: DURATION, hint: historyHint },
-    { path: 'history_bytes', label: 'Maximum history size', kind: SIZE, hint: 'The oldest records are deleted first. Leave empty for 1 GiB.' },
+    {
+      path: 'history_bytes',
+      label: 'Maximum history size',
+      kind: SIZE,
+      hint: 'The oldest records are deleted first. Leave empty for 1 GiB.',
+    },
   ],
   Limits: [
     { path: 'max_messages', label: 'Maximum messages', kind: COUNT },
     { path: 'max_bytes', label: 'Maximum total body size', kind: SIZE, hint: 'Such as 500 MB.' },
-    { path: 'retention_s', label: 'Retention', kind: DURATION, hint: 'Such as 4 d. Messages that wait longer are discarded.' },
-    { path: 'ops_per_day', label: 'Maximum operations per day', kind: COUNT, hint: 'Counts sends, deliveries and settlements. Exceeding it blocks only sends.' },
+    {
+      path: 'retention_s',
+      label: 'Retention',
+      kind: DURATION,
+      hint: 'Such as 4 d. Messages that wait longer are discarded.',
+    },
+    {
+      path: 'ops_per_day',
+      label: 'Maximum operations per day',
+      kind: COUNT,
+      hint: 'Counts sends, deliveries and settlements. Exceeding it blocks only sends.',
+    },
     { path: 'closed', label: 'Closed: reject new messages', kind: FLAG },
   ],
 };
@@ -107,7 +164,9 @@ const COMPOSITES = ['rate', 'per_key.rate', 'from_body.dedup'];
 /** @param {import('../types.js').Settings} settings @returns {Form} */
 export function formOf(settings) {
   const entries = FIELDS.map(({ path, kind }) => {
-    const value = path.split('.').reduce((/** @type {any} */ parent, part) => parent?.[part], settings) ?? Object.keys(kind.options ?? {})[0];
+    const value =
+      path.split('.').reduce((/** @type {any} */ parent, part) => parent?.[part], settings) ??
+      Object.keys(kind.options ?? {})[0];
     return [path, value === undefined ? '' : kind.format(value)];
   });
   return Object.fromEntries(entries);
@@ -115,14 +174,18 @@ export function formOf(settings) {
 
 /** @param {Form} form @returns {Values} */
 export function valuesOf(form) {
-  return Object.fromEntries(FIELDS.map(({ path, kind }) => [path, String(form[path]).trim() ? kind.parse(form[path]) : (kind.empty ?? null)]));
+  return Object.fromEntries(
+    FIELDS.map(({ path, kind }) => [path, String(form[path]).trim() ? kind.parse(form[path]) : (kind.empty ?? null)]),
+  );
 }
 
 /** @param {string} composite @param {Values} values */
 function compose(composite, values) {
   const parts = Object.keys(values).filter((path) => path.startsWith(`${composite}.`));
   if (values[parts[0]] === null) return null;
-  return Object.fromEntries(parts.filter((path) => values[path] !== null).map((path) => [path.slice(composite.length + 1), values[path]]));
+  return Object.fromEntries(
+    parts.filter((path) => values[path] !== null).map((path) => [path.slice(composite.length + 1), values[path]]),
+  );
 }
 
 /** Returns the PATCH body that sets the fields at `paths`. @param {string[]} paths @param {Values} values */
@@ -140,7 +203,9 @@ export function patchOf(paths, values) {
 
 /** @param {Values} values */
 function historyHint({ history_s: seconds }) {
-  return seconds ? 'Failed jobs expire with it. Shortening or clearing it deletes records.' : 'Off: finished messages and failed jobs are not kept. Enter 1 d for one day.';
+  return seconds
+    ? 'Failed jobs expire with it. Shortening or clearing it deletes records.'
+    : 'Off: finished messages and failed jobs are not kept. Enter 1 d for one day.';
 }
 
 /** @param {Values} values */

@@ -70,7 +70,9 @@ function Managed({ name, version, settings, again }) {
     event.preventDefault();
     try {
       const discarded = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
-      const warning = isConfirmed ? '' : [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean).join(' ');
+      const warning = isConfirmed
+        ? ''
+        : [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean).join(' ');
       setLoss(warning);
       if (warning) return;
       const headers = { 'if-match': `"${base.version}"` };
@@ -100,19 +102,26 @@ function Managed({ name, version, settings, again }) {
   const input = (/** @type {import('./setting_fields.js').SettingField} */ { path, label, kind, hint, required }) => {
     const mark = changed.includes(path) ? 'changed' : '';
     const isCheckbox = kind.control === 'checkbox';
-    const set = (/** @type {any} */ { target }) => setForm({ ...form, [path]: isCheckbox ? target.checked : target.value });
+    const set = (/** @type {any} */ { target }) =>
+      setForm({ ...form, [path]: isCheckbox ? target.checked : target.value });
     if (isCheckbox) {
       return html`<label class=${`tick ${mark}`}><input type="checkbox" name=${path} checked=${form[path]} onChange=${set} /> ${label}</label>`;
     }
-    const options = kind.options && Object.entries(kind.options).map(([value, text]) => html`<option value=${value}>${text}</option>`);
+    const options =
+      kind.options &&
+      Object.entries(kind.options).map(([value, text]) => html`<option value=${value}>${text}</option>`);
     return html`<${Field} label=${label} hint=${typeof hint === 'function' ? hint(values) : hint}>
       <${kind.control} ...${kind.attributes} name=${path} class=${mark} required=${required} value=${form[path]} onInput=${set}>${options}<//>
     <//>`;
   };
   return html`<form class="settings" onSubmit=${save}>
     ${Object.entries(SECTIONS).map(([title, fields]) => html`<fieldset><legend>${title}</legend><div class="fields">${fields.map(input)}</div></fieldset>`)}
-    ${isStale && changed.length > 0 && html`<p class="fault" role="alert">The settings have changed since you loaded them.
-      <button type="button" onClick=${start}>Reload and discard my changes</button></p>`}
+    ${
+      isStale &&
+      changed.length > 0 &&
+      html`<p class="fault" role="alert">The settings have changed since you loaded them.
+      <button type="button" onClick=${start}>Reload and discard my changes</button></p>`
+    }
     <${Fault} problem=${problem} />
     ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Create queue ${values.dead_letter_queue}<//>`}
     <div class="buttons bar">
@@ -120,13 +129,16 @@ function Managed({ name, version, settings, again }) {
       <${Save} count=${changed.length} />
     </div>
   </form>
-  ${loss && html`<${Dialog} title=${`Discard messages in ${name}?`} close=${() => setLoss('')}>
+  ${
+    loss &&
+    html`<${Dialog} title=${`Discard messages in ${name}?`} close=${() => setLoss('')}>
     <p>${loss} <strong>This cannot be undone.</strong></p>
     <div class="buttons">
       <button type="button" autofocus onClick=${() => setLoss('')}>Cancel</button>
       <button type="button" class="danger" onClick=${(/** @type {Event} */ event) => save(event, true)}>Save and discard</button>
     </div>
-  <//>`}`;
+  <//>`
+  }`;
 }
 
 /**
@@ -137,12 +149,18 @@ function Managed({ name, version, settings, again }) {
 async function retentionWarning(name, seconds) {
   const start = `A retention of ${span(seconds)} discards`;
   try {
-    const { discards, discards_soon: soon } = await request('POST', at`/queues/${name}/preview`, { json: { settings: { retention_s: seconds } } });
-    const parts = [discards && `${plural(discards, 'message')} now`, soon && `${plural(soon, 'message')} within a minute unless delivered`];
+    const { discards, discards_soon: soon } = await request('POST', at`/queues/${name}/preview`, {
+      json: { settings: { retention_s: seconds } },
+    });
+    const parts = [
+      discards && `${plural(discards, 'message')} now`,
+      soon && `${plural(soon, 'message')} within a minute unless delivered`,
+    ];
     return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
   } catch (error) {
     // During an upgrade, the queue's shard may not have this route yet.
-    if (['unanswered', 'route_not_found'].includes(problemOf(error).code)) return `${start} all older messages, which could not be counted.`;
+    if (['unanswered', 'route_not_found'].includes(problemOf(error).code))
+      return `${start} all older messages, which could not be counted.`;
     throw error;
   }
 }
@@ -169,9 +187,11 @@ function historyWarning(from, to) {
  * @param {Values} to
  */
 function droppingWarning(from, to) {
-  const drops = (/** @type {Values} */ form) => form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
+  const drops = (/** @type {Values} */ form) =>
+    form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
   return drops(to) && !drops(from) ? 'Messages that exhaust their retries will be discarded instead of kept.' : '';
 }
 
 /** @param {{count: number}} props */
-const Save = ({ count }) => html`<button class="first" disabled=${count === 0}>${count ? `Save ${plural(count, 'change')}` : 'No changes'}</button>`;
+const Save = ({ count }) =>
+  html`<button class="first" disabled=${count === 0}>${count ? `Save ${plural(count, 'change')}` : 'No changes'}</button>`;

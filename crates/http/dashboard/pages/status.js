@@ -26,7 +26,8 @@ export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead
 export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
 
 /** Whether a queue's past errors have left nothing to do. @param {Summary} queue */
-export const isSettled = (queue) => !queue.failed_jobs && !deadLetters(queue) && !queue.dropped_last_hour && !queue.status?.needs_attention;
+export const isSettled = (queue) =>
+  !queue.failed_jobs && !deadLetters(queue) && !queue.dropped_last_hour && !queue.status?.needs_attention;
 
 /** @param {string} name */
 export const failedJobsLink = (name) => to(['queues', name, 'messages'], { state: 'failed' });
@@ -39,16 +40,20 @@ export function failuresLink(queue) {
 }
 
 /** Matches the queues whose names contain `text`, in any case. @param {string} text */
-export const hasName = (text) => (/** @type {Summary} */ queue) => queue.name.toLowerCase().includes(text.toLowerCase());
+export const hasName = (text) => (/** @type {Summary} */ queue) =>
+  queue.name.toLowerCase().includes(text.toLowerCase());
 
 /** The CSS class of a status. @param {Status} status */
-export const tone = ({ code, needs_attention: needsAttention }) => (needsAttention ? (SEVERE.includes(code) ? 'bad' : 'warn') : '');
+export const tone = ({ code, needs_attention: needsAttention }) =>
+  needsAttention ? (SEVERE.includes(code) ? 'bad' : 'warn') : '';
 
 /** @param {{status: Status}} props */
-const Tag = ({ status }) => html`<span class=${`tag ${tone(status)}`} title=${status.detail}>${status.code.replaceAll('_', ' ')}</span>`;
+const Tag = ({ status }) =>
+  html`<span class=${`tag ${tone(status)}`} title=${status.detail}>${status.code.replaceAll('_', ' ')}</span>`;
 
 /** A pause has a tag of its own. @param {{status?: Status}} props */
-export const StatusTag = ({ status }) => (status && !['active', 'idle', 'paused'].includes(status.code) ? html` <${Tag} status=${status} />` : null);
+export const StatusTag = ({ status }) =>
+  status && !['active', 'idle', 'paused'].includes(status.code) ? html` <${Tag} status=${status} />` : null;
 
 /** @param {Summary} queue */
 const rank = ({ status }) => SEVERE.indexOf(status?.code ?? '') + 1 || SEVERE.length + 1;
@@ -74,10 +79,14 @@ const line = (concern) => html`<li key=${`${concern.name} ${concern.tag}`} class
 export function Attention({ prefix = '', name = '', nodes = [], others = [] }) {
   const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', prefix });
   const { data } = useLive(
-    (stop) => /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
+    (stop) =>
+      /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
     prefix,
   );
-  const [queues, more] = useShowMore((data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b)), SHOWN);
+  const [queues, more] = useShowMore(
+    (data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b)),
+    SHOWN,
+  );
   const [someOthers, moreOthers] = useShowMore(others, SHOWN);
   const first = [...nodes, ...queues.flatMap(concernsOf)];
   if (!first.length && !others.length && !data?.silent_groups) return null;

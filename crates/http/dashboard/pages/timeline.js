@@ -28,7 +28,12 @@ function stepsOf({ message, attempts, exits, events = [] }, cluster) {
     status: attempt.http_status,
     error: attempt.full_error ?? attempt.error,
   }));
-  const left = exits.map((exit) => ({ order: exit.attempts, at: exit.at, what: capitalize(outcome(exit)), queue: exit.queue }));
+  const left = exits.map((exit) => ({
+    order: exit.attempts,
+    at: exit.at,
+    what: capitalize(outcome(exit)),
+    queue: exit.queue,
+  }));
   const changes = events.map(({ attempts: order, at, kind, queue }) => ({ order, at, what: capitalize(kind), queue }));
   const others = [...changes, ...left].sort((a, b) => Date.parse(a.at) - Date.parse(b.at));
   // Times can be equal, so attempt numbers decide. The sort is stable, which keeps an exit after its last attempt.
@@ -67,7 +72,9 @@ function Row({ step: { at, what, queue, took, worker, status, error } }) {
   // The error of a webhook attempt usually begins with its status.
   const code = status && !error?.includes(`HTTP ${status}`) && `HTTP ${status} `;
   const cell = (/** @type {unknown} */ content, /** @type {string} */ before, kind = 'wrap') =>
-    content ? html`<td class=${kind}><span class="before">${before}</span>${content}</td>` : html`<td class="nothing"></td>`;
+    content
+      ? html`<td class=${kind}><span class="before">${before}</span>${content}</td>`
+      : html`<td class="nothing"></td>`;
   // A long error gets a row of its own, so that it does not squeeze the columns.
   const isLong = error !== undefined && (error.length > ERROR_CELL_MAX || error.includes('\n'));
   const why = error && html`<${FullError} error=${error} />`;

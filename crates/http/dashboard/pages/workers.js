@@ -10,7 +10,14 @@ import { workerName } from './worker.js';
 
 const MESSAGES_SHOWN = 3;
 
-const PROTOCOLS = { beanstalk: 'beanstalkd', http: 'HTTP', websocket: 'WebSocket', webhook: 'webhook', sqs: 'SQS', unknown: DASH };
+const PROTOCOLS = {
+  beanstalk: 'beanstalkd',
+  http: 'HTTP',
+  websocket: 'WebSocket',
+  webhook: 'webhook',
+  sqs: 'SQS',
+  unknown: DASH,
+};
 
 /** @param {{queue?: string}} props */
 export function WorkersPage({ queue }) {
@@ -24,8 +31,9 @@ export function WorkersPage({ queue }) {
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
     ${data && workers.length === 0 && html`<${Empty}>No worker holds, awaits or polls for a message.<//>`}
-    ${workers.length > 0 &&
-    html`<table class="list">
+    ${
+      workers.length > 0 &&
+      html`<table class="list">
       <thead>
         <tr>
           <th scope="col">Worker</th><th scope="col">Protocol</th><th scope="col">Queues</th>
@@ -34,7 +42,8 @@ export function WorkersPage({ queue }) {
         </tr>
       </thead>
       <tbody>${workers.map((active) => html`<${Row} key=${JSON.stringify(active.worker)} active=${active} />`)}</tbody>
-    </table>`}
+    </table>`
+    }
     ${data?.more && html`<p class="pages">The list is incomplete.${!queue && ' Open a queue to list only its workers.'}</p>`}`;
 }
 
