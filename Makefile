@@ -67,7 +67,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   compose-check    Kill, drain and upgrade nodes behind HAProxy under load; needs root (ROUNDS=$(ROUNDS))
   app-check        Run Laravel, Symfony and other workers behind HAProxy and the proxy, through restarts, crashes, a freeze,
                    a slow node and partitions; 10 minutes, needs root and micromamba
-  recipe-check     Follow the pages of docs/recipes, and kill nodes under their workers; 2 minutes, needs root and micromamba
+  recipe-check     Follow the pages of docs/recipes, kill nodes under their workers, and compare the fates of jobs with
+                   the records of Laravel and Symfony; 4 minutes, needs root and micromamba
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
@@ -212,7 +213,7 @@ app-check:
 
 recipe-check:
 	@$(INSTALL) frameworks
-	@$(CARGO) test --package trellis-tests --test e2e -- --test-threads 1 compat::examples::recipes::
+	@$(CARGO) test --package trellis-tests --test e2e -- --nocapture --test-threads 1 compat::examples::recipes::
 
 api-check:
 	@$(INSTALL) build sqs

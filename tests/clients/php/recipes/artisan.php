@@ -5,7 +5,6 @@
 use Illuminate\Cache\RateLimiting\Limit;
 use Illuminate\Contracts\Console\Kernel;
 use Illuminate\Contracts\Queue\{ShouldBeUnique, ShouldQueue};
-use Illuminate\Foundation\Application;
 use Illuminate\Queue\Middleware\{RateLimited, WithoutOverlapping};
 use Illuminate\Support\Facades\{Artisan, Bus, DB, RateLimiter};
 use Symfony\Component\Console\Input\ArgvInput;
@@ -14,7 +13,9 @@ use Symfony\Component\Console\Output\ConsoleOutput;
 // Debian's packages php-laravel-framework and php-pda-pheanstalk.
 require 'Illuminate/autoload.php';
 require 'Pheanstalk/autoload.php';
-require 'app/Jobs/SendMail.php';
+foreach (glob('app/*/*.php') as $file) {
+    require $file;
+}
 
 class User extends Illuminate\Database\Eloquent\Model
 {
@@ -50,7 +51,7 @@ class Unique extends Step implements ShouldBeUnique
 }
 
 /** Has the settings that the recipe gives for jobs that middleware postpones. */
-class Postponed extends Step
+class Limited extends Step
 {
     public int $tries = 0;
     public int $maxExceptions = 3;
@@ -64,12 +65,12 @@ class Postponed extends Step
     }
 }
 
-$app = Application::configure(getcwd())->withExceptions()->create();
+$app = require 'bootstrap/app.php';
 $kernel = $app->make(Kernel::class);
 $kernel->bootstrap();
 require 'routes/console.php';
-if (file_exists('boot.php')) {
-    require 'boot.php';
+if (file_exists('fates/laravel.php')) {
+    require 'fates/laravel.php';
 }
 // A batch is dispatched within a transaction, for which the worker must wait.
 config(['database.connections.sqlite.transaction_mode' => 'IMMEDIATE']);
@@ -80,7 +81,7 @@ Artisan::command('dispatch {case}', function (string $case): void {
         'orphaned' => Step::dispatch($case, (new User())->forceFill(['id' => 1])),
         'unique-throws' => Unique::dispatch('throws'),
         'unique' => Unique::dispatch($case),
-        'limited', 'holder', 'overlapping' => Postponed::dispatch($case),
+        'limited', 'holder', 'overlapping' => Limited::dispatch($case),
         'batch' => Bus::batch([new Step('member'), new Step('throws')])
             ->catch(fn () => print "batch caught\n")
             ->finally(fn () => print "batch ended\n")->dispatch(),
@@ -96,7 +97,7 @@ Artisan::command('dispatch:for {tenant} {names*}', function (string $tenant, arr
 });
 Artisan::command('migrate:tables', function (): void {
     DB::statement('create table users (id integer primary key)');
-    DB::statement('create table failed_jobs (id integer primary key, uuid, connection, queue, payload, exception, failed_at)');
+    DB::statement('create table failed_jobs (id integer primary key, uuid unique, connection, queue, payload, exception, failed_at)');
     DB::statement('create table job_batches (id primary key, name, total_jobs integer, pending_jobs integer, failed_jobs integer,
         failed_job_ids, options, cancelled_at, created_at, finished_at)');
 });

@@ -17,6 +17,8 @@ require 'Symfony/Component/Messenger/Bridge/Beanstalkd/autoload.php';
 foreach (glob('src/*/*.php') as $file) {
     require $file;
 }
+// Stands in for Symfony's Dotenv component.
+$_ENV += file_exists('.env') ? parse_ini_file('.env', scanner_mode: INI_SCANNER_RAW) : [];
 
 final class RecipeKernel extends Kernel
 {
@@ -35,7 +37,7 @@ final class RecipeKernel extends Kernel
     protected function configureContainer(ContainerConfigurator $container): void
     {
         $container->extension('framework', ['secret' => 'recipe']);
-        $container->import(getcwd() . '/config/packages/messenger.yaml');
+        $container->import(getcwd() . '/config/packages/*.yaml');
         $container->services()->defaults()->autowire()->autoconfigure()->load('App\\', getcwd() . '/src');
     }
 }

@@ -3,8 +3,8 @@
 use trellis_testkit::wait_until;
 
 use super::{
-    CURRENT_PHP, Page, Process, Shell, assert_dead_letter, crash, in_namespace, link_program,
-    run_through_crashes, start_cluster,
+    CLUSTER_WITH_TOKENS, CURRENT_PHP, Page, Process, Shell, assert_dead_letter, crash,
+    in_namespace, link_program, run_through_crashes, start_balancer, start_cluster,
 };
 
 const BALANCER_PORT: &str = "11500";
@@ -32,7 +32,22 @@ const SKELETON: &str = r#"mkdir -p app bootstrap/cache database storage/logs sto
 touch database/database.sqlite
 echo '{"autoload": {"psr-4": {"App\\": "app/"}}}' >composer.json
 echo "<?php return ['default' => 'file'];" >config/cache.php
+echo '<?php return Illuminate\Foundation\Application::configure(getcwd())->withExceptions()->create();' >bootstrap/app.php
 cp "$TESTS"/clients/php/recipes/artisan.php artisan"#;
+
+const APP_PROVIDER: &str = r"<?php
+
+namespace App\Providers;
+
+use Illuminate\Support\ServiceProvider;
+
+class AppServiceProvider extends ServiceProvider
+{
+    public function boot(): void
+    {
+        BODY
+    }
+}";
 
 const PRODUCER: &str = "php artisan mail:send";
 
@@ -46,9 +61,9 @@ fn tenants() {
     in_namespace("recipes::laravel::tenants", || (), share_workers);
 }
 
-/// Follows the recipe until the application can dispatch jobs. Returns the cluster and the proxy.
-fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
-    let cluster = start_cluster(shell, "trellis local");
+/// Follows the recipe up to its worker, which leaves one job. Returns the cluster and the proxy.
+pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
+    let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
     link_program(shell, "php", CURRENT_PHP);
     let proxy = shell.spawn("proxy", &page.next("trellis proxy"));
     proxy.wait_for_output("listening for clients");
@@ -60,6 +75,10 @@ fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     page.save(shell, "app/Jobs/SendMail.php");
     page.save(shell, "routes/console.php");
     shell.run("php artisan migrate:tables");
+    page.run(shell, "mail:send");
+    page.save(shell, "app/Providers/TrellisServiceProvider.php");
+    page.save(shell, "bootstrap/providers.php");
+    write_boot_method(shell, "");
     [cluster, proxy]
 }
 
@@ -68,10 +87,8 @@ fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
 fn share_workers(shell: &Shell) {
     let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
     let mut page = Page::read("docs/guides/tenants.md");
-    shell.write(
-        "boot.php",
-        &format!("<?php {}", page.next("createPayloadUsing")),
-    );
+    shell.run("php artisan queue:work --once");
+    write_boot_method(shell, &page.next("createPayloadUsing"));
     page.run(shell, "--per-key-fair");
     shell.run("touch hold-slow-{0..19}; php artisan dispatch:for big slow-{0..19}");
     let workers =
@@ -107,9 +124,6 @@ fn share_workers(shell: &Shell) {
 fn follow_recipe(shell: &Shell) {
     let mut page = Page::read("docs/recipes/laravel.md");
     let _servers = set_up(shell, &mut page);
-    page.run(shell, "mail:send");
-    let listener = page.next("Event::listen");
-    shell.write("boot.php", &format!("<?php {listener}"));
     let worker = run_through_crashes(shell, &mut page, "queue:work", PRODUCER);
     assert_failures_are_recorded(shell, &worker);
     assert_postponed_jobs_run(shell, &worker);
@@ -117,12 +131,9 @@ fn follow_recipe(shell: &Shell) {
     assert_chain_survives_crashes(shell, "proxy-chain", 3);
 
     // The load balancer prefers the first node.
-    let _balancer = start_balancer(shell);
+    let _balancer = start_balancer(shell, BALANCER, BALANCER_PORT);
     shell.run(&format!("export BEANSTALKD_PORT={BALANCER_PORT}"));
-    shell.write(
-        "boot.php",
-        &format!("<?php {listener}{}", page.next("pipeThrough")),
-    );
+    write_boot_method(shell, &page.next("pipeThrough"));
     page.finish();
     assert_chain_survives_crashes(shell, "balancer-chain", 1);
 
@@ -131,12 +142,12 @@ fn follow_recipe(shell: &Shell) {
     assert_dead_letter(shell, PRODUCER);
 }
 
-fn start_balancer(shell: &Shell) -> Process {
-    shell.write("haproxy.cfg", BALANCER);
-    let balancer = shell.spawn("balancer", "haproxy -f haproxy.cfg");
-    let probe = format!("nc -z 127.0.0.1 {BALANCER_PORT}");
-    wait_until("HAProxy", || shell.try_run(&probe));
-    balancer
+/// Makes `code` the body of the `boot` method of the application's own provider.
+fn write_boot_method(shell: &Shell, code: &str) {
+    shell.write(
+        "app/Providers/AppServiceProvider.php",
+        &APP_PROVIDER.replace("BODY", code),
+    );
 }
 
 fn dispatch(shell: &Shell, cases: &str) {
@@ -194,15 +205,16 @@ fn assert_postponed_jobs_run(shell: &Shell, worker: &Process) {
         let has_run = output.contains("finished overlapping");
         has_run.then_some(()).ok_or(output)
     });
-}
-
-/// Kills the first `nodes` nodes in turn during the first job of a chain, which has one attempt.
-fn assert_chain_survives_crashes(shell: &Shell, chain: &str, nodes: usize) {
+    // A job prints its last line before it is deleted, so the workers must not be killed yet.
     wait_until("an empty queue", || {
         let queue = shell.queue("emails");
         let is_empty = queue["ready"] == 0 && queue["in_flight"] == 0;
         is_empty.then_some(()).ok_or(queue)
     });
+}
+
+/// Kills the first `nodes` nodes in turn during the first job of a chain, which has one attempt.
+fn assert_chain_survives_crashes(shell: &Shell, chain: &str, nodes: usize) {
     let failures = shell.run("php artisan failures");
     let worker = shell.spawn(chain, "php artisan queue:work --tries=1");
     shell.write(&format!("hold-{chain}"), "");

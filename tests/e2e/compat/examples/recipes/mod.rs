@@ -1,6 +1,8 @@
 //! Follows each page of `docs/recipes`. The workers must also survive the failure of every node.
 
+mod fates;
 mod laravel;
+mod symfony;
 
 use trellis_testkit::wait_until;
 
@@ -11,6 +13,9 @@ use super::{
 };
 
 const CURRENT_PHP: &str = "$BUILD_CACHE/frameworks/bin/php";
+
+/// Only the requests that come through a load balancer need a token.
+const CLUSTER_WITH_TOKENS: &str = "trellis local --set api_auth=remote";
 
 #[test]
 fn python() {
@@ -44,55 +49,6 @@ fn go() {
         page.run(shell, "go build");
         run_worker(shell, page, "./mailer", "./mailer");
     });
-}
-
-#[test]
-fn symfony() {
-    in_namespace(
-        "recipes::symfony",
-        || (),
-        |shell| {
-            let mut page = Page::read("docs/recipes/symfony.md");
-            let _cluster = start_cluster(shell, "trellis local");
-            let nodes = "127.0.0.1:11300,127.0.0.1:11310,127.0.0.1:11320";
-            let proxy = shell.spawn(
-                "proxy",
-                &format!("trellis proxy -l 127.0.0.1:11400 --to {nodes}"),
-            );
-            proxy.wait_for_output("listening for clients");
-            link_program(shell, "php", CURRENT_PHP);
-            shell.run(r#"mkdir bin; ln -s "$TESTS"/clients/php/recipes/console.php bin/console"#);
-            shell.run(&page.next("queues set"));
-            page.save(shell, "config/packages/messenger.yaml");
-            shell.run(&page.next("_DSN=").replace("11300", "11400"));
-            page.save(shell, "src/Message/SendMail.php");
-            page.save(shell, "src/Command/SendMailCommand.php");
-            page.run(shell, "mail:send");
-            page.save(shell, "src/MessageHandler/SendMailHandler.php");
-            page.save(shell, "src/EventListener/ReportFailure.php");
-            // Symfony would notice the new handler by itself only in debug mode.
-            shell.run("rm -r var/cache");
-            run_worker(shell, page, "consume", "php bin/console mail:send");
-            assert_retries_survive_deduplication(shell);
-        },
-    );
-}
-
-/// Messenger puts a retry before it deletes the failed job. Here both have the same ID, because the
-/// default serializer's headers never change.
-fn assert_retries_survive_deduplication(shell: &Shell) {
-    let _worker = shell.spawn("deduplicated", "php bin/console messenger:consume emails");
-    for (dead, mode) in [(2, "latest"), (3, "until-started")] {
-        shell.run(&format!(
-            "trellis queues set emails --dedup-from /headers --dedup-mode {mode}"
-        ));
-        shell.run("php bin/console mail:send nobody");
-        wait_until("the last retry to fail", || {
-            let failed = shell.queue("failed");
-            (failed["ready"] == dead).then_some(()).ok_or(failed)
-        });
-    }
-    assert_eq!(shell.stats("emails")["unmatched"], 0);
 }
 
 #[test]
@@ -145,6 +101,14 @@ fn start_cluster(shell: &Shell, command: &str) -> Process {
     let cluster = shell.spawn("cluster", command);
     cluster.wait_for_output("cluster ready");
     cluster
+}
+
+fn start_balancer(shell: &Shell, config: &str, port: &str) -> Process {
+    shell.write("haproxy.cfg", config);
+    let balancer = shell.spawn("balancer", "haproxy -f haproxy.cfg");
+    let probe = format!("nc -z 127.0.0.1 {port}");
+    wait_until("HAProxy", || shell.try_run(&probe));
+    balancer
 }
 
 /// Puts a program on the shell's path. A symbolic link would make Python ignore its virtual
