@@ -147,6 +147,19 @@ pub fn parse_id(field: &str, id: &str) -> Result<JobId, Problem> {
     number.parse().map(JobId).map_err(|_| malformed())
 }
 
+/// Whether `text` has the form of a UUID.
+pub fn is_uuid(text: &str) -> bool {
+    let is_hex = text
+        .bytes()
+        .all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+    is_hex && text.split('-').map(str::len).eq([8, 4, 4, 4, 12])
+}
+
+/// Whether `text` could identify a job: by its ID, or by a framework's UUID.
+pub fn is_job_reference(text: &str) -> bool {
+    parse_id("id", text).is_ok() || is_uuid(text)
+}
+
 /// Parses a queue name.
 pub fn parse_queue(field: &str, name: &str) -> Result<TubeName, Problem> {
     TubeName::parse(name.as_bytes()).map_err(|error| Problem::malformed(field, error.to_string()))

@@ -35,6 +35,11 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
     pub arguments: Option<Box<RawValue>>,
+    /// The decoded arguments for people: one line of up to 200 bytes, without the framework's own
+    /// properties. Empty if the job has no arguments, and omitted if they cannot be decoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub arguments_summary: Option<String>,
     /// The queue, in lists that span several queues.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
@@ -122,9 +127,11 @@ pub struct Message {
 }
 
 impl Message {
-    /// As [`Self::set_content`], for a list: it adds the name, and omits a long body.
+    /// As [`Self::set_content`], for a list: it adds the name and a summary of the arguments, and
+    /// omits a long body.
     pub fn set_summary(&mut self, body: &[u8], trailer: &[u8], encoding: Encoding) {
         self.name = job::name_of(body);
+        self.arguments_summary = job::arguments_summary_of(body);
         if body.len() + trailer.len() <= LISTED_BODY_BYTES_MAX {
             self.set_content(body, trailer, encoding);
         }
@@ -133,13 +140,20 @@ impl Message {
     /// As [`Self::set_content`], but it adds the name and the arguments.
     pub fn set_details(&mut self, body: &[u8], trailer: &[u8], encoding: Encoding) {
         (self.name, self.arguments) = (job::name_of(body), job::arguments_of(body));
+        self.arguments_summary = job::arguments_summary_of(body);
         self.set_content(body, trailer, encoding);
     }
 
-    /// Returns the failures to show. Those of a dead letter are from its source queue.
+    /// Returns the failures to show. Those of a dead letter are from its source queue. The last
+    /// attempt of a job that was deleted with an error counts too, although it used no retry.
     pub fn shown_failures(&self) -> u32 {
         let died = self.died.as_ref().filter(|_| self.failures == 0);
+        let ended_with_error = self
+            .finished
+            .as_ref()
+            .is_some_and(|exit| exit.failed || exit.retried_as_copy);
         died.map_or(self.failures, |died| died.failures)
+            .saturating_add(ended_with_error.into())
     }
 
     /// Sets the body, and the SQS message attributes that are stored in the body's `trailer`.

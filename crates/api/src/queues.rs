@@ -319,4 +319,8 @@ pub struct Preview {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub samples: Vec<BodySample>,
+    /// All settings after the change, including the defaults that a new queue gets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Settings, required = false)]
+    pub settings: Option<Settings>,
 }

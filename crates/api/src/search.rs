@@ -66,7 +66,8 @@ pub(crate) struct FilterSchema {
     /// The message key.
     #[schema(value_type = String, required = false)]
     key: String,
-    /// The job's name, as listed by `…/names`.
+    /// The job's name, as listed by `…/names`. Except in a selection of messages, a PHP class also
+    /// matches without its namespace.
     #[schema(value_type = String, required = false, min_length = 1, max_length = 200)]
     name: String,
     /// Text that the body contains.
@@ -162,7 +163,18 @@ impl Filter {
 
     /// Whether a body meets the conditions on it.
     pub fn matches_body(&self, body: &[u8]) -> bool {
-        let has_name = |name| job::name_of(body).as_deref().unwrap_or(job::NO_NAME) == name;
+        self.matches_body_by(body, job::is_name_for)
+    }
+
+    /// As [`Self::matches_body`], but the name must be complete. A selection can delete messages,
+    /// so it must mean the same to every release.
+    pub fn matches_body_exactly(&self, body: &[u8]) -> bool {
+        self.matches_body_by(body, str::eq)
+    }
+
+    fn matches_body_by(&self, body: &[u8], is_name_for: fn(&str, &str) -> bool) -> bool {
+        let has_name =
+            |typed| is_name_for(typed, job::name_of(body).as_deref().unwrap_or(job::NO_NAME));
         self.text
             .as_ref()
             .is_none_or(|wanted| text::contains(body, wanted))

@@ -98,7 +98,7 @@ pub struct WorkerQuery {
     pub limit: Option<usize>,
 }
 
-/// Workers that hold messages or wait for them.
+/// Workers that hold messages, wait for them or poll for them.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Workers {
     /// The workers, longest-running delivery first.
@@ -117,10 +117,13 @@ pub struct Workers {
 pub struct ActiveWorker {
     /// The worker's identity.
     pub worker: Worker,
-    /// Up to 20 queues from which it holds or awaits messages.
+    /// Up to 20 queues from which it holds, awaits or polls for messages.
     pub queues: Vec<String>,
     /// The number of its connections that wait for a message.
     pub waiting: u64,
+    /// The number of its open beanstalkd connections that have polled for a job in the last minute.
+    #[serde(default)]
+    pub polling: u64,
     /// The number of messages that it holds.
     pub in_flight: u64,
     /// Up to 20 of the messages that it holds, longest-running first.

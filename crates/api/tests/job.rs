@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::{Value, json};
-use trellis_api::job::{BODY_BYTES_MAX, NAME_BYTES_MAX, arguments_of, name_of};
+use trellis_api::job::{
+    BODY_BYTES_MAX, NAME_BYTES_MAX, SUMMARY_BYTES_MAX, arguments_of, arguments_summary_of,
+    is_name_for, name_of,
+};
 
 fn samples() -> BTreeMap<String, String> {
     serde_json::from_str(include_str!("bodies.json")).expect("JSON")
@@ -28,6 +31,34 @@ fn real_bodies_have_a_name_and_arguments() {
         let is_decoded = arguments(body.as_bytes()).is_object();
         assert_eq!(is_decoded, kind != "laravel/encrypted", "{kind}");
     }
+}
+
+#[test]
+fn a_summary_has_only_the_applications_arguments() {
+    let summary = |body: &str| arguments_summary_of(body.as_bytes()).expect("a summary");
+    let samples = samples();
+    assert_eq!(
+        summary(&samples["laravel/plain"]),
+        r#"name: "a", seconds: 0.0, fails: false"#
+    );
+    assert_eq!(summary(&samples["laravel/listener"]), "data: [{order: 7}]");
+    assert!(!summary(&samples["laravel/mailable"]).contains("chainQueue"));
+    let model = json!({"__class": r"Illuminate\Contracts\Database\ModelIdentifier", "class": r"App\Order", "id": 7});
+    let job = json!({"class": "A", "args": [model, {"queue": null}, "a\nb"]});
+    assert_eq!(
+        summary(&job.to_string()),
+        r#"Order#7, {queue: null}, "a b""#
+    );
+    let long = summary(&json!({"class": "A", "args": ["ä".repeat(500)]}).to_string());
+    assert!(long.len() <= SUMMARY_BYTES_MAX && long.ends_with('…'));
+}
+
+#[test]
+fn a_php_class_matches_without_its_namespace() {
+    for typed in [r"App\Jobs\Pay", r"Jobs\Pay", "Pay", "AppJobsPay"] {
+        assert!(is_name_for(typed, r"App\Jobs\Pay"), "{typed}");
+    }
+    assert!(!is_name_for("Pay", r"App\PrePay") && !is_name_for("paid", "order.paid"));
 }
 
 #[test]
@@ -146,6 +177,8 @@ proptest! {
             let index = index % body.len();
             body[index] = byte;
         }
+        let summary = arguments_summary_of(&body).unwrap_or_default();
+        prop_assert!(summary.len() <= SUMMARY_BYTES_MAX && !summary.contains(char::is_control));
         let name = name_of(&body).unwrap_or_default();
         prop_assert!(name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control));
         prop_assert!(arguments_of(&body).is_none_or(|json| json.get().len() <= 6 * body.len()));

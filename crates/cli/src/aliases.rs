@@ -3,6 +3,8 @@
 
 use std::ffi::OsString;
 
+use trellis_api::fields::is_job_reference;
+
 /// Translates a command line, including the program name. Call it only after clap has rejected the
 /// original, so that no valid line changes its meaning: `queues dead-letters retry` lists the dead
 /// letters of a queue named `retry`.
@@ -10,6 +12,10 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
     let words: Option<Vec<&str>> = arguments.iter().map(|word| word.to_str()).collect();
     let words = words?;
     let (program, words) = words.split_first()?;
+    if let Some(command) = sibling_command(words) {
+        let line = [&[*program], &command[..], &words[2..]].concat();
+        return Some(line.into_iter().map(str::to_owned).collect());
+    }
     let ["queues" | "queue", words @ ..] = words else {
         return None;
     };
@@ -50,6 +56,52 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
     Some(line)
 }
 
+/// Returns the replacement for the first two words, if the command exists under another name.
+fn sibling_command<'a>(words: &[&'a str]) -> Option<Vec<&'a str>> {
+    Some(match *words {
+        ["tubes" | "tube", command, ..] if QUEUE_COMMANDS.contains(&command) => {
+            vec!["queues", command]
+        }
+        ["tubes" | "tube", "kick", _, ref rest @ ..] if is_retry(rest) => vec!["queues", "retry"],
+        ["queues" | "queue", command, ..] if TUBE_COMMANDS.contains(&command) => {
+            vec!["tubes", command]
+        }
+        ["queues" | "queue" | "tubes", "history", ..] => {
+            vec!["queues", "search", "--state=finished"]
+        }
+        ["queues" | "queue" | "tubes", "top", ..] => vec!["top"],
+        _ => return None,
+    })
+}
+
+/// Whether the arguments of `tubes kick` are those of `queues retry`. A number is ambiguous: it is
+/// a count for the first, and an ID for the second.
+fn is_retry(arguments: &[&str]) -> bool {
+    let has_number = arguments.iter().any(|word| word.parse::<u64>().is_ok());
+    !has_number
+        && arguments
+            .iter()
+            .any(|word| word.starts_with("--state") || is_job_reference(word))
+}
+
+/// The commands that only `trellis queues` has, and that also make sense for tubes.
+const QUEUE_COMMANDS: [&str; 12] = [
+    "causes",
+    "dead-letters",
+    "dismiss",
+    "failed",
+    "keys",
+    "move",
+    "names",
+    "resend",
+    "retry",
+    "search",
+    "show",
+    "workers",
+];
+/// The reverse of [`QUEUE_COMMANDS`].
+const TUBE_COMMANDS: [&str; 5] = ["convert", "jobs", "kick", "peek", "put"];
+
 /// Flags whose value is optional, so that clap takes it only after `=`.
 const SWITCHES: [&str; 3] = ["--closed", "--per-key-ordered", "--per-key-fair"];
 
@@ -68,6 +120,9 @@ mod tests {
         };
         for (typed, native) in [
             ("queues consumer q --url U", "webhooks set q --url U"),
+            ("tubes failed q", "queues failed q"),
+            ("tubes kick q msg_7", "queues retry q msg_7"),
+            ("queues peek q", "tubes peek q"),
             ("queues consumer q --pull", "webhooks remove q"),
             (
                 "queues consumer rotate-secret q",
@@ -85,5 +140,6 @@ mod tests {
             assert_eq!(translated(typed).as_deref(), Some(native));
         }
         assert_eq!(translated("queues ack q"), None);
+        assert_eq!(translated("tubes kick q 5 --state failed"), None);
     }
 }

@@ -11,6 +11,8 @@ use crate::{
     output::print,
 };
 
+const ADMIN_DEFAULT: &str = "http://127.0.0.1:11302";
+
 /// The admin endpoint of a cluster.
 #[derive(Debug, Args)]
 pub struct AdminArgs {
@@ -19,7 +21,7 @@ pub struct AdminArgs {
         long,
         value_name = "URL",
         env = "TRELLIS_ADDR",
-        default_value = "http://127.0.0.1:11302"
+        default_value = ADMIN_DEFAULT
     )]
     pub addr: String,
     #[command(flatten)]
@@ -34,7 +36,7 @@ pub struct NodeArgs {
         long,
         value_name = "URL",
         env = "TRELLIS_ADDR",
-        default_value = "http://127.0.0.1:11302"
+        default_value = ADMIN_DEFAULT
     )]
     pub addr: String,
     #[command(flatten)]
@@ -65,6 +67,40 @@ pub struct CommonArgs {
     /// Print the API response as JSON.
     #[arg(long)]
     pub json: bool,
+}
+
+/// The endpoint of a command that both ports serve.
+#[derive(Debug, Args)]
+pub struct EitherPortArgs {
+    /// Admin endpoint of any node. Separate several with commas for failover. Default: the HTTP API
+    /// in TRELLIS_API if that is set, and otherwise 127.0.0.1:11302.
+    #[arg(long, value_name = "URL", env = "TRELLIS_ADDR")]
+    addr: Option<String>,
+    /// HTTP API endpoint to use instead of the admin endpoint.
+    #[arg(long, value_name = "URL")]
+    api: Option<String>,
+    #[command(flatten)]
+    credentials: Credentials,
+}
+
+impl EitherPortArgs {
+    /// Returns `None` if the admin port is to be used.
+    pub(crate) fn connect_to_api(&self) -> Option<Result<Client, Failure>> {
+        let inherited = std::env::var("TRELLIS_API")
+            .ok()
+            .filter(|api| self.addr.is_none() && !api.is_empty());
+        Some(Client::new(
+            self.api.as_ref().or(inherited.as_ref())?,
+            &self.credentials,
+        ))
+    }
+
+    pub(crate) fn connect_to_admin(&self) -> Result<Client, Failure> {
+        Client::new(
+            self.addr.as_deref().unwrap_or(ADMIN_DEFAULT),
+            &self.credentials,
+        )
+    }
 }
 
 impl AdminArgs {

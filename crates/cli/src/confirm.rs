@@ -50,6 +50,24 @@ pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Fai
     }
 }
 
+/// Warns of `risk`, and returns whether the user accepts it, as `--yes` does. Declining is no
+/// error, so that the caller can offer less. Fails if there is no terminal.
+pub(crate) fn accepts_risk(
+    risk: &str,
+    question: &str,
+    confirm: &ConfirmArgs,
+) -> Result<bool, Failure> {
+    let _ = writeln!(io::stderr(), "warning: {risk}");
+    if confirm.yes || confirm.dry_run {
+        return Ok(true);
+    }
+    if io::stdin().is_terminal() {
+        Ok(prompt(question).is_ok())
+    } else {
+        confirmed(question, confirm)
+    }
+}
+
 fn prompt(action: &str) -> Result<(), Failure> {
     let mut err = io::stderr().lock();
     // A failure to write the prompt is harmless, because only an explicit yes confirms.

@@ -11,7 +11,7 @@ use trellis_api::{
     queues::{Preview, ProposedChange, Queue},
     routes::{PreviewQueue, SelectMessages},
     search::Filter,
-    settings::validate_settings,
+    settings::{Settings, validate_settings},
 };
 
 use crate::{
@@ -32,6 +32,8 @@ pub struct Impact {
     /// Whether the webhook already has exactly the proposed headers.
     pub(crate) same_headers: bool,
     pub(crate) samples: Vec<BodySample>,
+    /// All settings after the change. Earlier releases do not report them.
+    pub(crate) settings: Option<Settings>,
 }
 
 impl Impact {
@@ -131,6 +133,7 @@ pub fn preview(
         starts_dropping,
         same_headers,
         samples,
+        settings,
     } = match result {
         Err(_) if is_estimate => {
             let consumer = json!(change.consumer);
@@ -156,6 +159,7 @@ pub fn preview(
         result => result?.parse()?,
     };
     Ok(Impact {
+        settings,
         discards,
         discards_soon,
         discards_history,
@@ -221,6 +225,10 @@ pub fn dead_letter_order(
                 _ => match client.settings(&name) {
                     Ok(Some(settings)) => settings.dead_letter_queue,
                     Ok(None) if planned.contains_key(&name) => None,
+                    Ok(None) if client.queue(&name)?.is_some() => {
+                        let reason = format!("{first}: {}", Problem::plain_tube(&name).detail());
+                        return Err(invalid(Code::QueueNotFound, reason));
+                    }
                     Ok(None) => {
                         let reason =
                             format!("{first}: the dead-letter queue {name} does not exist");

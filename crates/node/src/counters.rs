@@ -35,9 +35,7 @@ impl Counters {
             connections_total: self.connections_total,
             using,
             watching,
-            waiting: 0,
-            multi_group_waiters: 0,
-            totals: Vec::new(),
+            ..pb::CensusReply::default()
         }
     }
 

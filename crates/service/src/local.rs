@@ -213,10 +213,12 @@ impl LocalQueues {
     }
 
     /// Returns whether only idle references keep the tube, so that it must be treated as absent
-    /// (design 7.8).
+    /// (design 7.8). A tube that a worker polls in turn with others is in use.
     async fn is_unused(&self, name: &TubeName) -> Result<bool, Problem> {
-        let unused = self.node()?.data_plane().unused_tubes(Some(name)).await;
-        self.read_local(|replica| unused.hides(replica.machine, name))
+        let data_plane = self.node()?.data_plane();
+        let unused = data_plane.unused_tubes(Some(name)).await;
+        let is_hidden = self.read_local(|replica| unused.hides(replica.machine, name))?;
+        Ok(is_hidden && data_plane.pollers(Some(name)).await.0.is_empty())
     }
 
     /// Waits until this node has applied every write acknowledged so far.
@@ -354,17 +356,15 @@ impl LocalQueues {
         Some(view.ready + view.delayed + view.reserved + view.buried)
     }
 
-    /// Rewords the error that the queue `name` does not exist, if it is a plain tube with jobs or
-    /// workers.
-    pub(crate) fn explain_plain_tube(&self, problem: Problem, name: &str) -> Problem {
-        let is_plain = |replica: &StateView<'_>| {
-            let name = TubeName::parse(name.as_bytes()).ok()?;
-            let view = replica.machine.queue(&name, replica.now)?;
-            let users = view.ready + view.delayed + view.in_flight + view.buried + view.waiting;
-            Some(view.managed.is_none() && users > 0)
-        };
+    /// Rewords the error that the queue `name` does not exist, if it is a plain tube.
+    pub(crate) async fn explain_plain_tube(&self, problem: Problem, name: &str) -> Problem {
         let is_about_name = problem.code() == Code::QueueNotFound && problem.field().is_none();
-        if is_about_name && matches!(self.read_local(is_plain), Ok(Some(true))) {
+        if is_about_name
+            && let Ok(tube) = TubeName::parse(name.as_bytes())
+            && self.backlog(&tube).is_some()
+            && let Ok((Some(view), _)) = self.queue(&tube).await
+            && view.managed.is_none()
+        {
             Problem::plain_tube(name)
         } else {
             problem

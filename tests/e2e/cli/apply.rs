@@ -50,7 +50,15 @@ fn a_file_is_applied_once_and_the_second_time_changes_nothing() {
         queue mail: new: dead_letter_queue failed, max_retries 7\n\
         queue orders: new\n";
     let planned = format!("{expected}dry run: 3 to change, 0 unchanged\n");
-    assert_eq!(apply(&["--dry-run"]), (Some(0), planned));
+    let (code, printed) = apply(&["--dry-run"]);
+    let (policies, steps): (String, String) = printed
+        .split_inclusive('\n')
+        .partition(|line| line.starts_with("  "));
+    assert_eq!((code, steps), (Some(0), planned));
+    assert!(
+        policies.contains("after 4 failures, it is dropped"),
+        "{policies}"
+    );
     assert_eq!(queues(), Vec::<String>::new());
     let done = format!("{expected}3 changed, 0 unchanged\n");
     assert_eq!(apply(&[]), (Some(0), done));

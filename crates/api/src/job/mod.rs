@@ -4,12 +4,15 @@
 //! has no name.
 
 mod php;
+mod summary;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use memchr::memmem;
 use serde_json::value::RawValue;
+
+pub use summary::SUMMARY_BYTES_MAX;
 
 /// A larger body has no name and no arguments.
 pub const BODY_BYTES_MAX: usize = 256 * 1024;
@@ -60,12 +63,24 @@ pub fn is_unprintable(character: char) -> bool {
 
 /// Returns the job's arguments as JSON, if the format has a place for them and they can be decoded.
 pub fn arguments_of(body: &[u8]) -> Option<Box<RawValue>> {
-    let json = match parse(body)?.arguments? {
-        Arguments::Json(text) => text,
-        Arguments::Php(serialized) => php::to_json(&serialized)?,
-        Arguments::Base64(text) => String::from_utf8(STANDARD.decode(text).ok()?).ok()?,
-    };
-    RawValue::from_string(json).ok()
+    parse(body)?.arguments?.decode()
+}
+
+/// Returns the arguments on one line for people, without the framework's own properties.
+pub fn arguments_summary_of(body: &[u8]) -> Option<String> {
+    let arguments = parse(body)?.arguments?;
+    let is_laravel = matches!(arguments, Arguments::Laravel(_));
+    Some(summary::summarize(&arguments.decode()?, is_laravel).replace(is_unprintable, " "))
+}
+
+/// Whether `typed` is the name, or a PHP class without its namespace or without the backslashes
+/// that a shell removes. Other separators do not count, because names such as `created` and
+/// `order.created` often coexist.
+pub fn is_name_for(typed: &str, name: &str) -> bool {
+    let is_suffix = name
+        .strip_suffix(typed)
+        .is_some_and(|namespace| namespace.is_empty() || namespace.ends_with('\\'));
+    is_suffix || name.bytes().filter(|byte| *byte != b'\\').eq(typed.bytes())
 }
 
 struct Job {
@@ -78,7 +93,20 @@ struct Job {
 enum Arguments {
     Json(String),
     Php(Vec<u8>),
+    Laravel(String),
     Base64(String),
+}
+
+impl Arguments {
+    fn decode(self) -> Option<Box<RawValue>> {
+        let json = match self {
+            Self::Json(text) => text,
+            Self::Php(serialized) => php::to_json(&serialized)?,
+            Self::Laravel(serialized) => php::to_json(serialized.as_bytes())?,
+            Self::Base64(text) => String::from_utf8(STANDARD.decode(text).ok()?).ok()?,
+        };
+        RawValue::from_string(json).ok()
+    }
 }
 
 /// A JSON object whose values are not parsed yet.
@@ -166,7 +194,7 @@ fn parse_fields(job: &Object<'_>) -> Option<Job> {
     // Laravel serializes the job's object.
     let command = job.object("data").and_then(|data| data.text("command"));
     let arguments = match command {
-        Some(command) if job.0.contains_key("displayName") => Some(Arguments::Php(command.into())),
+        Some(command) if job.0.contains_key("displayName") => Some(Arguments::Laravel(command)),
         _ => ["arguments", "args", "data"]
             .iter()
             .find_map(|field| job.json(field)),

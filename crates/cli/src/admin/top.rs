@@ -11,10 +11,11 @@ use trellis_api::queues::Queues;
 
 use super::status::{StatusSummary, format_readiness, member_table};
 use crate::{
-    args::AdminArgs,
-    client::Client,
+    args::{AdminArgs, EitherPortArgs},
     exit::Failure,
-    output::{check_printed, print, table::queue_table, unreachable_groups_warning},
+    output::{
+        check_printed, failed_job_count, print, table::queue_table, unreachable_groups_warning,
+    },
 };
 
 /// The sort order of tubes.
@@ -68,8 +69,7 @@ pub fn top(admin: &AdminArgs, interval_s: u64) -> Result<(), Failure> {
 
 /// Prints up to 100 tubes. The admin port and the API serve the same list.
 pub fn tubes(
-    admin: &AdminArgs,
-    api: Option<&str>,
+    endpoint: &EitherPortArgs,
     sort: TubeOrder,
     prefix: &str,
     as_json: bool,
@@ -82,10 +82,9 @@ pub fn tubes(
     // No other character of a valid tube name needs escaping.
     let prefix = prefix.replace('+', "%2B").replace(';', "%3B");
     let path = format!("/v1/queues?sort={order}&prefix={prefix}");
-    let client = Client::new(api.unwrap_or(&admin.addr), &admin.credentials)?;
-    let response = match api {
-        Some(_) => client.get_from_api(&path),
-        None => client.get(&path),
+    let response = match endpoint.connect_to_api() {
+        Some(client) => client?.get_from_api(&path),
+        None => endpoint.connect_to_admin()?.get(&path),
     };
     if as_json {
         print(&format!("{:#}\n", response?.into_result()?));
@@ -101,12 +100,13 @@ fn format_screen(status: &StatusSummary, page: &Queues, rate: Option<f64>) -> St
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "leader {}; {} ready, {} in flight, {} delayed, {} buried; {} workers or webhook senders waiting; {} puts/s\n",
+        "leader {}; {} ready, {} in flight, {} delayed, {} buried, {}; {} workers or webhook senders waiting; {} puts/s\n",
         status.leader.as_deref().unwrap_or("none"),
         totals.ready.saturating_sub(totals.ready_dead_letters),
         totals.in_flight,
         totals.delayed,
         totals.buried,
+        failed_job_count(totals.failed_jobs),
         totals.waiting,
         rate.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}")),
     );

@@ -173,6 +173,12 @@ pub(crate) fn invalid_response(error: serde_json::Error) -> Failure {
 
 /// Validates a queue name that the user entered.
 pub(crate) fn queue_name(name: &str) -> Result<TubeName, Failure> {
+    if name.ends_with('*') {
+        return Err(Failure::new(
+            Exit::Usage,
+            format!("{name:?}: this needs one queue, not a pattern"),
+        ));
+    }
     TubeName::parse(name.as_bytes())
         .map_err(|error| Failure::new(Exit::Usage, format!("{name:?}: {error}")))
 }

@@ -1,7 +1,7 @@
 //! Errors of API requests.
 
 use serde_json::Value;
-use trellis_api::{Code, Problem};
+use trellis_api::{Code, Problem, fields::is_job_reference};
 use ureq::http::StatusCode;
 
 use super::transport::Reply;
@@ -75,11 +75,13 @@ impl From<Problem> for ClientError {
                 if problem.field() != Some("dead_letter_queue")
                     && problem.reason() != problem.detail() =>
             {
-                format!(
-                    "{}: create it with `trellis queues create` ({})",
-                    problem.reason(),
-                    problem.code_name()
-                )
+                let name = problem.reason().split('"').nth(1).unwrap_or_default();
+                let advice = if is_job_reference(name) {
+                    "for a job, put its queue or '*' first, or use `trellis queues show`"
+                } else {
+                    "create it with `trellis queues create`"
+                };
+                format!("{}: {advice} ({})", problem.reason(), problem.code_name())
             }
             _ => problem.to_string(),
         };

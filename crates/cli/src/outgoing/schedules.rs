@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
 use trellis_api::{
-    Code, Operation, Precondition,
+    Code, Operation, Precondition, Problem,
     routes::{
         DeleteSchedule, ListSchedules, PauseSchedule, PutSchedule, ResumeSchedule, RunSchedule,
     },
@@ -113,6 +113,22 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
         }
         result => result?,
     };
+    // In a dry run the cluster accepts any target, because `apply` may be about to create it.
+    if args.dry_run
+        && let Some(queue) = &request.body.queue
+    {
+        let problem = match args.common.connect()?.queue(queue) {
+            Ok(None) => Some(Problem::no_queue(queue)),
+            Ok(Some(found)) if !found.managed => Some(Problem::plain_tube(queue)),
+            _ => None,
+        };
+        if let Some(problem) = problem {
+            notice(&format!(
+                "warning: {}",
+                ClientError::from(problem).failure.message
+            ));
+        }
+    }
     for warning in response
         .parse()
         .map(|created| created.warnings)

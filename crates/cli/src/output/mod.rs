@@ -13,6 +13,7 @@ pub use streams::{
 };
 pub use table::{align_columns, optional_cell};
 pub(crate) use text::{
-    format_duration, format_milliseconds, one_line, setting_change, unreachable_groups_warning,
+    excerpt, failed_job_count, format_duration, format_milliseconds, one_line, setting_change,
+    shell_word, unreachable_groups_warning,
 };
 pub use text::{job_count, message_count, setting_text, value_text};

@@ -53,12 +53,26 @@ fn status_cell(queue: &QueueSummary) -> String {
 /// Formats a table of queues or tubes. `heading` is the title of the name column. Dead letters that
 /// wait in a dead-letter queue are counted as dead, not as ready.
 pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
-    // The width is capped, because a name may have 200 bytes and must not widen every row.
+    // A name is never cut, because it is the argument of the next command.
     let width = queues.iter().map(|queue| queue.name.len()).max();
-    let width = width.unwrap_or_default().clamp(heading.len(), 40);
+    let width = width.unwrap_or_default().max(heading.len());
+    let has_failed_jobs = queues.iter().any(|queue| queue.failed_jobs > 0);
+    let failed_cell = |text: &str| {
+        if has_failed_jobs {
+            format!(" {text:>12}")
+        } else {
+            String::new()
+        }
+    };
     let mut text = format!(
-        "{heading:width$} {:>9} {:>9} {:>9} {:>9} {:>8} {:>8}  status\n",
-        "ready", "in flight", "delayed", "dead", "waiting", "oldest"
+        "{heading:width$} {:>9} {:>9} {:>9} {:>9} {:>8} {:>8}{}  status\n",
+        "ready",
+        "in flight",
+        "delayed",
+        "dead",
+        "waiting",
+        "oldest",
+        failed_cell("failed jobs")
     );
     for queue in queues {
         let QueueSummary {
@@ -74,7 +88,8 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
         let oldest = queue.oldest_age_s.filter(|_| ready > 0);
         let oldest = oldest.map_or_else(|| "-".to_owned(), format_duration);
         let line = format!(
-            "{name:width$} {ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {waiting:>8} {oldest:>8}  {}",
+            "{name:width$} {ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {waiting:>8} {oldest:>8}{}  {}",
+            failed_cell(&queue.failed_jobs.to_string()),
             status_cell(queue)
         );
         text += line.trim_end();

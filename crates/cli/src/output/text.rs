@@ -3,6 +3,9 @@
 use serde_json::Value;
 use trellis_types::GroupId;
 
+/// The number of characters of a body or an error that a table shows.
+const EXCERPT_CHARS: usize = 60;
+
 /// Formats a count as `1 message` or `3 messages`.
 pub fn message_count(messages: u64) -> String {
     match messages {
@@ -17,6 +20,11 @@ pub fn job_count(jobs: u64) -> String {
         1 => "1 job".to_owned(),
         n => format!("{n} jobs"),
     }
+}
+
+/// Formats a count as `1 failed job` or `3 failed jobs`.
+pub(crate) fn failed_job_count(jobs: u64) -> String {
+    job_count(jobs).replace(' ', " failed ")
 }
 
 /// Formats the value of a setting or an enum, without quotes.
@@ -50,6 +58,24 @@ pub fn setting_text(name: &str, value: &Value) -> String {
 /// line or send escape sequences to the terminal.
 pub(crate) fn one_line(text: &str) -> String {
     text.replace(trellis_api::job::is_unprintable, " ")
+}
+
+/// As [`one_line`], but cut to fit into a table.
+pub(crate) fn excerpt(text: &str) -> String {
+    match text.char_indices().nth(EXCERPT_CHARS) {
+        Some((end, _)) => one_line(&text[..end]) + "…",
+        None => one_line(text),
+    }
+}
+
+/// Quotes a word of a suggested command if a shell would interpret it.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
+    if text.bytes().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", one_line(text).replace('\'', r"'\''"))
+    }
 }
 
 /// Formats seconds as `12s`, `5m`, `3h` or `2d`.

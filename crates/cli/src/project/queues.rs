@@ -19,6 +19,7 @@ use crate::{
     exit::Failure,
     output::notice,
     preflight::{Impact, all_settings, dead_letter_order, parse_change, preview},
+    queues::retry_summary,
 };
 
 /// Validates the change of each queue, including dead-letter queues that the file only mentions.
@@ -42,9 +43,16 @@ pub(super) fn plan(
         locate(project, &name, error)
     })?;
     for name in order {
-        let (step, impact) = plan_queue(client, project, &name, dry_run)
+        let (mut step, impact) = plan_queue(client, project, &name, dry_run)
             .map_err(|error| locate(project, &name, error))?;
         warnings.extend(impact.iter().flat_map(|impact| impact.warnings(&name)));
+        // The step lists only what the file specifies, but a new queue also gets the defaults.
+        if dry_run
+            && step.change == Change::Created
+            && let Some(settings) = impact.and_then(|impact| impact.settings)
+        {
+            step.retry_policy = Some(retry_summary(&settings));
+        }
         steps.push(step);
     }
     Ok((steps, warnings))

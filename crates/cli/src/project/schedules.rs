@@ -157,6 +157,9 @@ fn check_target(
         && queues.iter().all(|step| step.name != *queue)
         && client.settings(queue)?.is_none()
     {
+        if client.queue(queue)?.is_some() {
+            return Err(Problem::plain_tube(queue).with_field("queue").into());
+        }
         let reason = format!("queue {queue} does not exist, and the file does not define it");
         return Err(Problem::new(Code::QueueNotFound, reason)
             .with_field("queue")

@@ -28,6 +28,9 @@ pub(super) struct Step {
     /// Why the file's version is not applied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) skipped: Option<&'static str>,
+    /// In a dry run, the retry policy that a new queue gets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) retry_policy: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,6 +96,7 @@ impl Step {
             secret: None,
             discards: None,
             skipped: None,
+            retry_policy: None,
         }
     }
 
@@ -129,6 +133,11 @@ impl Step {
             text += &format!(": {}", one_line(&settings.join(", ")));
         }
         text.extend(self.skipped.map(|reason| format!(": {reason}")));
+        text.extend(
+            self.retry_policy
+                .iter()
+                .map(|policy| format!("\n  {policy}")),
+        );
         if let Some(secret) = &self.secret {
             text += &format!("\n  its webhooks are signed with {secret} (shown only once)");
         }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum, builder::PossibleValue};
 use jiff::{SignedDuration, Timestamp};
 use trellis_api::{
     causes::cause_of, history::SearchQuery, messages::MessageState, search::Filter, stats::Range,
 };
 
-use super::settings::SettingsArgs;
+use super::{keys::KeysArgs, settings::SettingsArgs};
 use crate::{
     args::{ApiArgs, CommonArgs},
     client::ClientError,
@@ -73,7 +73,7 @@ pub enum QueuesCommand {
     },
     /// Show the status, settings, backlog, counters and webhook of a queue.
     Stats {
-        /// Queue name.
+        /// Queue name, or a pattern such as 'mail.*'.
         queue: String,
         /// Show the counters over time instead: for the last 1h, 24h or 7d.
         #[arg(long, value_name = "TIME", value_parser = range)]
@@ -88,6 +88,9 @@ pub enum QueuesCommand {
         /// Message ID, such as msg_41, an SQS MessageId, the ID of a beanstalkd job, or the UUID in
         /// a job's body.
         id: String,
+        /// The job, if the first argument is its queue.
+        #[arg(hide = true, conflicts_with = "range")]
+        job: Option<String>,
         #[arg(long, value_name = "TIME", value_parser = range, hide = true)]
         range: Option<Range>,
         #[command(flatten)]
@@ -99,11 +102,35 @@ pub enum QueuesCommand {
     ///
     /// The queue must keep history. A copy has the same body, key, labels and priority, and the
     /// label `resent_from`. With --state, the matching messages are sent oldest first, except those
-    /// that were already resent.
+    /// that were already resent. With --state failed, this is the same as `retry --state failed`.
     Resend(ResendArgs),
+    /// List the jobs that their framework has given up on.
+    ///
+    /// Jobs that were retried, superseded or dismissed are left out; `search --state failed` lists
+    /// those too. To download the jobs with their bodies, pass --all --json.
+    #[command(alias = "failed-jobs")]
+    Failed {
+        /// Queue name, or a pattern such as 'mail.*'.
+        #[arg(default_value = "*")]
+        queue: String,
+        #[command(flatten)]
+        conditions: MatchArgs,
+        #[command(flatten)]
+        page: PageArgs,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Dismiss failed jobs without retrying them.
+    ///
+    /// They stay in history, but are no longer counted or retried.
+    #[command(alias = "forget")]
+    Dismiss(DismissArgs),
+    /// List the keys of a queue, such as its tenants, with their backlog.
+    #[command(alias = "tenants")]
+    Keys(KeysArgs),
     /// List the workers of queues and plain tubes, and the messages that they hold.
     Workers {
-        /// Queue or tube. Default: all.
+        /// Queue or tube, or a pattern such as 'mail.*'. Default: all.
         queue: Option<String>,
         /// Maximum number of workers.
         #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
@@ -134,7 +161,7 @@ pub enum QueuesCommand {
     },
     /// List messages without changing them.
     Messages {
-        /// Queue name.
+        /// Queue name, or a pattern such as 'mail.*'.
         queue: String,
         #[command(flatten)]
         filter: FilterArgs,
@@ -210,12 +237,13 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Count the dead letters of a queue by cause.
+    /// Count the dead letters or failed jobs of a queue by cause.
     ///
     /// A cause is an error text with each number and ID, except status codes, replaced by `#`. Pass
-    /// it to --cause of `retry`, `move` or `purge`.
+    /// it to --cause of `retry`, `dismiss`, `move` or `purge`.
     Causes {
-        /// Queue in which the messages failed.
+        /// Queue in which the messages failed, or a pattern such as 'mail.*'.
+        #[arg(default_value = "*")]
         queue: String,
         /// Count the messages in this state, such as `delayed` for pending retries.
         #[arg(long, value_enum, default_value_t = State::Dead)]
@@ -242,27 +270,12 @@ pub enum QueuesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Retry the dead letters of a queue, or run its pending retries now.
+    /// Retry the dead letters or failed jobs of a queue, or run its pending retries now.
     ///
     /// Dead letters include its buried messages and its messages in the dead-letter queue. The
-    /// failure count of each message is reset.
-    Retry {
-        /// Queue in which the messages failed, or a pattern such as 'mail.*' or '*'.
-        queue: String,
-        /// Retry the messages in this state.
-        #[arg(long, value_enum, default_value_t = RetryState::Dead, conflicts_with = "ids")]
-        state: RetryState,
-        /// With --state delayed, also deliver messages now that were sent with a delay and have had
-        /// no attempt yet.
-        #[arg(long, requires = "state", conflicts_with = "ids")]
-        include_scheduled: bool,
-        #[command(flatten)]
-        subset: SubsetArgs,
-        #[command(flatten)]
-        confirm: ConfirmArgs,
-        #[command(flatten)]
-        common: CommonArgs,
-    },
+    /// failure count of each message is reset. A failed job is sent as a copy, unless a later job
+    /// does the same work. If Trellis cannot check that, it asks; --yes sends the job regardless.
+    Retry(RetryArgs),
     /// Move messages to another queue or tube, except those in flight.
     #[command(alias = "mv")]
     Move {
@@ -271,7 +284,7 @@ pub enum QueuesCommand {
         /// Target queue or tube.
         #[arg(long = "to", value_name = "QUEUE")]
         target: String,
-        /// Act only on these message IDs, without asking for confirmation.
+        /// Act only on these message IDs or UUIDs, without asking for confirmation.
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
         #[command(flatten)]
@@ -286,7 +299,7 @@ pub enum QueuesCommand {
     Purge {
         /// Queue name, or a pattern such as 'mail.*'.
         queue: String,
-        /// Act only on these message IDs, without asking for confirmation.
+        /// Act only on these message IDs or UUIDs, without asking for confirmation.
         #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
         ids: Vec<String>,
         #[command(flatten)]
@@ -298,11 +311,51 @@ pub enum QueuesCommand {
     },
 }
 
-/// Arguments that restrict an action to some of the dead letters.
+/// Arguments of `trellis queues retry`.
+#[derive(Debug, Args)]
+pub struct RetryArgs {
+    /// Queue in which the messages failed, or a pattern such as 'mail.*' or '*'.
+    pub(super) queue: String,
+    /// Retry the messages in this state. IDs are retried in any of these states.
+    #[arg(long, value_enum, default_value_t = RetryState::Dead)]
+    pub(super) state: RetryState,
+    /// With --state delayed, also deliver messages now that were sent with a delay and have had no
+    /// attempt yet.
+    #[arg(long, requires = "state", conflicts_with = "ids")]
+    pub(super) include_scheduled: bool,
+    #[command(flatten)]
+    pub(super) subset: SubsetArgs,
+    #[command(flatten)]
+    pub(super) period: PeriodArgs,
+    #[command(flatten)]
+    pub(super) confirm: ConfirmArgs,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments of `trellis queues dismiss`.
+#[derive(Debug, Args)]
+pub struct DismissArgs {
+    /// Queue in which the jobs failed, or a pattern such as 'mail.*' or '*'.
+    pub(super) queue: String,
+    /// Has no effect, but lets a line of `retry` be reused.
+    #[arg(long, value_parser = ["failed"], hide = true)]
+    state: Option<String>,
+    #[command(flatten)]
+    pub(super) subset: SubsetArgs,
+    #[command(flatten)]
+    pub(super) period: PeriodArgs,
+    #[command(flatten)]
+    pub(super) confirm: ConfirmArgs,
+    #[command(flatten)]
+    pub(super) common: CommonArgs,
+}
+
+/// Arguments that restrict an action to some of the dead letters or failed jobs.
 #[derive(Debug, Args)]
 pub struct SubsetArgs {
-    /// Act only on these message IDs, without asking for confirmation.
-    #[arg(value_name = "ID", conflicts_with_all = ["name", "text", "error", "cause"])]
+    /// Act only on these message IDs or UUIDs, without asking for confirmation.
+    #[arg(value_name = "ID", conflicts_with_all = ["key", "labels", "name", "text", "error", "cause"])]
     pub ids: Vec<String>,
     #[command(flatten)]
     pub content: ContentArgs,
@@ -310,6 +363,19 @@ pub struct SubsetArgs {
     #[arg(long, value_name = "N", conflicts_with = "ids",
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub limit: Option<u32>,
+}
+
+fn search_states() -> Vec<PossibleValue> {
+    let states = State::value_variants()
+        .iter()
+        .filter_map(State::to_possible_value);
+    let outcomes = [
+        "finished", "done", "dropped", "expired", "deleted", "moved", "replaced",
+    ];
+    states
+        .map(|state| state.help(None::<&str>))
+        .chain(outcomes.map(PossibleValue::new))
+        .collect()
 }
 
 fn cause(text: &str) -> Result<String, String> {
@@ -350,20 +416,21 @@ pub struct FilterArgs {
     /// all states except in flight, which cannot be moved or deleted.
     #[arg(long, value_enum)]
     pub state: Option<State>,
+
+    #[command(flatten)]
+    #[expect(missing_docs, reason = "flattened arguments have no help text")]
+    pub content: ContentArgs,
+}
+
+/// Flags that filter messages by their key, labels, body or last error.
+#[derive(Debug, Args)]
+pub struct ContentArgs {
     /// Match only messages with this key.
     #[arg(long)]
     pub key: Option<String>,
     /// Match only messages with this label. Can be repeated.
     #[arg(long = "label", value_name = "NAME=VALUE")]
     pub labels: Vec<String>,
-    #[command(flatten)]
-    #[expect(missing_docs, reason = "flattened arguments have no help text")]
-    pub content: ContentArgs,
-}
-
-/// Flags that filter messages by their body or their last error.
-#[derive(Debug, Args)]
-pub struct ContentArgs {
     /// Match only jobs with this class or task, as printed by `queues names`.
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
@@ -391,16 +458,20 @@ pub enum State {
     /// Out of retries, or buried by a worker.
     #[value(alias = "buried")]
     Dead,
+    /// Given up on by its framework, and unresolved.
+    Failed,
 }
 
 /// Values of `--state` of `trellis queues retry`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum RetryState {
+pub(super) enum RetryState {
     /// Out of retries, or buried by a worker.
     #[value(alias = "buried")]
     Dead,
     /// Waiting for a retry.
     Delayed,
+    /// Given up on by its framework, and unresolved.
+    Failed,
 }
 
 /// Pagination flags.
@@ -420,15 +491,16 @@ pub struct PageArgs {
 
 /// Flags that filter the messages of a search.
 #[derive(Debug, Args)]
-pub(super) struct MatchArgs {
-    /// Match only messages with this key.
-    #[arg(long)]
-    key: Option<String>,
-    /// Match only messages with this label. Can be repeated.
-    #[arg(long = "label", value_name = "NAME=VALUE")]
-    labels: Vec<String>,
+pub struct MatchArgs {
     #[command(flatten)]
     content: ContentArgs,
+    #[command(flatten)]
+    period: PeriodArgs,
+}
+
+/// Flags that filter messages by time.
+#[derive(Debug, Args)]
+pub(super) struct PeriodArgs {
     /// Match only messages that finished since this time: 2027-01-04T10:00:00Z, or 2h for two hours
     /// ago. For unfinished messages, the time of sending counts.
     #[arg(long, value_name = "TIME", value_parser = time)]
@@ -441,18 +513,19 @@ pub(super) struct MatchArgs {
 /// Arguments of `trellis queues search`.
 #[derive(Debug, Args)]
 pub struct SearchArgs {
-    /// Queue or tube, or a pattern such as 'mail.*'. Default: all.
+    /// Queue or tube, or a pattern such as 'mail.*'. Default: all. An ID or UUID is searched for in
+    /// all queues.
     pub(super) queue: Option<String>,
-    /// Match only the message with this ID.
+    /// The same as --id.
+    #[arg(value_name = "ID", conflicts_with = "id")]
+    pub(super) job: Option<String>,
+    /// Match only the message with this ID, or the jobs that contain this UUID.
     #[arg(long)]
     pub(super) id: Option<String>,
     #[command(flatten)]
     pub(super) conditions: MatchArgs,
     /// Match only this state, or finished messages with this outcome. Default: all.
-    #[arg(long, value_parser = [
-        "ready", "delayed", "in-flight", "dead", "finished", "done", "failed", "dropped", "expired", "deleted", "moved",
-        "replaced",
-    ])]
+    #[arg(long, value_parser = search_states())]
     pub(super) state: Option<String>,
     #[command(flatten)]
     pub(super) page: PageArgs,
@@ -463,9 +536,9 @@ pub struct SearchArgs {
 /// Arguments of `trellis queues resend`.
 #[derive(Debug, Args)]
 pub struct ResendArgs {
-    /// Queue whose history contains the messages.
+    /// Queue whose history contains the messages, or a pattern such as 'mail.*'.
     pub(super) queue: String,
-    /// Send only this message, without asking for confirmation.
+    /// Send only the message with this ID or UUID, without asking for confirmation.
     #[arg(required_unless_present = "state",
           conflicts_with_all = ["state", "name", "text", "key", "labels", "error", "cause", "since", "until"])]
     pub(super) id: Option<String>,
@@ -520,65 +593,85 @@ pub struct SendArgs {
     pub common: CommonArgs,
 }
 
-impl From<State> for MessageState {
-    fn from(state: State) -> Self {
-        match state {
-            State::Ready => Self::Ready,
-            State::Delayed => Self::Delayed,
-            State::InFlight => Self::InFlight,
-            State::Dead => Self::Dead,
+impl State {
+    /// Returns `None` for failed jobs, which exist only in history.
+    pub(super) fn live(self) -> Option<MessageState> {
+        match self {
+            Self::Ready => Some(MessageState::Ready),
+            Self::Delayed => Some(MessageState::Delayed),
+            Self::InFlight => Some(MessageState::InFlight),
+            Self::Dead => Some(MessageState::Dead),
+            Self::Failed => None,
+        }
+    }
+
+    /// Restricts a search to this state.
+    pub(super) fn restrict(self, mut query: SearchQuery) -> SearchQuery {
+        let is_failed = self == Self::Failed;
+        query.list.state = self.live();
+        SearchQuery {
+            only_finished: is_failed,
+            only_failed: is_failed,
+            only_unresolved: is_failed,
+            ..query
         }
     }
 }
 
 impl ContentArgs {
-    pub(super) fn conditions(&self) -> Filter {
-        Filter {
+    pub(super) fn conditions(&self) -> Result<Filter, Failure> {
+        Ok(Filter {
+            key: self.key.clone(),
+            labels: parse_labels(&self.labels)?,
             name: self.name.clone(),
             text: self.text.clone(),
             error: self.error.clone(),
             cause: self.cause.clone(),
             ..Filter::default()
+        })
+    }
+
+    pub(super) fn query(&self) -> Result<SearchQuery, Failure> {
+        let mut query = SearchQuery::default();
+        query.list.filter = self.conditions()?;
+        Ok(query)
+    }
+}
+
+impl PeriodArgs {
+    pub(super) fn is_set(&self) -> bool {
+        self.since.or(self.until).is_some()
+    }
+
+    pub(super) fn restrict(&self, query: SearchQuery) -> SearchQuery {
+        SearchQuery {
+            since: self.since.map(|time| time.to_string()),
+            until: self.until.map(|time| time.to_string()),
+            ..query
         }
     }
 }
 
 impl MatchArgs {
     pub(super) fn query(&self, state: Option<&str>) -> Result<SearchQuery, Failure> {
-        let mut query = SearchQuery {
-            since: self.since.map(|time| time.to_string()),
-            until: self.until.map(|time| time.to_string()),
-            ..SearchQuery::default()
-        };
-        query.list.filter = Filter {
-            key: self.key.clone(),
-            labels: parse_labels(&self.labels)?,
-            ..self.content.conditions()
-        };
+        let mut query = self.period.restrict(self.content.query()?);
         if let Some(state) = state {
-            query
-                .set_state(&state.replace('-', "_"))
-                .map_err(ClientError::from)?;
+            match State::from_str(state, false).ok().and_then(State::live) {
+                None => query.set_state(state).map_err(ClientError::from)?,
+                live => query.list.state = live,
+            }
         }
         Ok(query)
     }
 }
 
 impl FilterArgs {
-    pub(super) fn state(&self) -> Option<MessageState> {
+    pub(super) fn state(&self) -> Option<State> {
         // A filter by error defaults to dead messages. Otherwise purging a cause would delete
         // pending retries and miss the dead-letter queue.
         let by_error =
             (self.content.error.is_some() || self.content.cause.is_some()).then_some(State::Dead);
-        self.state.or(by_error).map(Into::into)
-    }
-
-    pub(super) fn conditions(&self) -> Result<Filter, Failure> {
-        Ok(Filter {
-            key: self.key.clone(),
-            labels: parse_labels(&self.labels)?,
-            ..self.content.conditions()
-        })
+        self.state.or(by_error)
     }
 }
 

@@ -19,9 +19,11 @@ use trellis_api::{
 use trellis_types::{TubeName, limits::BULK_MESSAGES_MAX};
 
 use super::{
-    args::{FilterArgs, SubsetArgs},
-    messages::message_table,
-    overview::all_queues,
+    args::{FilterArgs, State, SubsetArgs},
+    hints::{mention_failed_jobs, suggest_names},
+    job_ids::locate,
+    patterns::{all_queues, read_each},
+    tables::message_table,
 };
 use crate::{
     args::CommonArgs,
@@ -122,56 +124,56 @@ pub(super) fn retry_delayed(
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    let (client, name) = (common.connect()?, queue_name(queue)?);
+    let (client, filter) = (common.connect()?, subset.content.conditions()?);
     let limit = subset.limit.map_or(usize::MAX, |limit| limit as usize);
-    let mut query = MessageQuery {
-        state: Some(MessageState::Delayed),
-        filter: subset.content.conditions(),
-        ..MessageQuery::default()
-    };
-    let (mut ids, mut scheduled) = (Vec::new(), 0);
-    loop {
-        let request = ListMessages::request(name.clone(), ()).with_query(query.clone());
-        let page = client.call(&request)?.parse()?;
-        for message in page.messages {
-            if include_scheduled || message.attempt > 0 {
-                ids.push(message.id)
-            } else {
-                scheduled += 1
+    // A message that fails again during the listing appears twice.
+    let (mut seen, mut scheduled) = (HashSet::new(), 0);
+    let targets = read_each(&client, queue, |name| {
+        let mut query = MessageQuery {
+            state: Some(MessageState::Delayed),
+            filter: filter.clone(),
+            ..MessageQuery::default()
+        };
+        let mut ids = Vec::new();
+        while seen.len() < limit {
+            let request = ListMessages::request(name.clone(), ()).with_query(query.clone());
+            let page = client.call(&request)?.parse()?;
+            for message in page.messages {
+                if message.attempt == 0 && !include_scheduled {
+                    scheduled += 1;
+                } else if seen.len() < limit && seen.insert(message.id.clone()) {
+                    ids.push(message.id);
+                }
+            }
+            query.cursor = page.next;
+            if query.cursor.is_none() {
+                break;
             }
         }
-        query.cursor = page.next;
-        if query.cursor.is_none() || ids.len() >= limit {
-            break;
-        }
-    }
-    // A message that fails again during the listing appears twice.
-    let mut seen = HashSet::new();
-    ids.retain(|id| seen.insert(id.clone()));
-    ids.truncate(limit);
+        Ok(ids)
+    })?;
     if scheduled > 0 {
         notice(&format!(
             "left delayed: {} without any attempt yet; --include-scheduled delivers those now too",
             message_count(scheduled)
         ));
     }
-    if !(ids.is_empty() || confirm.dry_run || subset.limit.is_some()) {
-        let count = message_count(ids.len() as u64);
+    if !(seen.is_empty() || confirm.dry_run || subset.limit.is_some()) {
+        let count = message_count(seen.len() as u64);
         confirmed(&format!("retry {count} of {queue} now"), confirm)?;
     }
-    RETRY.apply_in_batches(&client, &name, &ids, confirm, common)
-}
-
-fn single_queue(name: &str) -> Result<TubeName, Failure> {
-    if name.ends_with('*') {
-        let reason = "a limit and --state delayed need one queue, not a pattern";
-        return Err(Failure::new(Exit::Usage, reason));
-    }
-    queue_name(name)
+    RETRY.apply_in_batches(&client, queue, &targets, confirm, common)
 }
 
 fn selection_for(filter: &FilterArgs) -> Result<NewSelection, Failure> {
-    let (state, filter) = (filter.state(), filter.conditions()?);
+    if filter.state == Some(State::Failed) {
+        let reason = "failed jobs exist only in history: use `trellis queues dismiss` or `trellis queues retry --state failed`";
+        return Err(Failure::new(Exit::Usage, reason));
+    }
+    let (state, filter) = (
+        filter.state().and_then(State::live),
+        filter.content.conditions()?,
+    );
     Ok(NewSelection {
         state,
         all: filter.is_empty(),
@@ -208,10 +210,13 @@ impl BulkAction<'_> {
         confirm: &ConfirmArgs,
         common: &CommonArgs,
     ) -> Result<(), Failure> {
-        let filter = subset.content.conditions();
+        let (client, filter) = (common.connect()?, subset.content.conditions()?);
+        if self.verb == Verb::Retry && subset.ids.is_empty() {
+            mention_failed_jobs(&client, queue, "retry", " --state failed");
+        }
         if self.verb == Verb::Retry
             && subset.ids.is_empty()
-            && let Ok(Some(held)) = common.connect()?.queue(queue)
+            && let Ok(Some(held)) = client.queue(queue)
             && held.ready_dead_letters > 0
         {
             notice(&format!(
@@ -227,27 +232,31 @@ impl BulkAction<'_> {
             };
             return self.apply(queue, &subset.ids, selection, confirm, common);
         };
-        let (client, name) = (common.connect()?, single_queue(queue)?);
-        let ids = self.first_dead_letters(&client, &name, &filter, limit as usize)?;
-        self.apply_in_batches(&client, &name, &ids, confirm, common)
+        let mut left = limit as usize;
+        let targets = read_each(&client, queue, |name| {
+            let ids = self.first_dead_letters(&client, name, &filter, left)?;
+            left -= ids.len();
+            Ok(ids)
+        })?;
+        self.apply_in_batches(&client, queue, &targets, confirm, common)
     }
 
     /// Applies the action to any number of IDs, without asking for confirmation.
     fn apply_in_batches(
         self,
         client: &Client,
-        name: &TubeName,
-        ids: &[String],
+        pattern: &str,
+        targets: &[(TubeName, Vec<String>)],
         confirm: &ConfirmArgs,
         common: &CommonArgs,
     ) -> Result<(), Failure> {
-        let total = ids.len() as u64;
+        let total = targets.iter().map(|(_, ids)| ids.len() as u64).sum();
         if confirm.dry_run {
             print(&if common.json {
                 format!("{}\n", json!({ "count": total }))
             } else {
                 format!(
-                    "would {} {} of {name}{}\n",
+                    "would {} {} of {pattern}{}\n",
                     self.prefix,
                     message_count(total),
                     self.suffix
@@ -256,12 +265,15 @@ impl BulkAction<'_> {
             return Ok(());
         }
         let mut done = 0;
-        for ids in ids.chunks(BULK_MESSAGES_MAX) {
-            let request = ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
-            let progress = client
-                .call(&request)
-                .map_err(|error| partial_failure(error, done, total))?;
-            done += progress.parse()?.done;
+        for (name, ids) in targets {
+            for ids in ids.chunks(BULK_MESSAGES_MAX) {
+                let request =
+                    ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
+                let progress = client
+                    .call(&request)
+                    .map_err(|error| partial_failure(error, done, total))?;
+                done += progress.parse()?.done;
+            }
         }
         self.report(done, total, common);
         Ok(())
@@ -274,7 +286,7 @@ impl BulkAction<'_> {
         name: &TubeName,
         filter: &Filter,
         limit: usize,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, ClientError> {
         let states: &[_] = match self.verb {
             Verb::Retry => &[None],
             _ => &[
@@ -344,7 +356,8 @@ impl BulkAction<'_> {
         if ids.is_empty() {
             self.apply_to_selection(queue, selection, confirm, common)
         } else {
-            self.apply_to_ids(queue, ids, confirm, common)
+            let (queue, ids) = locate(&common.connect()?, queue, ids)?;
+            self.apply_to_ids(queue.as_str(), &ids, confirm, common)
         }
     }
 
@@ -359,7 +372,7 @@ impl BulkAction<'_> {
         }
     }
 
-    fn apply_to_ids(
+    pub(super) fn apply_to_ids(
         self,
         queue: &str,
         ids: &[String],
@@ -370,15 +383,33 @@ impl BulkAction<'_> {
             return self.preview(queue, ids, common);
         }
         let client = common.connect()?;
-        let request =
-            ActOnMessages::request(queue_name(queue)?, self.body(Some(ids.to_vec()), None));
-        let done = client.call(&request)?.parse()?.done;
+        let done = self.change(&client, queue, ids)?;
         self.report(done, ids.len() as u64, common);
+        if self.verb == Verb::Delete && done < ids.len() as u64 {
+            mention_failed_jobs(&client, queue, "dismiss", " ID");
+        }
         Ok(())
     }
 
-    /// Shows which of the messages in `ids` the action would change, without changing them.
-    fn preview(self, queue: &str, ids: &[String], common: &CommonArgs) -> Result<(), Failure> {
+    /// Applies the action to `ids`, and returns the number of messages that it has changed.
+    pub(super) fn change(
+        self,
+        client: &Client,
+        queue: &str,
+        ids: &[String],
+    ) -> Result<u64, Failure> {
+        let request =
+            ActOnMessages::request(queue_name(queue)?, self.body(Some(ids.to_vec()), None));
+        Ok(client.call(&request)?.parse()?.done)
+    }
+
+    /// Returns the messages in `ids` that the action would change.
+    pub(super) fn affected(
+        self,
+        client: &Client,
+        queue: &str,
+        ids: &[String],
+    ) -> Result<Vec<Message>, Failure> {
         if ids.len() > BULK_MESSAGES_MAX {
             let reason = format!(
                 "{} ids were given; the limit is {BULK_MESSAGES_MAX}",
@@ -386,7 +417,6 @@ impl BulkAction<'_> {
             );
             return Err(Failure::new(Exit::Failed, reason));
         }
-        let client = common.connect()?;
         let mut affected: Vec<Message> = Vec::new();
         for id in ids {
             let request = ShowMessage::request((queue_name(queue)?, id.clone()), ());
@@ -398,6 +428,11 @@ impl BulkAction<'_> {
                 affected.push(message);
             }
         }
+        Ok(affected)
+    }
+
+    fn preview(self, queue: &str, ids: &[String], common: &CommonArgs) -> Result<(), Failure> {
+        let affected = self.affected(&common.connect()?, queue, ids)?;
         let count = affected.len() as u64;
         let description = format!(
             "{} {} of {queue}{}",
@@ -456,13 +491,8 @@ impl BulkAction<'_> {
     ) -> Result<(), Failure> {
         let client = common.connect()?;
         let selections = self.select(&client, queue, &selection)?;
-        if selections.is_empty() && selection.filter.name.is_some() {
-            notice(match self.verb {
-                Verb::Retry => {
-                    "no dead letter has this name: see `trellis queues names`, and `trellis queues resend --state failed` for jobs that their worker has deleted"
-                }
-                _ => "no job has this name: see `trellis queues names`",
-            });
+        if selections.is_empty() {
+            suggest_names(&client, queue, selection.filter.name.as_deref());
         }
         if selections.is_empty() && !confirm.dry_run {
             self.report(0, 0, common);

@@ -7,13 +7,13 @@ use trellis_api::{
     Code, Operation as _,
     queues::{ProposedChange, Queue},
     routes::DeleteQueue,
-    settings::{ChangedSettings, Exhausted},
+    settings::{ChangedSettings, Exhausted, Settings},
     sqs::SqsSettings,
 };
 
 use super::{
     from_body::format_samples,
-    overview::all_queues,
+    patterns::all_queues,
     settings::{SettingsArgs, retry_summary},
 };
 use crate::{
@@ -21,10 +21,13 @@ use crate::{
     client::{Client, ClientError, Response, queue_name},
     confirm::{ConfirmArgs, accept_loss, confirmed},
     exit::{Exit, Failure},
-    output::{notice, print, setting_change, setting_text},
+    output::{notice, print, setting_change, setting_text, shell_word},
     preflight::{Impact, all_settings, dead_letter_order, preview},
     sqs_attributes::SQS,
 };
+
+/// How long a converted tube keeps finished jobs by default: one day.
+const HISTORY_DEFAULT_S: u32 = 86_400;
 
 /// Runs `trellis queues create`.
 pub(crate) fn create(
@@ -80,27 +83,67 @@ pub(crate) fn set(
 /// Runs `trellis tubes convert`. A single name need not exist, because an idle tube does not.
 pub(super) fn convert(
     pattern: &str,
-    history_s: u32,
+    history_s: Option<u32>,
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    let (client, settings) = (common.connect()?, SettingsArgs::like_a_tube(history_s));
+    let (client, settings) = (
+        common.connect()?,
+        SettingsArgs::like_a_tube(history_s.unwrap_or(HISTORY_DEFAULT_S)),
+    );
     let Some(prefix) = pattern.strip_suffix('*') else {
-        return create(pattern, &settings, confirm, common);
+        let settings = match client.settings(pattern)? {
+            Some(current) => repeated_conversion(pattern, &current, history_s)?,
+            None => settings,
+        };
+        return set(pattern, &settings, confirm, common);
     };
-    let tubes = all_queues(&client, prefix)?
+    let tubes = all_queues(&client, prefix)?;
+    if tubes.is_empty() {
+        return Err(Failure::new(
+            Exit::Failed,
+            format!("no tube or queue name starts with {prefix:?}"),
+        ));
+    }
+    let names: Vec<_> = tubes
         .into_iter()
-        .filter(|tube| !tube.managed);
-    let names: Vec<_> = tubes.map(|tube| tube.name).collect();
+        .filter(|tube| !tube.managed)
+        .map(|tube| tube.name)
+        .collect();
     if names.is_empty() {
-        let reason = format!("no plain tube's name starts with {prefix:?}");
-        return Err(Failure::new(Exit::Failed, reason));
+        common.print_done(&format!(
+            "every tube that matches {pattern} is already a queue"
+        ));
+        return Ok(());
     }
     let plan = Plan::check(&client, &names, &settings, Mode::Create)?;
     if !confirm.dry_run {
         confirmed(&format!("convert {}", names.join(", ")), confirm)?;
     }
     plan.run(confirm, common)
+}
+
+/// Returns what is left to change in an existing queue. A retry policy is never removed silently.
+fn repeated_conversion(
+    queue: &str,
+    current: &Settings,
+    history_s: Option<u32>,
+) -> Result<SettingsArgs, Failure> {
+    let history_s = history_s.or(current.history_s.is_none().then_some(HISTORY_DEFAULT_S));
+    let has_backoff = current.retry_delay_s.min(current.retry_delay_max_s) > 0;
+    if current.max_retries.is_none() && !has_backoff {
+        return Ok(SettingsArgs::only_history(history_s));
+    }
+    let history = history_s
+        .map(|seconds| format!(" --history {seconds}"))
+        .unwrap_or_default();
+    let reason = format!(
+        "queue {queue} already exists with its own retry policy ({}); to leave retries to its workers, run \
+         `trellis queues set {} --max-retries unlimited --retry-delay 0 --exhausted bury{history}`",
+        retry_summary(current),
+        shell_word(queue)
+    );
+    Err(Failure::new(Exit::Failed, reason))
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -166,7 +209,7 @@ impl<'a> Plan<'a> {
         }
         if args.dead_letter_queue.is_some() {
             dead_letter_order(client, &planned)
-                .map_err(|error| missing_dead_letter_queue(error, args))?;
+                .map_err(|error| missing_dead_letter_queue(client, error, args))?;
         }
         Ok(Self {
             client,
@@ -236,6 +279,7 @@ impl<'a> Plan<'a> {
                 "name": queue.name,
                 "before": queue.before,
                 "changes": requested,
+                "after": queue.impact.settings,
                 "discards": queue.impact.discards,
                 "discards_history": queue.impact.discards_history,
                 "samples": queue.impact.samples,
@@ -244,9 +288,10 @@ impl<'a> Plan<'a> {
                 format!("{report}\n")
             } else {
                 format!(
-                    "{} would be {}\n{}",
+                    "{} would be {}\n{}{}",
                     queue.name,
                     self.describe(queue, &requested),
+                    format_effects(queue, &requested),
                     format_samples(&queue.impact.samples)
                 )
             });
@@ -343,6 +388,44 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// Describes what a change does beyond its flags: the settings that they imply, and the resulting
+/// retry policy.
+fn format_effects(queue: &PlannedQueue, requested: &Value) -> String {
+    let (name, is_new) = (&queue.name, queue.before.is_null());
+    let Some(settings) = &queue.impact.settings else {
+        let defaults = is_new
+            .then(|| format!("{name}: omitted settings get their defaults, such as 3 retries\n"));
+        return defaults.unwrap_or_default();
+    };
+    let defaults = json!(Settings {
+        exhausted: settings.exhausted,
+        ..Settings::from(&Default::default())
+    });
+    let (before, after) = (
+        if is_new { &defaults } else { &queue.before },
+        json!(settings),
+    );
+    let mut text = String::new();
+    for (setting, value) in after.as_object().into_iter().flatten() {
+        if requested.get(setting).is_none() && before[setting] != *value {
+            text += &format!(
+                "{name}: also {}\n",
+                setting_change(setting, &before[setting], value)
+            );
+        }
+    }
+    text += &format!("{name}: {}\n", retry_summary(settings));
+    let gets_default_limit =
+        is_new && settings.max_retries.is_some() && requested.get("max_retries").is_none();
+    if gets_default_limit {
+        text += &format!(
+            "{name}: to leave retries to the workers, first run `trellis tubes convert {}`\n",
+            shell_word(name)
+        );
+    }
+    text
+}
+
 fn already_exists_error(queue: &str) -> Failure {
     Failure::new(
         Exit::Failed,
@@ -350,11 +433,16 @@ fn already_exists_error(queue: &str) -> Failure {
     )
 }
 
-fn missing_dead_letter_queue(error: ClientError, settings: &SettingsArgs) -> Failure {
+fn missing_dead_letter_queue(
+    client: &Client,
+    error: ClientError,
+    settings: &SettingsArgs,
+) -> Failure {
     match &settings.dead_letter_queue {
         Some(name)
             if error.field() == Some("dead_letter_queue")
-                && error.has_code(Code::QueueNotFound) =>
+                && error.has_code(Code::QueueNotFound)
+                && matches!(client.queue(name), Ok(None)) =>
         {
             let reason = format!(
                 "the dead-letter queue {name} does not exist: pass --create-dead-letter-queue to create it"

@@ -7,10 +7,7 @@ use trellis_api::{
 };
 use trellis_types::TubeName;
 
-use super::{
-    bulk::select_all,
-    overview::{all_queues, backlog},
-};
+use super::{bulk::select_all, overview::backlog, patterns::all_queues};
 use crate::{
     args::ApiArgs,
     client::{Client, ClientError, queue_name},

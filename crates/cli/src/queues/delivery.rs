@@ -6,7 +6,7 @@ use trellis_api::{
     routes::{PullMessages, SettleMessages},
 };
 
-use super::messages::body_line;
+use super::tables::body_line;
 use crate::{
     args::CommonArgs,
     client::queue_name,

@@ -4,53 +4,41 @@ use std::iter::once;
 
 use serde_json::json;
 use trellis_api::{
-    Code, Operation as _,
+    Operation as _,
     exit::Exit as MessageExit,
-    fields::parse_id,
+    fields::{is_uuid, parse_id},
     history::{Attempt, RESENT_FROM, SearchQuery, Timeline},
     messages::Message,
     routes::{SearchMessages, ShowTimeline},
 };
 
 use super::{
-    messages::{body_line, format_exit},
     pages::Extent,
-    search::search_queues,
+    search::find,
+    tables::{body_line, format_exit},
     workers::describe_worker,
 };
 use crate::{
     args::CommonArgs,
     client::{Client, queue_name},
     exit::{Exit, Failure},
-    output::{format_milliseconds, notice, one_line, table::align_columns, value_text},
+    output::{excerpt, format_milliseconds, notice, one_line, table::align_columns, value_text},
 };
 
-/// Whether the argument of `queues show` is a message ID. The name of an existing queue takes
-/// precedence.
-pub(super) fn is_message(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
-    if parse_id("id", name).is_err() {
-        return Ok(false);
+/// Shows a job by its ID, or by a UUID that is searched for in the queues of `pattern`.
+pub(super) fn show_job(pattern: &str, job: &str, common: &CommonArgs) -> Result<(), Failure> {
+    if is_uuid(job) && parse_id("id", job).is_err() {
+        show_by_uuid(pattern, job, common)
+    } else {
+        show(job, common)
     }
-    match common.connect()?.queue(name) {
-        Err(error) if error.has_code(Code::NotAllowed) => Ok(true),
-        found => Ok(found?.is_none()),
-    }
-}
-
-/// Whether the argument of `queues show` is a UUID, and no queue's name.
-pub(super) fn is_uuid(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
-    let is_hex = name
-        .bytes()
-        .all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
-    let is_uuid = is_hex && name.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
-    Ok(is_uuid && !matches!(common.connect()?.queue(name), Ok(Some(_))))
 }
 
 /// Shows the latest job whose body contains a UUID. A framework's retry may be a new job.
-pub(super) fn show_by_uuid(uuid: &str, common: &CommonArgs) -> Result<(), Failure> {
+fn show_by_uuid(pattern: &str, uuid: &str, common: &CommonArgs) -> Result<(), Failure> {
     let mut query = SearchQuery::default();
     query.list.filter.text = Some(uuid.to_owned());
-    let found = search_queues(&common.connect()?, "", query, Extent::new(10))?;
+    let found = find(&common.connect()?, pattern, query, Extent::new(10))?;
     let mut ids: Vec<_> = found
         .messages
         .into_iter()
@@ -187,6 +175,7 @@ fn format_timeline(timeline: &Timeline, copies: &[Message]) -> String {
         let header = ["time", "event", "queue", "took", "worker", "result"].map(str::to_owned);
         text += &align_columns(&once(header).chain(rows).collect::<Vec<_>>());
     }
+    text += &format_full_errors(&timeline.attempts);
     match timeline.missing_attempts {
         0 => text,
         1 => text + "1 attempt is not in history\n",
@@ -194,11 +183,37 @@ fn format_timeline(timeline: &Timeline, copies: &[Message]) -> String {
     }
 }
 
+/// Formats each whole error with its trace, once for consecutive attempts that share it.
+fn format_full_errors(attempts: &[Attempt]) -> String {
+    let mut text = String::new();
+    for same in attempts.chunk_by(|a, b| a.full_error == b.full_error) {
+        text += &match same {
+            [first, ..] if first.full_error.is_empty() => continue,
+            [first, .., last] => {
+                format!("error of attempts {} to {}:\n", first.number, last.number)
+            }
+            _ => format!("error of attempt {}:\n", same[0].number),
+        };
+        text.extend(
+            same[0]
+                .full_error
+                .lines()
+                .map(|line| format!("  {}\n", one_line(line))),
+        );
+    }
+    text
+}
+
 fn attempt_row(attempt: &Attempt) -> [String; 6] {
-    let outcome = value_text(&json!(attempt.outcome)).replace('_', " ");
+    let outcome = if attempt.postponed {
+        "postponed".to_owned()
+    } else {
+        value_text(&json!(attempt.outcome)).replace('_', " ")
+    };
     let result = match attempt.http_status {
         Some(status) if attempt.error.is_empty() => format!("HTTP {status}"),
-        _ => one_line(&attempt.error),
+        _ if attempt.full_error.is_empty() => one_line(&attempt.error),
+        _ => excerpt(&attempt.error),
     };
     [
         attempt.started_at.clone(),

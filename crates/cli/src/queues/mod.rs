@@ -4,33 +4,43 @@ mod args;
 mod bulk;
 mod causes;
 mod configure;
+mod copies;
 mod delete;
 mod delivery;
+mod failed_jobs;
 mod from_body;
+mod hints;
 mod history;
 mod input;
+mod job_ids;
+mod keys;
 mod messages;
 mod names;
 mod overview;
 mod pages;
+mod patterns;
 mod resend;
+mod retry;
 mod search;
 mod send;
 mod series;
 mod settings;
+mod tables;
+mod tally;
 mod tubes;
 mod workers;
 
-use trellis_api::{delivery::Pull, history::SearchQuery, messages::MessageState};
+use trellis_api::delivery::Pull;
 
 pub use args::{FilterArgs, PageArgs, QueuesCommand};
 pub use bulk::purge;
 pub use messages::list as messages;
-pub(crate) use overview::all_queues;
 pub use overview::backlog;
+pub(crate) use patterns::all_queues;
+pub(crate) use settings::retry_summary;
 pub use tubes::{JobsCommand, run as run_for_tube};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
 /// Runs a subcommand of `trellis queues`.
 pub fn run(command: QueuesCommand) -> Result<(), Failure> {
@@ -54,15 +64,28 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             api,
         } => delete::delete(&queue, &confirm, &api),
         QueuesCommand::Show {
-            id,
-            range: None,
+            id: queue,
+            job: Some(job),
             common,
-        } if history::is_message(&id, &common)? => history::show(&id, &common),
+            ..
+        } => history::show_job(&queue, &job, &common),
         QueuesCommand::Show {
             id,
+            job: None,
             range: None,
             common,
-        } if history::is_uuid(&id, &common)? => history::show_by_uuid(&id, &common),
+        } if search::names_job(&id, &common)? => history::show_job("*", &id, &common),
+        QueuesCommand::Failed {
+            queue,
+            conditions,
+            page,
+            common,
+        } => {
+            let query = args::State::Failed.restrict(conditions.query(None)?);
+            search::print_results(&queue, query, &page, &common)
+        }
+        QueuesCommand::Dismiss(args) => retry::dismiss(&args),
+        QueuesCommand::Keys(args) => keys::list(&args),
         QueuesCommand::Names { queue, common } => names::list(&queue, &common),
         QueuesCommand::Search(args) => search::search(&args),
         QueuesCommand::Resend(args) => resend::resend(&args),
@@ -73,6 +96,7 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
         } => workers::list(queue, limit, &common),
         QueuesCommand::Show {
             id: queue,
+            job: None,
             range,
             common,
         }
@@ -120,17 +144,7 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             delay,
             common,
         } => delivery::fail(&queue, &leases, &error, delay, &common),
-        QueuesCommand::DeadLetters {
-            queue,
-            content,
-            page,
-            common,
-        } if queue.ends_with('*') => {
-            let mut query = SearchQuery::default();
-            (query.list.state, query.list.filter) =
-                (Some(MessageState::Dead), content.conditions());
-            search::print_results(&queue, query, &page, &common)
-        }
+
         QueuesCommand::DeadLetters {
             queue,
             content,
@@ -141,35 +155,14 @@ pub fn run(command: QueuesCommand) -> Result<(), Failure> {
             queue,
             state,
             common,
-        } => causes::list(&queue, state.into(), &common),
+        } => causes::list(&queue, state, &common),
         QueuesCommand::Redrive {
             queue,
             subset,
             confirm,
             common,
         } => bulk::REDRIVE.apply_to_dead(&queue, &subset, &confirm, &common),
-        QueuesCommand::Retry {
-            queue,
-            state: args::RetryState::Delayed,
-            include_scheduled,
-            subset,
-            confirm,
-            common,
-        } => bulk::retry_delayed(&queue, include_scheduled, &subset, &confirm, &common),
-        QueuesCommand::Retry {
-            include_scheduled: true,
-            ..
-        } => Err(Failure::new(
-            Exit::Usage,
-            "--include-scheduled requires --state delayed",
-        )),
-        QueuesCommand::Retry {
-            queue,
-            subset,
-            confirm,
-            common,
-            ..
-        } => bulk::RETRY.apply_to_dead(&queue, &subset, &confirm, &common),
+        QueuesCommand::Retry(args) => retry::retry(&args),
         QueuesCommand::Move {
             queue,
             target,

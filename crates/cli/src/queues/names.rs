@@ -1,42 +1,26 @@
 //! The command `trellis queues names`.
 
-use std::{collections::BTreeMap, iter::once};
+use std::iter::once;
 
-use serde_json::json;
-use trellis_api::{Code, Operation as _, names::JobNames, routes::ListNames};
+use trellis_api::{Operation as _, names::JobNames, routes::ListNames};
 
-use super::overview::all_queues;
+use super::patterns::print_each;
 use crate::{
     args::CommonArgs,
-    client::queue_name,
     exit::Failure,
-    output::{format_duration, format_milliseconds, one_line, print, table::align_columns},
+    output::{excerpt, format_duration, format_milliseconds, one_line, table::align_columns},
 };
 
 pub(super) fn list(pattern: &str, common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
-    let Some(prefix) = pattern.strip_suffix('*') else {
-        let response = client.call(&ListNames::request(queue_name(pattern)?, ()))?;
-        return common.print(&response, |found| format_names(&found));
-    };
-    let mut all = BTreeMap::new();
-    for queue in all_queues(&client, prefix)? {
-        let found = match client.call(&ListNames::request(queue_name(&queue.name)?, ())) {
-            // A plain tube disappears when it becomes empty.
-            Err(error) if error.has_code(Code::QueueNotFound) => continue,
-            response => response?.parse()?,
-        };
-        if !found.names.is_empty() {
-            all.insert(queue.name, found);
-        }
-    }
-    let section = |(queue, found)| format!("in {queue}:\n{}\n", format_names(found));
-    print(&match common.json {
-        true => format!("{}\n", json!({ "queues": all })),
-        false if all.is_empty() => "no jobs\n".to_owned(),
-        false => all.iter().map(section).collect(),
-    });
-    Ok(())
+    print_each(
+        &client,
+        pattern,
+        common,
+        |queue| client.call(&ListNames::request(queue.clone(), ())),
+        |_, found| (!found.names.is_empty()).then(|| format_names(&found)),
+        "no jobs",
+    )
 }
 
 fn format_names(found: &JobNames) -> String {
@@ -46,8 +30,10 @@ fn format_names(found: &JobNames) -> String {
         "delayed",
         "in flight",
         "dead",
-        "done",
-        "failed",
+        "failed jobs",
+        "succeeded",
+        "failed attempts",
+        "postponed",
         "run p50",
         "run p95",
         "last error",
@@ -62,11 +48,13 @@ fn format_names(found: &JobNames) -> String {
             job.delayed.to_string(),
             job.in_flight.to_string(),
             job.dead.to_string(),
+            count(job.failed_jobs),
             count(job.done),
-            count(job.failed),
+            count(job.failed.saturating_sub(job.postponed)),
+            count(job.postponed),
             time(job.run_p50_ms),
             time(job.run_p95_ms),
-            (job.last_error.as_ref()).map_or_else(none, |last| one_line(&last.error)),
+            (job.last_error.as_ref()).map_or_else(none, |last| excerpt(&last.error)),
         ]
     });
     let mut text = align_columns(
@@ -79,11 +67,11 @@ fn format_names(found: &JobNames) -> String {
     }
     text += &match found.history_s {
         Some(seconds) => format!(
-            "done, failed and run times cover the last {}\n",
+            "failed jobs are the unresolved ones; the later columns cover the last {}\n",
             format_duration(seconds)
         ),
         None => {
-            "done, failed and run times need history: see `trellis tubes convert`, or --history of \
+            "outcomes and run times need history: see `trellis tubes convert`, or --history of \
                  `trellis queues set`\n"
                 .to_owned()
         }

@@ -1,65 +1,27 @@
 //! `trellis queues list`, `stats`, `pause` and `resume`.
 
-use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use trellis_api::{
     Operation as _,
-    queues::{Pause, Queue, QueueQuery, QueueSummary},
-    routes::{ListQueues, PauseQueue, ResumeQueue, ShowStats},
+    queues::{Pause, Queue, QueueSummary},
+    routes::{PauseQueue, ResumeQueue, ShowStats},
     stats::Stats,
 };
 
-use super::settings::{format_settings, retry_summary};
+use super::{
+    patterns::{all_queues, expand_pattern, print_each, read_pages},
+    settings::{format_settings, retry_summary},
+};
 use crate::{
     args::{ApiArgs, CommonArgs},
-    client::{Client, queue_name},
-    exit::{Exit, Failure},
+    client::queue_name,
+    exit::Failure,
     output::{
         consumer::describe_consumer,
         format_duration, format_milliseconds, notice, one_line, print,
         table::{format_status, queue_table},
     },
 };
-
-/// Reads all pages of the queues and tubes whose names start with `prefix`.
-pub(crate) fn all_queues(client: &Client, prefix: &str) -> Result<Vec<QueueSummary>, Failure> {
-    read_pages(client, prefix)
-}
-
-fn read_pages<T: DeserializeOwned>(client: &Client, prefix: &str) -> Result<Vec<T>, Failure> {
-    #[derive(Deserialize)]
-    struct Page<T> {
-        queues: Vec<T>,
-        next: Option<String>,
-    }
-    let (mut queues, mut next) = (Vec::new(), Some(String::new()));
-    while let Some(cursor) = next {
-        let query = QueueQuery {
-            prefix: prefix.to_owned(),
-            cursor,
-            ..QueueQuery::default()
-        };
-        let page: Page<T> = client
-            .call(&ListQueues::request((), ()).with_query(query))?
-            .parse_as()?;
-        queues.extend(page.queues);
-        next = page.next;
-    }
-    Ok(queues)
-}
-
-/// The existing tubes and queues that match `PREFIX*`, or the given name if it is not a pattern.
-fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<String>, Failure> {
-    let Some(prefix) = pattern.strip_suffix('*') else {
-        return Ok(vec![pattern.to_owned()]);
-    };
-    let queues = all_queues(client, prefix)?;
-    if queues.is_empty() {
-        let reason = format!("no tube or queue name starts with {prefix:?}");
-        return Err(Failure::new(Exit::Failed, reason));
-    }
-    Ok(queues.into_iter().map(|queue| queue.name).collect())
-}
 
 /// The number of messages in all states.
 pub fn backlog(queue: &Queue) -> u64 {
@@ -96,10 +58,15 @@ pub(super) fn list(prefix: &str, common: &CommonArgs) -> Result<(), Failure> {
 
 /// Runs `trellis queues stats`.
 pub(super) fn stats(queue: &str, common: &CommonArgs) -> Result<(), Failure> {
-    let response = common
-        .connect()?
-        .call(&ShowStats::request(queue_name(queue)?, ()))?;
-    common.print(&response, format_stats)
+    let client = common.connect()?;
+    print_each(
+        &client,
+        queue,
+        common,
+        |queue| client.call(&ShowStats::request(queue.clone(), ())),
+        |_, stats| Some(format_stats(stats)),
+        "no matching queues",
+    )
 }
 
 fn format_stats(stats: Stats) -> String {
@@ -149,16 +116,30 @@ fn format_stats(stats: Stats) -> String {
     if dead > 0 {
         text += &format!("dead letters: {dead} (see `trellis queues causes`)\n");
     }
+    if queue.failed_jobs > 0 {
+        text += &format!(
+            "unresolved failed jobs: {} (see `trellis queues failed`)\n",
+            queue.failed_jobs
+        );
+    }
     text.extend(queue.consumer.as_ref().map(describe_consumer));
     if let Some(rates) = stats.per_minute {
+        let deleted_with_error = rates.given_up + rates.retried_as_copy;
         let rates = [
             ("sent", rates.sent),
             ("delivered", rates.delivered),
-            ("done", rates.done),
-            ("failed", rates.failed),
+            ("succeeded", rates.done - deleted_with_error),
+            ("failed jobs", rates.given_up),
+            (
+                "failed attempts",
+                rates.failed - rates.postponed + deleted_with_error,
+            ),
+            ("postponed", rates.postponed),
             ("died", rates.died),
         ];
-        let rates = rates.map(|(name, rate)| format!("{name} {}", json!(rate)));
+        // A late report can make a difference negative.
+        let rounded = |rate: f64| (rate.max(0.0) * 100.0).round() / 100.0;
+        let rates = rates.map(|(name, rate)| format!("{name} {}", json!(rounded(rate))));
         text += &format!("per minute: {}\n", rates.join(", "));
     }
     for (name, times) in [("wait", stats.wait), ("run", stats.run)] {
@@ -177,8 +158,10 @@ fn format_stats(stats: Stats) -> String {
         let totals = [
             ("sent", totals.sent),
             ("delivered", totals.delivered),
-            ("done", totals.done),
-            ("failed", totals.failed),
+            ("succeeded", totals.succeeded()),
+            ("failed jobs", totals.given_up),
+            ("failed attempts", totals.failed_attempts()),
+            ("postponed", totals.postponed),
             ("died", totals.died),
             ("dropped", totals.dropped),
             ("expired", totals.expired),
@@ -191,9 +174,7 @@ fn format_stats(stats: Stats) -> String {
         let totals = totals.map(|(name, count)| format!("{name} {count}"));
         text += &format!("since creation: {}\n", totals.join(", "));
     }
-    if stats.reported > 0 {
-        text += &format!("failures that workers reported: {}\n", stats.reported);
-    }
+
     if let Some(left) = queue.settings_pending {
         text += &format!("applying new settings: about {left} messages and keys left\n");
     }

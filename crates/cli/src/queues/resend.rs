@@ -1,21 +1,22 @@
 //! `trellis queues resend`.
 
-use std::collections::{BTreeSet, HashSet};
-
 use serde_json::json;
-use trellis_api::{
-    Code, Operation as _,
-    fields::{message_id, parse_id},
-    history::{Coverage, RESENT_FROM, SearchQuery},
-    messages::Message,
-    routes::{ResendMessage, SearchMessages},
-    send::SentMessages,
-};
+use trellis_api::{exit::Resolution, fields::parse_id, history::SearchQuery};
 use trellis_types::TubeName;
 
-use super::{args::ResendArgs, bulk::partial_failure};
+use super::{
+    args::ResendArgs,
+    bulk::partial_failure,
+    copies::{Originals, has_body, send_copy},
+    failed_jobs::{Plan, Verb},
+    hints::suggest_names,
+    job_ids::locate,
+    patterns::read_each,
+    search::for_each_match,
+    tally::Tally,
+};
 use crate::{
-    client::{Client, ClientError, Response, queue_name},
+    client::{Client, ClientError},
     confirm::confirmed,
     exit::{Exit, Failure},
     output::{message_count, notice, print},
@@ -23,10 +24,17 @@ use crate::{
 
 /// Runs `trellis queues resend`.
 pub(super) fn resend(args: &ResendArgs) -> Result<(), Failure> {
-    let (client, queue) = (args.common.connect()?, queue_name(&args.queue)?);
-    let Some(id) = &args.id else {
-        return resend_matching(&client, &queue, args);
-    };
+    let client = args.common.connect()?;
+    if args.id.is_none() {
+        let query = args.conditions.query(args.state.as_deref())?;
+        return if query.only_failed {
+            resend_failed(&client, &query, args)
+        } else {
+            resend_matching(&client, &query, args)
+        };
+    }
+    let (queue, ids) = locate(&client, &args.queue, args.id.as_slice())?;
+    let id = &ids[0];
     if args.confirm.dry_run {
         return preview(&client, &queue, id, args);
     }
@@ -39,29 +47,13 @@ pub(super) fn resend(args: &ResendArgs) -> Result<(), Failure> {
     })
 }
 
-fn send_copy(
-    client: &Client,
-    queue: &TubeName,
-    id: &str,
-    key: Option<String>,
-) -> Result<Response<SentMessages>, ClientError> {
-    // With an idempotency key, the client can fail over without sending two copies.
-    let key = key.unwrap_or_else(|| format!("resend-{:032x}", rand::random::<u128>()));
-    let request = ResendMessage::request((queue.clone(), id.to_owned()), ());
-    client.call_with_key(&request, Some(&key))
-}
-
-fn has_body(message: &Message) -> bool {
-    message.finished.as_ref().is_some_and(|exit| exit.has_body)
-}
-
 fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Result<(), Failure> {
     let query = SearchQuery {
         id: Some(parse_id("id", id).map_err(ClientError::from)?),
         ..SearchQuery::default()
     };
     let mut is_kept = false;
-    for_each_match(client, queue, query, |message| {
+    for_each_match(client, queue.as_str(), query, |message| {
         is_kept |= has_body(&message)
     })?;
     if !is_kept {
@@ -78,91 +70,75 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
     Ok(())
 }
 
-/// Resends all matching messages. They are collected first, so that a copy that is dropped at once
-/// is not sent again.
-fn resend_matching(client: &Client, queue: &TubeName, args: &ResendArgs) -> Result<(), Failure> {
-    let query = args.conditions.query(args.state.as_deref())?;
-    // A copy is sent after its original has finished, so none precedes the period.
-    let copies = SearchQuery {
-        since: query.since.clone(),
-        only_resent: true,
-        ..SearchQuery::default()
-    };
-    let mut originals = HashSet::new();
-    for_each_match(client, queue, copies, |mut copy| {
-        originals.extend(copy.labels.remove(RESENT_FROM))
+fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
+    let plan = Plan::matching(client, Verb::Retry, &args.queue, query, None)?;
+    // The service selects only unresolved jobs, but scripts read `already_resent`.
+    let mut already_resent = 0;
+    read_each(client, &args.queue, |queue| {
+        for_each_match(client, queue.as_str(), query.clone(), |message| {
+            let resolution = message.finished.and_then(|exit| exit.resolution);
+            already_resent += u64::from(resolution == Some(Resolution::Retried));
+        })
     })?;
-    let (mut jobs, mut already_resent, mut not_kept) = (BTreeSet::new(), 0, 0);
-    let (history, unsearched) = for_each_match(client, queue, query, |message| {
-        // The copies that an earlier run sent may be done by now, and so match too.
-        let is_done_copy =
-            args.state.as_deref() == Some("done") && message.labels.contains_key(RESENT_FROM);
-        if originals.contains(&message.id) || is_done_copy {
-            already_resent += 1;
-        } else if has_body(&message) {
-            jobs.extend(parse_id("id", &message.id));
-        } else {
-            not_kept += 1;
-        }
-    })?;
-    if history.complete_since.is_none() {
-        return Err(Failure::new(Exit::Failed, history.summary));
-    }
-    notice(&history.summary);
-    let total = jobs.len() as u64;
-    if args.confirm.dry_run && args.common.json {
-        print(&format!("{}\n", json!({ "count": total })));
-        return Ok(());
-    }
-    let description = format!("send {} of {queue} again", message_count(total));
-    if (total > 0 || args.confirm.dry_run) && !confirmed(&description, &args.confirm)? {
-        return Ok(());
-    }
-    let mut done = 0;
-    not_kept += unsearched;
-    for job in jobs {
-        let id = message_id(job);
-        // The same key for every run, so that two simultaneous runs send one copy.
-        match send_copy(client, queue, &id, Some(format!("resend-{id}"))) {
-            Ok(_) => done += 1,
-            Err(error) if error.has_code(Code::NotKept) => not_kept += 1,
-            Err(error) => return Err(partial_failure(error, done, total)),
-        }
-    }
-    let mut text = format!("resent: {}", message_count(done));
-    for (count, reason) in [
-        (already_resent, "already resent"),
-        (not_kept, "body not kept"),
-    ] {
-        if count > 0 {
-            text += &format!("; {count} skipped ({reason})");
-        }
-    }
-    if args.common.json {
-        text = json!({ "done": done, "already_resent": already_resent, "not_kept": not_kept })
-            .to_string();
-    }
-    print(&format!("{text}\n"));
+    let mut tally = plan.run(&args.confirm)?;
+    tally.already_resent += already_resent;
+    report(tally, &plan.queues(), args);
     Ok(())
 }
 
-/// Reads all pages of a search. Returns the coverage of the history, and the number of messages
-/// that could not be searched for a text.
-fn for_each_match(
-    client: &Client,
-    queue: &TubeName,
-    mut query: SearchQuery,
-    mut visit: impl FnMut(Message),
-) -> Result<(Coverage, usize), Failure> {
-    let mut without_body = 0;
-    loop {
-        let request = SearchMessages::request(queue.clone(), ()).with_query(query.clone());
-        let page = client.call(&request)?.parse()?;
-        page.messages.into_iter().for_each(&mut visit);
-        without_body += page.without_body;
-        query.list.cursor = page.next;
-        if query.list.cursor.is_none() {
-            return Ok((page.history, without_body));
+fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
+    let found = read_each(client, &args.queue, |queue| {
+        Originals::find(client, queue, query, None)
+    })?;
+    let (mut tally, mut total, mut names) = (Tally::default(), 0, Vec::new());
+    for (
+        queue,
+        Originals {
+            jobs,
+            skipped,
+            history,
+        },
+    ) in &found
+    {
+        if history.complete_since.is_some() {
+            notice(&history.summary);
+        } else if queue.as_str() == args.queue {
+            return Err(Failure::new(Exit::Failed, &history.summary));
         }
+        tally.add(*skipped);
+        total += jobs.len() as u64;
+        names.extend((!jobs.is_empty()).then_some(queue.as_str()));
+    }
+    if total == 0 {
+        suggest_names(client, &args.queue, query.list.filter.name.as_deref());
+        names.push(&args.queue);
+    }
+    let queues = names.join(", ");
+    if args.confirm.dry_run {
+        tally.done = total;
+    } else if total > 0 {
+        confirmed(&describe(total, &queues), &args.confirm)?;
+        for (queue, originals) in &found {
+            originals
+                .send(client, queue, &mut tally)
+                .map_err(|error| partial_failure(error, tally.done, total))?;
+        }
+    }
+    report(tally, &queues, args);
+    Ok(())
+}
+
+fn describe(count: u64, queues: &str) -> String {
+    format!("send {} of {queues} again", message_count(count))
+}
+
+fn report(tally: Tally, queues: &str, args: &ResendArgs) {
+    if args.confirm.dry_run {
+        tally.print_dry_run(&describe(tally.done, queues), &args.common);
+    } else {
+        tally.print(
+            &format!("resent: {}", message_count(tally.done)),
+            &args.common,
+        );
     }
 }

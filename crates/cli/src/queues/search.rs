@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use serde::Serialize;
 use trellis_api::{
     Code, Operation as _,
-    fields::parse_id,
+    fields::{is_job_reference, is_uuid, parse_id},
     history::{Coverage, SearchQuery, SearchResults},
     messages::{Message, MessageState},
     routes::SearchMessages,
@@ -13,15 +13,16 @@ use trellis_api::{
 
 use super::{
     args::{PageArgs, SearchArgs},
-    messages::message_table,
-    overview::all_queues,
+    hints::suggest_names,
     pages::Extent,
+    patterns::all_queues,
+    tables::{failed_job_table, message_table},
 };
 use crate::{
     args::CommonArgs,
     client::{Client, ClientError, queue_name},
     exit::{Exit, Failure},
-    output::{message_count, print},
+    output::{message_count, notice, print},
 };
 
 /// The most queues without history that the output names.
@@ -42,11 +43,99 @@ pub(super) struct CombinedResults {
 
 /// Runs `trellis queues search`.
 pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
-    let id = args.id.as_deref().map(|id| parse_id("id", id)).transpose();
     let mut query = args.conditions.query(args.state.as_deref())?;
-    query.id = id.map_err(ClientError::from)?;
-    let name = args.queue.as_deref().unwrap_or("*");
+    let mut name = args.queue.as_deref().unwrap_or("*");
+    let mut job = args.id.as_deref().or(args.job.as_deref());
+    if job.is_none() && names_job(name, &args.common)? {
+        (name, job) = ("*", Some(name));
+    }
+    if let Some(job) = job {
+        restrict_to_job(&mut query, job)?;
+    }
     print_results(name, query, &args.page, &args.common)
+}
+
+/// Whether an argument that may name a queue or a job names a job. An existing queue comes first.
+pub(super) fn names_job(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
+    if !is_job_reference(name) {
+        return Ok(false);
+    }
+    match common.connect()?.queue(name) {
+        Err(error) if error.has_code(Code::NotAllowed) => Ok(true),
+        found => Ok(found?.is_none()),
+    }
+}
+
+/// Restricts a search to an ID, or to the jobs that contain a UUID.
+pub(super) fn restrict_to_job(query: &mut SearchQuery, job: &str) -> Result<(), ClientError> {
+    match parse_id("id", job) {
+        Err(_) if is_uuid(job) && query.list.filter.text.is_none() => {
+            query.list.filter.text = Some(job.to_owned())
+        }
+        id => query.id = Some(id?),
+    }
+    Ok(())
+}
+
+/// Returns the matching messages of one queue or of a pattern, each with its queue.
+pub(super) fn find(
+    client: &Client,
+    pattern: &str,
+    query: SearchQuery,
+    extent: Extent,
+) -> Result<CombinedResults, Failure> {
+    if let Some(prefix) = pattern.strip_suffix('*') {
+        return search_queues(client, prefix, query, extent);
+    }
+    let SearchResults {
+        mut messages, next, ..
+    } = search_queue(client, pattern, query, extent)?;
+    for message in &mut messages {
+        message.queue = Some(pattern.to_owned());
+    }
+    Ok(CombinedResults {
+        messages,
+        next,
+        ..CombinedResults::default()
+    })
+}
+
+/// Reads all pages of a search. Returns the coverage of the history, and the number of messages
+/// that could not be searched for a text.
+pub(super) fn for_each_match(
+    client: &Client,
+    queue: &str,
+    mut query: SearchQuery,
+    mut visit: impl FnMut(Message),
+) -> Result<(Coverage, usize), ClientError> {
+    let mut without_body = 0;
+    loop {
+        let page = read_page(client, queue, &mut query)?;
+        page.messages.into_iter().for_each(&mut visit);
+        without_body += page.without_body;
+        query.list.cursor = page.next;
+        if query.list.cursor.is_none() {
+            return Ok((page.history, without_body));
+        }
+    }
+}
+
+/// Reads one page. An older release records no resolutions, so that condition is then dropped.
+pub(super) fn read_page(
+    client: &Client,
+    queue: &str,
+    query: &mut SearchQuery,
+) -> Result<SearchResults, ClientError> {
+    match client.call(&SearchMessages::request(queue_name(queue)?, ()).with_query(query.clone())) {
+        Err(error) if query.only_unresolved && error.field() == Some("unresolved") => {
+            notice(&format!(
+                "{queue}: the node runs an older release, so jobs that were retried are included"
+            ));
+            query.only_unresolved = false;
+            read_page(client, queue, query)
+        }
+        response => Ok(response?.parse()?),
+    }
 }
 
 /// Searches the queue `name`, or those that match it if it is a pattern.
@@ -59,13 +148,19 @@ pub(super) fn print_results(
     let (client, extent) = (common.connect()?, Extent::of(page));
     query.list.cursor.clone_from(&page.cursor);
     let is_live_only = query.list.state.is_some();
-    let (json, text) = match name.strip_suffix('*') {
+    let table_of = if query.only_unresolved {
+        failed_job_table
+    } else {
+        message_table
+    };
+    let job_name = query.list.filter.name.clone();
+    let (json, text, is_empty) = match name.strip_suffix('*') {
         None => {
             let mut found = search_queue(&client, name, query, extent)?;
             if common.json {
                 extent.add_long_bodies(&client, &mut found.messages)?;
             }
-            let table = (!found.messages.is_empty()).then(|| message_table(&found.messages));
+            let table = (!found.messages.is_empty()).then(|| table_of(&found.messages));
             let coverage = format!("{}\n", found.history.summary);
             let text = format_results(
                 table,
@@ -74,7 +169,11 @@ pub(super) fn print_results(
                 &coverage,
                 found.next.as_deref(),
             );
-            (serde_json::to_string(&found), text)
+            (
+                serde_json::to_string(&found),
+                text,
+                found.messages.is_empty(),
+            )
         }
         Some(prefix) => {
             let mut found = search_queues(&client, prefix, query, extent)?;
@@ -86,7 +185,7 @@ pub(super) fn print_results(
                 .chunk_by(|a, b| a.queue == b.queue)
                 .map(|messages| {
                     let queue = messages[0].queue.as_deref().unwrap_or_default();
-                    format!("in {queue}:\n{}\n", message_table(messages))
+                    format!("in {queue}:\n{}\n", table_of(messages))
                 });
             let tables = (!found.messages.is_empty()).then(|| tables.collect());
             let coverage = if is_live_only {
@@ -101,7 +200,11 @@ pub(super) fn print_results(
                 &coverage,
                 found.next.as_deref(),
             );
-            (serde_json::to_string(&found), text)
+            (
+                serde_json::to_string(&found),
+                text,
+                found.messages.is_empty(),
+            )
         }
     };
     // The results are serialized directly, because a `Value` would round long numbers in a body.
@@ -110,6 +213,9 @@ pub(super) fn print_results(
     } else {
         text
     });
+    if is_empty && !common.json {
+        suggest_names(&client, name, job_name.as_deref());
+    }
     Ok(())
 }
 
@@ -123,8 +229,7 @@ fn search_queue(
     let (mut messages, mut examined, mut without_body) = (Vec::new(), 0, 0);
     query.list.limit = extent.page_size();
     loop {
-        let request = SearchMessages::request(queue_name(queue)?, ()).with_query(query.clone());
-        let mut page = client.call(&request)?.parse()?;
+        let mut page = read_page(client, queue, &mut query)?;
         messages.append(&mut page.messages);
         examined += page.examined;
         without_body += page.without_body;
@@ -141,7 +246,7 @@ fn search_queue(
 }
 
 /// Searches the queues and tubes with this prefix, in order of name.
-pub(super) fn search_queues(
+fn search_queues(
     client: &Client,
     prefix: &str,
     mut query: SearchQuery,

@@ -3,24 +3,33 @@
 use trellis_api::{
     Operation as _,
     routes::ShowHistory,
-    stats::{Counts, Range, Series, SeriesQuery},
+    stats::{Range, Series, SeriesQuery},
 };
+use trellis_types::TubeName;
 
-use crate::{args::CommonArgs, client::queue_name, exit::Failure, output::table::align_columns};
+use super::patterns::print_each;
+use crate::{args::CommonArgs, exit::Failure, output::table::align_columns};
+
+/// The columns with numbers. The last is a maximum, and the others are sums.
+const COUNTS: usize = 9;
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
-    let query = SeriesQuery { range: Some(range) };
-    let request = ShowHistory::request(queue_name(queue)?, ()).with_query(query);
     let client = common.connect()?;
-    common.print(&client.call(&request)?, |series| {
-        let is_plain = matches!(client.queue(queue), Ok(Some(found)) if !found.managed);
+    let read = |queue: &TubeName| {
+        client.call(
+            &ShowHistory::request(queue.clone(), ()).with_query(SeriesQuery { range: Some(range) }),
+        )
+    };
+    let format = |queue: &TubeName, series| {
+        let is_plain = matches!(client.queue(queue.as_str()), Ok(Some(found)) if !found.managed);
         let note = "a plain tube counts only sent, done and ready; see `trellis tubes convert`\n";
-        format_series(series) + if is_plain { note } else { "" }
-    })
+        Some(format_series(series, is_plain) + if is_plain { note } else { "" })
+    };
+    print_each(&client, queue, common, read, format, "no matching queues")
 }
 
 /// Formats the series as a table. Steps without events are omitted, because a week has 168 steps.
-fn format_series(series: Series) -> String {
+fn format_series(series: Series, is_plain: bool) -> String {
     let step = if series.step_s < 3_600 {
         "minute"
     } else {
@@ -30,34 +39,39 @@ fn format_series(series: Series) -> String {
         step,
         "sent",
         "delivered",
-        "done",
-        "failed",
+        // A plain tube cannot tell whether a deleted job has succeeded.
+        if is_plain { "done" } else { "succeeded" },
+        "failed jobs",
+        "failed attempts",
+        "postponed",
         "died",
         "expired",
         "most ready",
     ];
-    let (mut rows, mut totals) = (vec![header.map(str::to_owned)], [0; 7]);
-    let row = |first: &str, counts: [u64; 7]| -> [String; 8] {
+    let (mut rows, mut totals) = (vec![header.map(str::to_owned)], [0; COUNTS]);
+    let row = |first: &str, counts: [u64; COUNTS]| -> [String; COUNTS + 1] {
         std::array::from_fn(|column| match column {
             0 => first.to_owned(),
             _ => counts[column - 1].to_string(),
         })
     };
     for step in &series.steps {
-        let Counts {
-            sent,
-            delivered,
-            done,
-            failed,
-            died,
-            expired,
-            ..
-        } = step.counts;
-        let counts = [sent, delivered, done, failed, died, expired, step.ready];
-        if counts != [0; 7] {
+        let events = step.counts;
+        let counts = [
+            events.sent,
+            events.delivered,
+            events.succeeded(),
+            events.given_up,
+            events.failed_attempts(),
+            events.postponed,
+            events.died,
+            events.expired,
+            step.ready,
+        ];
+        if counts != [0; COUNTS] {
             rows.push(row(&step.at, counts));
             totals = std::array::from_fn(|column| match column {
-                6 => totals[column].max(step.ready),
+                _ if column == COUNTS - 1 => totals[column].max(step.ready),
                 _ => totals[column] + counts[column],
             });
         }

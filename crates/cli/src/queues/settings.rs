@@ -135,6 +135,14 @@ impl SettingsArgs {
         }
     }
 
+    /// Changes only how long history is kept, or nothing.
+    pub(super) fn only_history(history_s: Option<u32>) -> Self {
+        Self {
+            history: history_s.map(Some),
+            ..Self::default()
+        }
+    }
+
     /// The settings that the flags specify for these queues.
     pub(super) fn changes(&self, queues: &[String]) -> Result<ChangedSettings, ClientError> {
         let mut settings = json!(self.native_changes()?)
@@ -256,7 +264,7 @@ pub(super) fn format_settings(settings: &Settings) -> String {
 }
 
 /// Describes the retry policy in one sentence.
-pub(super) fn retry_summary(settings: &Settings) -> String {
+pub(crate) fn retry_summary(settings: &Settings) -> String {
     let Settings {
         max_retries,
         retry_delay_s,
@@ -293,6 +301,9 @@ pub(super) fn retry_summary(settings: &Settings) -> String {
     let retries = max_retries.map(u64::from);
     let delays = match (retries, delay.min(longest)) {
         (Some(0), _) => return format!("when a job fails, {final_action}"),
+        (None, 0) => {
+            return "workers decide on retries; Trellis adds no delay and no limit".to_owned();
+        }
         (_, 0) => "immediately".to_owned(),
         _ => format!("after about {}", format_delays(retries, delay, longest)),
     };
@@ -395,7 +406,7 @@ mod tests {
         );
         assert_eq!(
             summary(Value::Null, 0, Value::Null, "drop"),
-            "a failed job is retried immediately, with no retry limit"
+            "workers decide on retries; Trellis adds no delay and no limit"
         );
     }
 }

@@ -6,16 +6,18 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use clap::Subcommand;
 use trellis_api::{
     Operation as _,
+    history::SearchQuery,
     names::NewJob,
     routes::{ListMessages, PutJob},
-    search::MessageQuery,
     stats::Range,
 };
 use trellis_types::limits::BODY_BYTES_MAX;
 
 use super::{
     args::{ContentArgs, State, SubsetArgs, range},
-    bulk, configure, history, overview, series,
+    bulk, configure, history, overview,
+    pages::Extent,
+    search, series,
 };
 use crate::{
     args::{ApiArgs, CommonArgs},
@@ -31,7 +33,7 @@ use crate::{
 pub enum JobsCommand {
     /// Show the status and the job counts of a tube.
     Stats {
-        /// Tube name.
+        /// Tube name, or a pattern such as 'mail.*'.
         tube: String,
         /// Show its throughput and backlog over time instead: for the last 1h, 24h or 7d.
         #[arg(long, value_name = "TIME", value_parser = range)]
@@ -41,8 +43,11 @@ pub enum JobsCommand {
     },
     /// Show the first job of a tube without changing it.
     Peek {
-        /// Tube name.
+        /// Tube name, or a pattern such as 'mail.*'.
         tube: String,
+        /// Show the job with this ID or UUID instead.
+        #[arg(conflicts_with = "state")]
+        id: Option<String>,
         /// The state of the job.
         #[arg(long, value_enum, default_value_t = State::Ready)]
         state: State,
@@ -105,13 +110,14 @@ pub enum JobsCommand {
     },
     /// Make a tube a queue with history, without changing how its jobs are delivered.
     ///
-    /// Workers keep their own delays, retries are unlimited, and jobs never expire.
+    /// Workers keep their own delays, retries are unlimited, and jobs never expire. The command can
+    /// be repeated.
     Convert {
         /// Tube name, or a pattern such as 'mail.*' for all existing tubes with that prefix.
         tube: String,
-        /// How long finished jobs are kept: seconds, or 2h, 7d.
-        #[arg(long, value_name = "TIME", value_parser = seconds, default_value = "24h")]
-        history: u32,
+        /// How long finished jobs are kept: seconds, or 2h, 7d. Default: 24h, or the current value.
+        #[arg(long, value_name = "TIME", value_parser = seconds)]
+        history: Option<u32>,
         #[command(flatten)]
         confirm: ConfirmArgs,
         #[command(flatten)]
@@ -132,9 +138,13 @@ pub fn run(command: JobsCommand) -> Result<(), Failure> {
         },
         JobsCommand::Peek {
             tube,
+            id,
             state,
             common,
-        } => peek(&tube, state, &common),
+        } => match id {
+            Some(id) => history::show_job(&tube, &id, &common),
+            None => peek(&tube, state, &common),
+        },
         JobsCommand::Put {
             tube,
             body,
@@ -182,13 +192,17 @@ pub fn run(command: JobsCommand) -> Result<(), Failure> {
 }
 
 fn peek(tube: &str, state: State, common: &CommonArgs) -> Result<(), Failure> {
-    let query = MessageQuery {
-        state: Some(state.into()),
-        limit: Some(1),
-        ..MessageQuery::default()
+    let (client, mut query) = (common.connect()?, state.restrict(SearchQuery::default()));
+    let jobs = if state == State::Failed || tube.ends_with('*') {
+        search::find(&client, tube, query, Extent::new(1))?.messages
+    } else {
+        query.list.limit = Some(1);
+        client
+            .call(&ListMessages::request(queue_name(tube)?, ()).with_query(query.list))?
+            .parse()?
+            .messages
     };
-    let request = ListMessages::request(queue_name(tube)?, ()).with_query(query);
-    match common.connect()?.call(&request)?.parse()?.messages.first() {
+    match jobs.first() {
         Some(job) => history::show(&job.id, common),
         None => Err(Failure::new(
             Exit::Failed,

@@ -8,7 +8,9 @@ use trellis_api::{
     routes::ListWorkers,
     workers::{ActiveWorker, Protocol, Worker, WorkerQuery, Workers},
 };
+use trellis_types::TubeName;
 
+use super::patterns::print_each;
 use crate::{
     args::CommonArgs,
     client::ClientError,
@@ -22,37 +24,56 @@ const MESSAGES_SHOWN: usize = 3;
 pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Result<(), Failure> {
     let limit = Some(limit as usize);
     let client = common.connect()?;
-    if let Some(name) = &queue
-        && client.queue(name)?.is_none()
-    {
-        return Err(ClientError::from(Problem::no_queue(name)).into());
-    }
-    let request = ListWorkers::request((), ()).with_query(WorkerQuery { queue, limit });
-    common.print(&client.call(&request)?, |found: Workers| {
-        if found.workers.is_empty() {
-            return "no worker holds or awaits a message\n".to_owned();
+    let read =
+        |queue| client.call(&ListWorkers::request((), ()).with_query(WorkerQuery { queue, limit }));
+    let nothing = "no worker holds, awaits or polls for a message";
+    let Some(pattern) = queue.filter(|pattern| pattern != "*") else {
+        return common.print(&read(None)?, |found| {
+            format_workers(&found).unwrap_or_else(|| format!("{nothing}\n"))
+        });
+    };
+    let read_queue = |queue: &TubeName| {
+        let response = read(Some(queue.to_string()))?;
+        if response.parse()?.workers.is_empty() && client.queue(queue.as_str())?.is_none() {
+            return Err(ClientError::from(Problem::no_queue(queue.as_str())));
         }
-        let header = [
-            "address",
-            "name",
-            "token",
-            "protocol",
-            "queues",
-            "waiting",
-            "in flight",
-            "holds",
-        ];
-        let rows = once(header.map(str::to_owned)).chain(found.workers.iter().map(row));
-        let more = if found.more {
-            "the list is incomplete: name a queue, or raise --limit\n"
-        } else {
-            ""
-        };
-        align_columns(&rows.collect::<Vec<_>>()) + more
-    })
+        Ok(response)
+    };
+    print_each(
+        &client,
+        &pattern,
+        common,
+        read_queue,
+        |_, found| format_workers(&found),
+        nothing,
+    )
 }
 
-fn row(active: &ActiveWorker) -> [String; 8] {
+fn format_workers(found: &Workers) -> Option<String> {
+    if found.workers.is_empty() {
+        return None;
+    }
+    let header = [
+        "address",
+        "name",
+        "token",
+        "protocol",
+        "queues",
+        "waiting",
+        "polling",
+        "in flight",
+        "holds",
+    ];
+    let rows = once(header.map(str::to_owned)).chain(found.workers.iter().map(row));
+    let more = if found.more {
+        "the list is incomplete: name a queue, or raise --limit\n"
+    } else {
+        ""
+    };
+    Some(align_columns(&rows.collect::<Vec<_>>()) + more)
+}
+
+fn row(active: &ActiveWorker) -> [String; 9] {
     let or_dash = |text: &str| {
         if text.is_empty() {
             "-".to_owned()
@@ -76,6 +97,7 @@ fn row(active: &ActiveWorker) -> [String; 8] {
         value_text(&json!(active.worker.protocol)),
         active.queues.join(","),
         active.waiting.to_string(),
+        active.polling.to_string(),
         active.in_flight.to_string(),
         or_dash(&messages.chain(rest).collect::<Vec<_>>().join(", ")),
     ]

@@ -406,6 +406,15 @@ impl DataPlane {
         })
     }
 
+    /// Returns the beanstalkd clients of this group that have recently polled `tube`, or any tube,
+    /// and whether the list was cut. Nodes of earlier releases report none.
+    pub async fn pollers(&self, tube: Option<&TubeName>) -> (Vec<pb::Poller>, bool) {
+        match self.0.running.get() {
+            Some(running) => stats::collect_pollers(&self.0, running, tube).await,
+            None => (Vec::new(), false),
+        }
+    }
+
     /// Serves the `Census` call, which returns this node's counters and exchanges cumulative
     /// totals. Fails with `INVALID_ARGUMENT` if the tube name is invalid.
     pub fn census(&self, request: &pb::CensusRequest) -> Result<pb::CensusReply, Status> {
@@ -415,6 +424,11 @@ impl DataPlane {
             .map(|name| TubeName::parse(name))
             .transpose()
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        if request.lists_pollers {
+            return Ok(self
+                .0
+                .with_sessions(|table| table.pollers(tube.as_ref(), time::now())));
+        }
         Ok(pb::CensusReply {
             totals: if request.totals.is_empty() {
                 Vec::new()

@@ -49,7 +49,9 @@ mod outbound;
 mod pending_reads;
 mod phase;
 mod pipeline;
+mod pollers;
 mod read;
+mod recent_polls;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;

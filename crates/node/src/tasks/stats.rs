@@ -14,7 +14,7 @@ use crate::{
     session::Phase,
 };
 
-/// How long [`share_totals`] waits for each other member.
+/// How long [`share_totals`] and [`collect_pollers`] wait for each other member.
 const SHARE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The sum of the local counters of all members that responded.
@@ -48,6 +48,7 @@ pub(crate) async fn collect_counters(
             Some(_) => Vec::new(),
             None => context.merge_totals(&[]),
         },
+        lists_pollers: false,
     };
     let mut cluster = ClusterCounters::default();
     cluster.add(&context.local_counters(tube));
@@ -67,11 +68,32 @@ pub(crate) async fn collect_counters(
     cluster
 }
 
+/// Returns the pollers of the members that respond, and whether a member has more.
+pub(crate) async fn collect_pollers(
+    context: &NodeContext,
+    running: &RunningParts,
+    tube: Option<&TubeName>,
+) -> (Vec<pb::Poller>, bool) {
+    let request = pb::CensusRequest {
+        tube: tube.map(|tube| tube.as_str().to_owned().into_bytes().into()),
+        totals: Vec::new(),
+        lists_pollers: true,
+    };
+    let replies = query_members(context, running, &request, SHARE_TIMEOUT).await;
+    let mut all = context.with_sessions(|sessions| sessions.pollers(tube, time::now()));
+    for reply in replies.into_iter().flatten() {
+        all.pollers.extend(reply.pollers);
+        all.has_more_pollers |= reply.has_more_pollers;
+    }
+    (all.pollers, all.has_more_pollers)
+}
+
 /// Exchanges totals with the other members.
 pub(crate) async fn share_totals(context: &NodeContext, running: &RunningParts) {
     let request = pb::CensusRequest {
         tube: None,
         totals: context.merge_totals(&[]),
+        lists_pollers: false,
     };
     query_members(context, running, &request, SHARE_TIMEOUT).await;
 }

@@ -33,10 +33,12 @@ pub(crate) async fn read_name(body: PinnedBody) -> Result<Option<String>, Proble
     Ok(job::name_of(&read_content(body).await?.0))
 }
 
-/// Returns whether a body meets the filter's conditions on it.
+/// Returns whether a body meets a selection's conditions on it.
 pub(crate) async fn body_matches(body: PinnedBody, filter: &Filter) -> Result<bool, Problem> {
-    let summary = summarize(Message::default(), body, filter, Encoding::Base64).await?;
-    Ok(summary.is_some())
+    if filter.text.is_none() && body.bytes() as usize > job::BODY_BYTES_MAX {
+        return Ok(filter.matches_body_exactly(&[]));
+    }
+    Ok(filter.matches_body_exactly(&read_content(body).await?.0))
 }
 
 /// Returns how many bodies of the largest size one read may pin, to search them for a text.

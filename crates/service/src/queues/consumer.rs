@@ -367,14 +367,10 @@ fn set_receiver(
 }
 
 pub(crate) async fn check_exists(local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
-    let name = queue.clone();
-    if local
-        .read_linearizable(move |replica| replica.machine.is_queue(&name))
-        .await?
-    {
-        Ok(())
-    } else {
-        Err(Problem::no_queue(queue.as_str()))
+    match local.queue(queue).await?.0 {
+        Some(view) if view.managed.is_some() => Ok(()),
+        Some(_) => Err(Problem::plain_tube(queue.as_str())),
+        None => Err(Problem::no_queue(queue.as_str())),
     }
 }
 

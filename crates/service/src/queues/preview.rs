@@ -5,11 +5,12 @@
 
 use trellis_api::{
     Code, Problem, Request, fields::message_id, from_body::BodySample, queues::Preview, routes,
+    settings::Settings,
 };
 use trellis_push::{Annotations, Secret};
 use trellis_queue::{
     Feature, WaitingCursor,
-    managed::{BodyRule, Policy, QueueError, SetQueue},
+    managed::{BodyRule, ExhaustedAction, Policy, QueueError, SetQueue},
 };
 use trellis_types::{Seconds, TubeName, limits};
 
@@ -106,6 +107,7 @@ pub(crate) async fn preview(
     let now = cx.local.catch_up().await?;
     let soon = now.after(EXPIRY_LOOKAHEAD);
     let mut preview = Preview {
+        settings: Some(resulting_settings(cx, &name, policy.clone())?),
         starts_dropping,
         same_headers,
         ..Preview::default()
@@ -133,6 +135,24 @@ pub(crate) async fn preview(
         tokio::task::yield_now().await;
     }
     Ok(preview)
+}
+
+/// Adds the default that `apply` chooses: a tube that has had jobs buries exhausted messages.
+fn resulting_settings(
+    cx: &Context<'_>,
+    name: &TubeName,
+    mut policy: Policy,
+) -> Result<Settings, Problem> {
+    let tube = cx
+        .local
+        .read_local(|replica| replica.machine.tube(name, replica.now))?;
+    let has_had_jobs = tube.is_some_and(|tube| tube.total_jobs > 0);
+    policy.exhausted.get_or_insert(if has_had_jobs {
+        ExhaustedAction::Bury
+    } else {
+        ExhaustedAction::Drop
+    });
+    Ok(Settings::from(&policy))
 }
 
 /// Returns what `rule` finds in the newest messages.

@@ -50,12 +50,17 @@ impl AuthorizedRequest<'_> {
     /// Executes the request in this group.
     pub(crate) async fn execute(&self) -> RawResponse {
         let entry = AuditEntry::for_request(&self.cx, self.id, self.route, &self.params);
-        let response = dispatch::execute(&self.cx, self.id, &self.params)
-            .await
-            .unwrap_or_else(|problem| {
+        let response = match dispatch::execute(&self.cx, self.id, &self.params).await {
+            Ok(response) => response,
+            Err(problem) => {
                 let queue = self.params.get("queue").unwrap_or_default();
-                self.cx.local.explain_plain_tube(problem, &queue).into()
-            });
+                self.cx
+                    .local
+                    .explain_plain_tube(problem, &queue)
+                    .await
+                    .into()
+            }
+        };
         if let Some(entry) = entry {
             entry.finish_response(self.id, &response);
         }

@@ -13,7 +13,7 @@ use trellis_api::{
     tokens::Access,
     workers::{ActiveWorker, HeldMessage, Worker, Workers},
 };
-use trellis_queue::WorkerInfo;
+use trellis_queue::{Protocol, WorkerInfo};
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
 use super::in_flight::{EXAMINED_MAX, EXAMINED_PER_READ};
@@ -32,6 +32,7 @@ const LISTED_MAX: usize = 20;
 struct WorkerActivity {
     queues: BTreeSet<TubeName>,
     waiting: u64,
+    polling: u64,
     in_flight: u64,
     longest_running: BTreeSet<(Timestamp, JobId, TubeName)>,
 }
@@ -87,6 +88,7 @@ pub(crate) async fn list(
 
 fn merge(existing: &mut ActiveWorker, other: ActiveWorker) {
     existing.waiting += other.waiting;
+    existing.polling += other.polling;
     existing.in_flight += other.in_flight;
     existing.queues.extend(other.queues);
     existing.queues.sort();
@@ -170,7 +172,29 @@ async fn list_local(
             break;
         }
     }
-    let more = next_job.is_some() || next_session.is_some() || activities.len() > limit;
+    let (pollers, has_more_pollers) = cx
+        .local
+        .node()?
+        .data_plane()
+        .pollers(only_queue.as_ref())
+        .await;
+    for poller in pollers {
+        let tubes = poller
+            .tubes
+            .iter()
+            .filter_map(|tube| TubeName::parse(tube.as_bytes()).ok());
+        let tubes: Vec<_> = tubes.filter(is_wanted).collect();
+        if !tubes.is_empty() {
+            let worker = WorkerInfo::from_address(Protocol::Beanstalk, poller.address);
+            let activity = activities.entry(Some(worker)).or_default();
+            activity.polling += poller.connections;
+            tubes.into_iter().for_each(|tube| activity.add_queue(tube));
+        }
+    }
+    let more = has_more_pollers
+        || next_job.is_some()
+        || next_session.is_some()
+        || activities.len() > limit;
     let mut activities: Vec<_> = activities.into_iter().collect();
     activities.sort_by_key(|(_, entry)| {
         entry
@@ -207,6 +231,7 @@ fn render(worker: Option<&WorkerInfo>, activity: WorkerActivity, now: Timestamp)
         worker: worker.map_or(Worker::UNKNOWN, Into::into),
         queues: activity.queues.iter().map(ToString::to_string).collect(),
         waiting: activity.waiting,
+        polling: activity.polling,
         in_flight: activity.in_flight,
         messages: messages.collect(),
     }

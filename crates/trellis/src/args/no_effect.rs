@@ -19,7 +19,7 @@ use super::Cli;
 /// Commands that only read.
 const READ_ONLY: &str = "status, top, health, completions, config check, config show, queues list, queues stats, \
     queues messages, queues dead-letters, queues causes, queues show, queues search, queues workers, \
-    queues names, schedules list, outgoing show, tubes list, tubes jobs, tubes stats, tubes peek, member list, \
+    queues names, queues failed, queues keys, schedules list, outgoing show, tubes list, tubes jobs, tubes stats, tubes peek, member list, \
     group list, backup info, backup list, backup verify, upgrade check, webhooks list, token list";
 
 /// Commands that start or reconfigure nodes, or that a healthy node never refuses.
@@ -39,6 +39,10 @@ const CHANGES: &[&str] = &[
     "queues redrive dead",
     "queues retry work",
     "queues retry work --state delayed",
+    "queues retry kept --state failed",
+    "queues dismiss kept",
+    "queues dismiss kept msg_5",
+    "queues resend kept --state failed",
     "queues resend kept msg_4",
     "queues resend kept --state deleted",
     "queues purge work",
@@ -87,6 +91,7 @@ const REFUSALS: &[(&str, &str)] = &[
     ("queues retry work msg_1 nonsense", "nonsense"),
     ("queues purge work msg_1 nonsense", "nonsense"),
     ("queues move work --to missing --yes", "queue_not_found"),
+    ("queues dismiss kept msg_5 nonsense", "nonsense"),
     ("queues resend work msg_1", "not_kept"),
     ("token revoke missing", "no token"),
     ("queues purge work --label nonsense", "nonsense"),
@@ -268,10 +273,21 @@ impl Fixture {
             "backup save backup",
             "export backup --binlog log",
             "queues delete gone",
+            "queues send kept 5",
+            "queues pull kept",
+            "queues ack kept 5.1",
         ] {
             let output = fixture.run(line);
             assert!(output.status.success(), "{line}: {output:?}");
         }
+        let report = http_request(
+            fixture.nodes[0].api_address(0),
+            "POST",
+            "/v1/queues/kept/messages/5/report",
+            r#"{"error": "timeout"}"#,
+            Duration::from_secs(30),
+        );
+        assert_eq!(report.expect("a response").status, 204);
         fixture
     }
 

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use trellis_cli::{
     admin::top::TubeOrder,
-    args::{AdminArgs, CommonArgs},
+    args::{AdminArgs, CommonArgs, EitherPortArgs},
     confirm::ConfirmArgs,
     queues::{FilterArgs, JobsCommand, PageArgs},
     units::seconds_within,
@@ -16,10 +16,7 @@ pub(crate) enum TubesCommand {
     #[command(aliases = ["ls"])]
     List {
         #[command(flatten)]
-        admin: AdminArgs,
-        /// HTTP API endpoint to use instead of the admin endpoint.
-        #[arg(long, value_name = "URL")]
-        api: Option<String>,
+        endpoint: EitherPortArgs,
         /// Sort order.
         #[arg(long, value_enum, default_value = "backlog")]
         sort: TubeOrder,
@@ -61,7 +58,7 @@ pub(crate) enum TubesCommand {
     /// List jobs without changing them.
     #[command(aliases = ["messages"])]
     Jobs {
-        /// Tube name.
+        /// Tube name, or a pattern such as 'mail.*'.
         tube: String,
         #[command(flatten)]
         filter: FilterArgs,
@@ -73,8 +70,11 @@ pub(crate) enum TubesCommand {
     /// Delete jobs, except reserved ones.
     #[command(aliases = ["purge"])]
     Clear {
-        /// Tube name.
+        /// Tube name, or a pattern such as 'mail.*'.
         tube: String,
+        /// Act only on the jobs with these IDs or UUIDs, without asking for confirmation.
+        #[arg(value_name = "ID", conflicts_with_all = ["state", "key", "labels", "name", "text", "error", "cause"])]
+        ids: Vec<String>,
         #[command(flatten)]
         filter: FilterArgs,
         #[command(flatten)]

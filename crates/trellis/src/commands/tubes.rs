@@ -11,12 +11,11 @@ use crate::{args::TubesCommand, exit::Failure};
 pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
     match command {
         TubesCommand::List {
-            admin,
-            api,
+            endpoint,
             sort,
             prefix,
             json,
-        } => top::tubes(&admin, api.as_deref(), sort, &prefix, json),
+        } => top::tubes(&endpoint, sort, &prefix, json),
         TubesCommand::OneTube(command) => queues::run_for_tube(command),
         TubesCommand::Place {
             pattern,
@@ -33,9 +32,10 @@ pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
         } => queues::messages(&tube, &filter, &page, &common),
         TubesCommand::Clear {
             tube,
+            ids,
             filter,
             confirm,
             common,
-        } => queues::purge(&tube, &[], &filter, &confirm, &common),
+        } => queues::purge(&tube, &ids, &filter, &confirm, &common),
     }
 }

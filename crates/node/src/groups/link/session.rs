@@ -89,6 +89,10 @@ impl GroupSession {
                 let Some(session) = self.session_id() else {
                     return;
                 };
+                let now = trellis_consensus::time::now();
+                self.data_plane
+                    .0
+                    .with_sessions(|table| table.record_poll(session.connection, &tubes, now));
                 let (data_plane, on_event) = (self.data_plane.clone(), self.on_event.clone());
                 let task = tokio::spawn(async move {
                     let availability = poll(&data_plane, session, tubes, long_poll).await;

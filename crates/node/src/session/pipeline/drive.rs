@@ -141,8 +141,18 @@ impl SessionState {
             SlotAction::Submit(Command::Reserve {
                 tubes,
                 timeout: Some(Seconds(0)),
-            }) if index == 0 => self.start_read(ReadQuery::Poll(tubes), context),
+            }) if index == 0 => {
+                self.recent_polls.record(&tubes, context.now);
+                self.start_read(ReadQuery::Poll(tubes), context)
+            }
             SlotAction::Submit(command) => {
+                if let Command::Reserve {
+                    tubes,
+                    timeout: Some(Seconds(0)),
+                } = &command
+                {
+                    self.recent_polls.record(tubes, context.now);
+                }
                 let properties = command.properties();
                 let may_block_session = properties.may_block;
                 if may_block_session {

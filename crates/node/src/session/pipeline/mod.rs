@@ -42,6 +42,7 @@ use self::kick_progress::KickProgress;
 use super::{
     DeliveryLease, Outbound, PendingRead,
     batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
+    recent_polls::RecentPolls,
     tube_refs::TubeRefKind,
 };
 use crate::{
@@ -67,6 +68,7 @@ pub(crate) struct SessionState {
     pub(crate) watched: Vec<TubeName>,
     pub(crate) is_producer: bool,
     pub(crate) is_worker: bool,
+    pub(crate) recent_polls: RecentPolls,
     /// The client has half-closed, or the session is closing. Reserves no longer block.
     pub(crate) has_hung_up: bool,
     /// The node closes the session once its requests are answered, and accepts no new ones.
@@ -218,6 +220,7 @@ impl SessionState {
             watched: vec![TubeName::default_tube()],
             is_producer: false,
             is_worker: false,
+            recent_polls: RecentPolls::default(),
             has_hung_up: false,
             closing: false,
             input_ended: false,

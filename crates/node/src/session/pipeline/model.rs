@@ -32,6 +32,7 @@ impl SessionState {
             watched: self.watched.clone(),
             is_producer: self.is_producer,
             is_worker: self.is_worker,
+            recent_polls: self.recent_polls.clone(),
             has_hung_up: self.has_hung_up,
             closing: self.closing,
             input_ended: self.input_ended,

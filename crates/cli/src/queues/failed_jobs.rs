@@ -1,0 +1,374 @@
+//! Retries or dismisses failed jobs. The service decides which of them still need a retry. A dry
+//! run comes first, and its cursor keeps later failures out of what the user has confirmed.
+
+use std::collections::BTreeSet;
+
+use trellis_api::{
+    Code, Operation as _,
+    failed_jobs::{FailedJobSelection, IDS_MAX},
+    fields::{message_id, parse_id},
+    history::SearchQuery,
+    routes::{DismissFailedJobs, RetryFailedJobs},
+};
+use trellis_types::{JobId, TubeName};
+
+use super::{
+    args::State,
+    bulk::partial_failure,
+    copies::Originals,
+    hints::suggest_names,
+    patterns::read_each,
+    search::{for_each_match, read_page},
+    tally::Tally,
+};
+use crate::{
+    args::CommonArgs,
+    client::{Client, ClientError},
+    confirm::{ConfirmArgs, accepts_risk, confirmed},
+    exit::{Exit, Failure},
+    output::{failed_job_count, job_count, one_line},
+};
+
+const OLDER_RELEASE: &str = "the node runs an older release";
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Verb {
+    Retry,
+    Dismiss,
+}
+
+/// An action whose jobs have been counted.
+pub(super) struct Plan<'a> {
+    client: &'a Client,
+    verb: Verb,
+    pattern: &'a str,
+    parts: Vec<Part>,
+    needs_confirmation: bool,
+}
+
+/// Jobs of one queue.
+struct Part {
+    queue: TubeName,
+    jobs: Jobs,
+    expected: Progress,
+}
+
+enum Jobs {
+    Selected(FailedJobSelection),
+    /// For a release that has no route to retry them.
+    Listed(Originals),
+}
+
+/// The sum of the responses for one selection.
+#[derive(Default)]
+struct Progress {
+    tally: Tally,
+    unchecked_reasons: BTreeSet<String>,
+    start: Option<String>,
+}
+
+impl<'a> Plan<'a> {
+    /// Plans for the jobs that match the filter and period of `query`, or for the first of them.
+    pub(super) fn matching(
+        client: &'a Client,
+        verb: Verb,
+        pattern: &'a str,
+        query: &SearchQuery,
+        limit: Option<u32>,
+    ) -> Result<Self, Failure> {
+        let mut plan = Self {
+            client,
+            verb,
+            pattern,
+            parts: Vec::new(),
+            needs_confirmation: limit.is_none(),
+        };
+        let mut left = limit.map(|limit| limit as usize);
+        read_each(client, pattern, |queue| {
+            let ids = left
+                .map(|left| oldest_ids(client, queue, query, left))
+                .transpose()?;
+            left = left.zip(ids.as_ref()).map(|(left, ids)| left - ids.len());
+            plan.add(queue, query, ids.as_ref())
+        })?;
+        if plan.parts.iter().all(Part::is_empty) {
+            if !pattern.ends_with('*') {
+                require_history(client, pattern)?;
+            }
+            suggest_names(client, pattern, query.list.filter.name.as_deref());
+        }
+        Ok(plan)
+    }
+
+    pub(super) fn of_ids(
+        client: &'a Client,
+        verb: Verb,
+        queue: &'a TubeName,
+        ids: &BTreeSet<JobId>,
+    ) -> Result<Self, Failure> {
+        let mut plan = Self {
+            client,
+            verb,
+            pattern: queue.as_str(),
+            parts: Vec::new(),
+            needs_confirmation: false,
+        };
+        plan.add(queue, &SearchQuery::default(), Some(ids))?;
+        Ok(plan)
+    }
+
+    fn add(
+        &mut self,
+        queue: &TubeName,
+        query: &SearchQuery,
+        ids: Option<&BTreeSet<JobId>>,
+    ) -> Result<(), ClientError> {
+        for selection in dry_runs(query, ids) {
+            let mut expected = Progress::default();
+            match self.follow_pages(queue, selection.clone(), &mut expected) {
+                Err(error) if error.has_code(Code::RouteNotFound) => {
+                    return self.add_without_route(queue, query, ids);
+                }
+                result => result?,
+            }
+            self.parts.push(Part {
+                queue: queue.clone(),
+                jobs: Jobs::Selected(selection),
+                expected,
+            });
+        }
+        Ok(())
+    }
+
+    fn add_without_route(
+        &mut self,
+        queue: &TubeName,
+        query: &SearchQuery,
+        ids: Option<&BTreeSet<JobId>>,
+    ) -> Result<(), ClientError> {
+        if self.verb == Verb::Dismiss {
+            return Err(Failure::new(
+                Exit::Failed,
+                format!("{OLDER_RELEASE}, which cannot dismiss failed jobs"),
+            )
+            .into());
+        }
+        let query = SearchQuery {
+            only_unresolved: false,
+            ..State::Failed.restrict(query.clone())
+        };
+        let originals = Originals::find(self.client, queue, &query, ids)?;
+        let expected = Progress {
+            tally: Tally {
+                unchecked: originals.jobs.len() as u64,
+                ..originals.skipped
+            },
+            unchecked_reasons: [OLDER_RELEASE.to_owned()].into(),
+            start: None,
+        };
+        self.parts.push(Part {
+            queue: queue.clone(),
+            jobs: Jobs::Listed(originals),
+            expected,
+        });
+        Ok(())
+    }
+
+    fn follow_pages(
+        &self,
+        queue: &TubeName,
+        mut selection: FailedJobSelection,
+        progress: &mut Progress,
+    ) -> Result<(), ClientError> {
+        loop {
+            let (queue, body) = (queue.clone(), selection.clone());
+            let response = match self.verb {
+                Verb::Retry => self.client.call(&RetryFailedJobs::request(queue, body)),
+                Verb::Dismiss => self.client.call(&DismissFailedJobs::request(queue, body)),
+            };
+            let page = response?.parse()?;
+            progress.tally.add(Tally {
+                done: page.done,
+                already_resent: 0,
+                not_kept: page.without_body,
+                superseded: page.superseded,
+                unchecked: page.unchecked,
+            });
+            progress.unchecked_reasons.extend(page.unchecked_reason);
+            progress.start.get_or_insert(page.start);
+            selection.cursor = page.next;
+            if selection.cursor.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Asks what is necessary, and acts. A dry run returns what `--yes` would do.
+    pub(super) fn run(&self, confirm: &ConfirmArgs) -> Result<Tally, Failure> {
+        let mut expected = Tally::default();
+        self.parts
+            .iter()
+            .for_each(|part| expected.add(part.expected.tally));
+
+        let force = expected.unchecked > 0 && self.accepts_unchecked(expected, confirm)?;
+        if force {
+            expected.done += std::mem::take(&mut expected.unchecked);
+        }
+        if confirm.dry_run {
+            return Ok(expected);
+        }
+        // A user who has declined the whole is asked about the rest.
+        let has_declined = expected.unchecked > 0;
+        if expected.done > 0 && !force && (self.needs_confirmation || has_declined) {
+            confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
+        }
+        let mut progress = Progress::default();
+        for part in &self.parts {
+            self.run_part(part, force, &mut progress)
+                .map_err(|error| partial_failure(error, progress.tally.done, expected.done))?;
+        }
+        Ok(progress.tally)
+    }
+
+    fn run_part(
+        &self,
+        part: &Part,
+        force: bool,
+        progress: &mut Progress,
+    ) -> Result<(), ClientError> {
+        match &part.jobs {
+            Jobs::Selected(selection) if !part.is_empty() => {
+                let selection = FailedJobSelection {
+                    dry_run: false,
+                    force: force && part.expected.tally.unchecked > 0,
+                    cursor: part.expected.start.clone(),
+                    ..selection.clone()
+                };
+                self.follow_pages(&part.queue, selection, progress)
+            }
+            Jobs::Listed(originals) if force => {
+                progress.tally.add(originals.skipped);
+                originals.send(self.client, &part.queue, &mut progress.tally)
+            }
+            Jobs::Selected(_) | Jobs::Listed(_) => {
+                progress.tally.add(part.expected.tally);
+                Ok(())
+            }
+        }
+    }
+
+    fn accepts_unchecked(&self, expected: Tally, confirm: &ConfirmArgs) -> Result<bool, Failure> {
+        let reasons: BTreeSet<_> = self
+            .parts
+            .iter()
+            .flat_map(|part| &part.expected.unchecked_reasons)
+            .map(|reason| one_line(reason))
+            .collect();
+        let (jobs, reasons) = (
+            failed_job_count(expected.unchecked),
+            Vec::from_iter(reasons).join("; "),
+        );
+        let risk =
+            format!("cannot check {jobs} for a later run, so a retry may repeat work: {reasons}");
+        let action = self.describe(&failed_job_count(expected.done + expected.unchecked));
+        accepts_risk(
+            &risk,
+            &format!("{action}, including {} unchecked", expected.unchecked),
+            confirm,
+        )
+    }
+
+    /// Names the queues that change.
+    pub(super) fn queues(&self) -> String {
+        let mut names: Vec<_> = self
+            .parts
+            .iter()
+            .filter(|part| !part.is_empty())
+            .map(|part| part.queue.as_str())
+            .collect();
+        names.dedup();
+        if names.is_empty() {
+            self.pattern.to_owned()
+        } else {
+            names.join(", ")
+        }
+    }
+
+    fn describe(&self, jobs: &str) -> String {
+        let verb = match self.verb {
+            Verb::Retry => "retry",
+            Verb::Dismiss => "dismiss",
+        };
+        format!("{verb} {jobs} of {}", self.queues())
+    }
+
+    /// Prints the result of [`Self::run`].
+    pub(super) fn report(&self, tally: Tally, confirm: &ConfirmArgs, common: &CommonArgs) {
+        let jobs = job_count(tally.done);
+        match self.verb {
+            _ if confirm.dry_run => tally.print_dry_run(&self.describe(&jobs), common),
+            Verb::Retry => tally.print(&format!("retried: {jobs}"), common),
+            Verb::Dismiss => tally.print(&format!("dismissed: {jobs}"), common),
+        }
+    }
+}
+
+impl Part {
+    /// Whether it has no job to send or to resolve.
+    fn is_empty(&self) -> bool {
+        let tally = self.expected.tally;
+        tally.done + tally.superseded + tally.unchecked == 0
+    }
+}
+
+/// Returns one selection for `query`, or as many as `ids` needs.
+fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJobSelection> {
+    let selection = |ids| FailedJobSelection {
+        ids,
+        filter: query.list.filter.clone(),
+        since: query.since.clone(),
+        until: query.until.clone(),
+        all: true,
+        dry_run: true,
+        ..FailedJobSelection::default()
+    };
+    let Some(ids) = ids else {
+        return vec![selection(None)];
+    };
+    let ids: Vec<_> = ids.iter().copied().map(message_id).collect();
+    ids.chunks(IDS_MAX)
+        .map(|ids| selection(Some(ids.to_vec())))
+        .collect()
+}
+
+fn oldest_ids(
+    client: &Client,
+    queue: &TubeName,
+    query: &SearchQuery,
+    limit: usize,
+) -> Result<BTreeSet<JobId>, ClientError> {
+    let mut ids = BTreeSet::new();
+    for_each_match(
+        client,
+        queue.as_str(),
+        State::Failed.restrict(query.clone()),
+        |message| {
+            ids.extend(parse_id("id", &message.id));
+            if ids.len() > limit {
+                ids.pop_last();
+            }
+        },
+    )?;
+    Ok(ids)
+}
+
+/// Fails for a queue without history, where "0 jobs" would suggest that none has failed.
+fn require_history(client: &Client, queue: &str) -> Result<(), Failure> {
+    let mut query = SearchQuery::default();
+    query.list.limit = Some(1);
+    let history = read_page(client, queue, &mut query)?.history;
+    match history.complete_since {
+        Some(_) => Ok(()),
+        None => Err(Failure::new(Exit::Failed, history.summary)),
+    }
+}

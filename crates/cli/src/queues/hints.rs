@@ -1,0 +1,77 @@
+//! Notices that point to the command that was probably meant. A failed request only omits them.
+
+use std::collections::BTreeSet;
+
+use trellis_api::{Operation as _, routes::ListNames};
+
+use super::patterns::{all_queues, expand_pattern};
+use crate::{
+    client::{Client, queue_name},
+    output::{failed_job_count, notice, shell_word},
+};
+
+/// The most queues that are scanned for similar names, and the most names that are suggested.
+const SCANNED_QUEUES_MAX: usize = 10;
+const SUGGESTIONS_MAX: usize = 5;
+
+/// Follows a command for dead letters, and names its counterpart if there are failed jobs.
+pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str, flags: &str) {
+    let count: u64 = match pattern.strip_suffix('*') {
+        Some(prefix) => all_queues(client, prefix)
+            .iter()
+            .flatten()
+            .map(|queue| queue.failed_jobs)
+            .sum(),
+        None => client
+            .queue(pattern)
+            .ok()
+            .flatten()
+            .map_or(0, |queue| queue.failed_jobs),
+    };
+    if count > 0 {
+        let (jobs, queue) = (failed_job_count(count), shell_word(pattern));
+        notice(&format!(
+            "this leaves out {jobs}: see `trellis queues {command} {queue}{flags}`"
+        ));
+    }
+}
+
+/// Follows an empty result, and suggests similar names unless `--name` was absent or right.
+pub(super) fn suggest_names(client: &Client, pattern: &str, typed: Option<&str>) {
+    let Some(typed) = typed else {
+        return;
+    };
+    let read = |queue: &String| {
+        client
+            .call(&ListNames::request(queue_name(queue).ok()?, ()))
+            .ok()?
+            .parse()
+            .ok()
+    };
+    let queues = expand_pattern(client, pattern).unwrap_or_default();
+    let names: BTreeSet<_> = queues
+        .iter()
+        .take(SCANNED_QUEUES_MAX)
+        .filter_map(read)
+        .flat_map(|found| found.names)
+        .map(|job| job.name)
+        .collect();
+    if names.contains(typed) {
+        return;
+    }
+    let simplify = |name: &str| name.replace('\\', "").to_lowercase();
+    let similar: Vec<_> = names
+        .iter()
+        .filter(|name| simplify(name).contains(&simplify(typed)))
+        .take(SUGGESTIONS_MAX)
+        .map(|name| shell_word(name))
+        .collect();
+    if similar.is_empty() {
+        notice("nothing matches this name: see `trellis queues names`");
+    } else {
+        notice(&format!(
+            "nothing matches; did you mean --name {}?",
+            similar.join(" or ")
+        ));
+    }
+}

@@ -1,0 +1,85 @@
+//! Turns the forms in which a user names a job (`7`, `msg_7` or a UUID) into message IDs.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use trellis_api::{
+    fields::parse_id, history::SearchQuery, job::framework_id_of, messages::Message,
+};
+use trellis_types::TubeName;
+
+use super::{
+    pages::Extent,
+    search::{find, restrict_to_job},
+};
+use crate::{
+    client::{Client, queue_name},
+    exit::{Exit, Failure},
+};
+
+/// A UUID in more jobs than this is probably that of a tenant or a batch.
+const CANDIDATES_MAX: usize = 1_000;
+
+/// Returns the queue of some jobs, which a pattern leaves open, and their IDs.
+pub(super) fn locate(
+    client: &Client,
+    pattern: &str,
+    jobs: &[String],
+) -> Result<(TubeName, Vec<String>), Failure> {
+    let (mut queue, mut ids) = (None, Vec::new());
+    for job in jobs {
+        if parse_id("id", job).is_ok() && !pattern.ends_with('*') {
+            ids.push(job.clone());
+            continue;
+        }
+        let found = find_one(client, pattern, job)?;
+        if queue.is_some() && queue != found.queue {
+            return Err(Failure::new(
+                Exit::Usage,
+                "the jobs are in different queues: run the command for each",
+            ));
+        }
+        queue = found.queue;
+        ids.push(found.id);
+    }
+    Ok((queue_name(queue.as_deref().unwrap_or(pattern))?, ids))
+}
+
+/// Finds the job with an ID, the latest job with a framework ID, or the only job that contains a
+/// UUID. An action must not pick one of several jobs that merely mention it.
+fn find_one(client: &Client, pattern: &str, job: &str) -> Result<Message, Failure> {
+    let (mut query, extent) = (SearchQuery::default(), Extent::new(CANDIDATES_MAX));
+    restrict_to_job(&mut query, job)?;
+    let results = find(client, pattern, query, extent)?;
+    let mut found = results.messages;
+    let is_shared = found.iter().any(|other| other.id != found[0].id);
+    if is_shared {
+        extent.add_long_bodies(client, &mut found)?;
+        found.retain(|message| {
+            results.next.is_none() && framework_id(message).as_deref() == Some(job)
+        });
+    }
+    // A message that has moved is also in the history of its earlier queues.
+    let is_in_last_queue = |message: &Message| {
+        message
+            .finished
+            .as_ref()
+            .is_none_or(|exit| exit.moved_to.is_none())
+    };
+    let latest = found
+        .into_iter()
+        .max_by_key(|message| (parse_id("id", &message.id).ok(), is_in_last_queue(message)));
+    latest.ok_or_else(|| {
+        let reason = if is_shared {
+            format!("several jobs contain {job}: select them with --text, or pass their IDs")
+        } else {
+            format!("{job} was not found in {pattern}")
+        };
+        Failure::new(Exit::Failed, reason)
+    })
+}
+
+fn framework_id(message: &Message) -> Option<String> {
+    match &message.body {
+        Some(json) => framework_id_of(json.get().as_bytes()),
+        None => framework_id_of(&STANDARD.decode(message.body_base64.as_ref()?).ok()?),
+    }
+}

@@ -1,0 +1,85 @@
+//! The command `trellis queues keys`.
+
+use std::iter::once;
+
+use clap::{Args, ValueEnum};
+use serde_json::json;
+use trellis_api::{
+    Operation as _,
+    routes::ListKeys,
+    stats::{KeyQuery, KeySort, Keys},
+};
+use trellis_types::TubeName;
+
+use super::patterns::print_each;
+use crate::{
+    args::CommonArgs,
+    exit::Failure,
+    output::{align_columns, one_line, optional_cell, shell_word, value_text},
+};
+
+/// Arguments of `trellis queues keys`.
+#[derive(Debug, Args)]
+pub struct KeysArgs {
+    /// Queue name, or a pattern such as 'mail.*'.
+    #[arg(default_value = "*")]
+    queue: String,
+    /// Sort order.
+    #[arg(long, value_enum, default_value_t = Order::Backlog)]
+    sort: Order,
+    /// Maximum number of keys of each queue.
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u8).range(1..=100))]
+    limit: u8,
+    /// Cursor of the next page, printed on the last line of the previous page.
+    #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
+    cursor: Option<String>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum Order {
+    /// Most ready messages first.
+    Backlog,
+    /// By name.
+    Name,
+}
+
+pub(super) fn list(args: &KeysArgs) -> Result<(), Failure> {
+    let client = args.common.connect()?;
+    let query = KeyQuery {
+        sort: (args.sort == Order::Backlog).then_some(KeySort::Backlog),
+        cursor: args.cursor.clone().unwrap_or_default(),
+        limit: Some(args.limit.into()),
+    };
+    let read = |queue: &TubeName| {
+        client.call(&ListKeys::request(queue.clone(), ()).with_query(query.clone()))
+    };
+    let format =
+        |_: &TubeName, found: Keys| (!found.keys.is_empty()).then(|| format_keys(&found, args));
+    let nothing = "no message has a key; see --key-from of `trellis queues set`";
+    print_each(&client, &args.queue, &args.common, read, format, nothing)
+}
+
+fn format_keys(found: &Keys, args: &KeysArgs) -> String {
+    let header = ["key", "ready", "in flight", "blocked by"].map(str::to_owned);
+    let rows = found.keys.iter().map(|key| {
+        [
+            one_line(&key.key),
+            key.waiting.to_string(),
+            key.in_flight.to_string(),
+            optional_cell(key.blocked_by.map(|limit| value_text(&json!(limit)))),
+        ]
+    });
+    let mut text = align_columns(&once(header).chain(rows).collect::<Vec<_>>());
+    if args.sort == Order::Backlog && found.keys.len() == usize::from(args.limit) {
+        text += "these are the largest keys; --sort name pages through all\n";
+    }
+    text.extend(
+        found
+            .next
+            .iter()
+            .map(|next| format!("next page: --cursor {}\n", shell_word(next))),
+    );
+    text
+}

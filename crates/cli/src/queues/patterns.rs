@@ -1,0 +1,117 @@
+//! Queue patterns such as `mail.*`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use trellis_api::{
+    Code, Operation as _,
+    queues::{QueueQuery, QueueSummary},
+    routes::ListQueues,
+};
+use trellis_types::TubeName;
+
+use crate::{
+    args::CommonArgs,
+    client::{Client, ClientError, Response, queue_name},
+    exit::{Exit, Failure},
+    output::print,
+};
+
+/// Reads all pages of the queues and tubes whose names start with `prefix`.
+pub(crate) fn all_queues(client: &Client, prefix: &str) -> Result<Vec<QueueSummary>, Failure> {
+    read_pages(client, prefix)
+}
+
+pub(super) fn read_pages<T: DeserializeOwned>(
+    client: &Client,
+    prefix: &str,
+) -> Result<Vec<T>, Failure> {
+    #[derive(Deserialize)]
+    struct Page<T> {
+        queues: Vec<T>,
+        next: Option<String>,
+    }
+    let (mut queues, mut next) = (Vec::new(), Some(String::new()));
+    while let Some(cursor) = next {
+        let query = QueueQuery {
+            prefix: prefix.to_owned(),
+            cursor,
+            ..QueueQuery::default()
+        };
+        let page: Page<T> = client
+            .call(&ListQueues::request((), ()).with_query(query))?
+            .parse_as()?;
+        queues.extend(page.queues);
+        next = page.next;
+    }
+    Ok(queues)
+}
+
+/// The existing tubes and queues that match `PREFIX*`, or the given name if it is not a pattern.
+pub(super) fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<String>, Failure> {
+    let Some(prefix) = pattern.strip_suffix('*') else {
+        return Ok(vec![pattern.to_owned()]);
+    };
+    let queues = all_queues(client, prefix)?;
+    if queues.is_empty() {
+        let reason = format!("no tube or queue name starts with {prefix:?}");
+        return Err(Failure::new(Exit::Failed, reason));
+    }
+    Ok(queues.into_iter().map(|queue| queue.name).collect())
+}
+
+/// Returns the result of `read` for one queue, or for each that matches a pattern.
+pub(super) fn read_each<T>(
+    client: &Client,
+    pattern: &str,
+    mut read: impl FnMut(&TubeName) -> Result<T, ClientError>,
+) -> Result<Vec<(TubeName, T)>, Failure> {
+    let names = match pattern.strip_suffix('*') {
+        Some(prefix) => all_queues(client, prefix)?
+            .into_iter()
+            .map(|queue| queue.name)
+            .collect(),
+        None => vec![pattern.to_owned()],
+    };
+    let mut results = Vec::new();
+    for name in names {
+        let queue = queue_name(&name)?;
+        match read(&queue) {
+            // A plain tube disappears when it becomes empty.
+            Err(error) if error.has_code(Code::QueueNotFound) && name != pattern => {}
+            result => results.push((queue, result?)),
+        }
+    }
+    Ok(results)
+}
+
+/// Prints a report on one queue, or a section for each that matches a pattern. `format` returns
+/// `None` if there is nothing to report, and the line `nothing` is printed if it always does.
+pub(super) fn print_each<T: DeserializeOwned>(
+    client: &Client,
+    pattern: &str,
+    common: &CommonArgs,
+    read: impl FnMut(&TubeName) -> Result<Response<T>, ClientError>,
+    format: impl Fn(&TubeName, T) -> Option<String>,
+    nothing: &str,
+) -> Result<(), Failure> {
+    let (mut text, mut all) = (String::new(), BTreeMap::new());
+    for (queue, response) in read_each(client, pattern, read)? {
+        if queue.as_str() == pattern {
+            return common.print(&response, |found| {
+                format(&queue, found).unwrap_or_else(|| format!("{nothing}\n"))
+            });
+        }
+        if let Some(section) = format(&queue, response.parse()?) {
+            text += &format!("in {queue}:\n{section}\n");
+            all.insert(queue.to_string(), response.parse_as::<Value>()?);
+        }
+    }
+    print(&match common.json {
+        true => format!("{}\n", json!({ "queues": all })),
+        false if all.is_empty() => format!("{nothing}\n"),
+        false => text,
+    });
+    Ok(())
+}

@@ -1,0 +1,171 @@
+//! `trellis queues retry` and `dismiss`, which choose between live messages and failed jobs.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+use trellis_api::{fields::parse_id, history::SearchQuery};
+use trellis_types::{JobId, TubeName};
+
+use super::{
+    args::{DismissArgs, PeriodArgs, RetryArgs, RetryState, SubsetArgs},
+    bulk::{RETRY, retry_delayed},
+    failed_jobs::{Plan, Verb},
+    job_ids::locate,
+    search::read_page,
+};
+use crate::{
+    args::CommonArgs,
+    client::{Client, ClientError},
+    confirm::ConfirmArgs,
+    exit::{Exit, Failure},
+    output::{notice, shell_word, value_text},
+};
+
+pub(super) fn retry(args: &RetryArgs) -> Result<(), Failure> {
+    let RetryArgs {
+        queue,
+        state,
+        include_scheduled,
+        subset,
+        period,
+        confirm,
+        common,
+    } = args;
+    if *include_scheduled && *state != RetryState::Delayed {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--include-scheduled requires --state delayed",
+        ));
+    }
+    if period.is_set() && *state != RetryState::Failed {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--since and --until require --state failed",
+        ));
+    }
+    match state {
+        RetryState::Dead if subset.ids.is_empty() => {
+            RETRY.apply_to_dead(queue, subset, confirm, common)
+        }
+        RetryState::Delayed if subset.ids.is_empty() => {
+            retry_delayed(queue, *include_scheduled, subset, confirm, common)
+        }
+        _ => act(Verb::Retry, queue, subset, period, confirm, common),
+    }
+}
+
+pub(super) fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
+    act(
+        Verb::Dismiss,
+        &args.queue,
+        &args.subset,
+        &args.period,
+        &args.confirm,
+        &args.common,
+    )
+}
+
+/// Acts on the given IDs, or else on the matching failed jobs.
+fn act(
+    verb: Verb,
+    pattern: &str,
+    subset: &SubsetArgs,
+    period: &PeriodArgs,
+    confirm: &ConfirmArgs,
+    common: &CommonArgs,
+) -> Result<(), Failure> {
+    if !subset.ids.is_empty() {
+        if period.is_set() {
+            return Err(Failure::new(
+                Exit::Usage,
+                "--since and --until cannot be used with IDs",
+            ));
+        }
+        return act_on_ids(verb, pattern, &subset.ids, confirm, common);
+    }
+    let (client, query) = (common.connect()?, period.restrict(subset.content.query()?));
+    let plan = Plan::matching(&client, verb, pattern, &query, subset.limit)?;
+    plan.report(plan.run(confirm)?, confirm, common);
+    Ok(())
+}
+
+fn act_on_ids(
+    verb: Verb,
+    pattern: &str,
+    jobs: &[String],
+    confirm: &ConfirmArgs,
+    common: &CommonArgs,
+) -> Result<(), Failure> {
+    let client = common.connect()?;
+    let (queue, ids) = locate(&client, pattern, jobs)?;
+    let (failed, others) = split_failed(&client, &queue, ids)?;
+    if verb == Verb::Dismiss
+        && let Some(id) = others.first()
+    {
+        let reason = format!(
+            "{id} is not a failed job of {queue}; `trellis queues purge` deletes dead letters"
+        );
+        return Err(Failure::new(Exit::Failed, reason));
+    }
+    if failed.is_empty() {
+        return RETRY.apply_to_ids(queue.as_str(), &others, confirm, common);
+    }
+    let plan = Plan::of_ids(&client, verb, &queue, &failed)?;
+    let mut tally = plan.run(confirm)?;
+    if confirm.dry_run {
+        tally.done += RETRY.affected(&client, queue.as_str(), &others)?.len() as u64;
+    } else if !others.is_empty() {
+        tally.done += RETRY.change(&client, queue.as_str(), &others)?;
+    }
+    plan.report(tally, confirm, common);
+    Ok(())
+}
+
+/// Separates the IDs of failed jobs from the others, and explains those that need nothing more.
+fn split_failed(
+    client: &Client,
+    queue: &TubeName,
+    ids: Vec<String>,
+) -> Result<(BTreeSet<JobId>, Vec<String>), ClientError> {
+    let (mut failed, mut others) = (BTreeSet::new(), Vec::new());
+    let has_history = client
+        .settings(queue.as_str())?
+        .is_some_and(|settings| settings.history_s.is_some());
+    if !has_history {
+        return Ok((failed, ids));
+    }
+    for id in ids {
+        let job = parse_id("id", &id)?;
+        let mut query = SearchQuery {
+            id: Some(job),
+            ..SearchQuery::default()
+        };
+        let message = read_page(client, queue.as_str(), &mut query)?
+            .messages
+            .pop();
+        let exit = message
+            .and_then(|message| message.finished)
+            .filter(|exit| exit.moved_to.is_none());
+        let Some(exit) = exit else {
+            others.push(id);
+            continue;
+        };
+        if !exit.failed || exit.resolution.is_some() {
+            let state = value_text(
+                &exit
+                    .resolution
+                    .map_or(json!(exit.outcome), |resolution| json!(resolution)),
+            );
+            let queue = shell_word(queue.as_str());
+            notice(&format!(
+                "{id} is already {state}; `trellis queues resend {queue} {id}` sends it regardless"
+            ));
+        }
+        if exit.failed {
+            failed.insert(job);
+        } else {
+            others.push(id);
+        }
+    }
+    Ok((failed, others))
+}

@@ -1,0 +1,64 @@
+//! Counts and reports what an action on finished messages has done.
+
+use serde::Serialize;
+use serde_json::json;
+
+use crate::{args::CommonArgs, output::print};
+
+/// The fields are the output of `--json`.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(super) struct Tally {
+    pub(super) done: u64,
+    pub(super) already_resent: u64,
+    pub(super) not_kept: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) superseded: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) unchecked: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+impl Tally {
+    pub(super) fn add(&mut self, other: Self) {
+        self.done += other.done;
+        self.already_resent += other.already_resent;
+        self.not_kept += other.not_kept;
+        self.superseded += other.superseded;
+        self.unchecked += other.unchecked;
+    }
+
+    /// Prints `summary`, such as `resent: 3 messages`, and what was skipped.
+    pub(super) fn print(self, summary: &str, common: &CommonArgs) {
+        print(&if common.json {
+            format!("{}\n", json!(self))
+        } else {
+            format!("{summary}{}\n", self.format_skipped())
+        });
+    }
+
+    /// As [`Self::print`], for a dry run of `action`.
+    pub(super) fn print_dry_run(self, action: &str, common: &CommonArgs) {
+        if common.json {
+            print(&format!("{}\n", json!({ "count": self.done })));
+        } else {
+            self.print(&format!("would {action}"), common);
+        }
+    }
+
+    fn format_skipped(self) -> String {
+        let reasons = [
+            (self.already_resent, "already resent"),
+            (self.superseded, "a later job does the same work"),
+            (self.unchecked, "may have run since"),
+            (self.not_kept, "body not kept"),
+        ];
+        reasons
+            .into_iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, reason)| format!("; {count} skipped ({reason})"))
+            .collect()
+    }
+}

@@ -1,0 +1,52 @@
+//! Lists the sessions that poll for jobs.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use trellis_rpc::pb;
+use trellis_types::{ConnectionId, TubeName};
+
+use super::table::SessionTable;
+
+/// The most tubes of all sessions together. It limits the reply, and how long the table is locked.
+const TUBES_MAX: usize = 10_000;
+
+impl SessionTable {
+    /// Records a router's poll, which does not pass through the session's pipeline.
+    pub(crate) fn record_poll(&mut self, id: ConnectionId, tubes: &[TubeName], now: Instant) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.recent_polls.record(tubes, now);
+        }
+    }
+
+    /// Returns a reply with only the pollers of one tube, or of all.
+    pub(crate) fn pollers(&self, only_tube: Option<&TubeName>, now: Instant) -> pb::CensusReply {
+        let (mut counts, mut examined) = (BTreeMap::new(), 0);
+        for session in self.sessions.values() {
+            let is_wanted = |tube: &&TubeName| only_tube.is_none_or(|only| only == *tube);
+            let tubes: Vec<_> = session.recent_polls.tubes(now).filter(is_wanted).collect();
+            examined += tubes.len();
+            if examined > TUBES_MAX {
+                break;
+            }
+            if !tubes.is_empty() {
+                *counts
+                    .entry((session.reply_queue.address(), tubes))
+                    .or_default() += 1;
+            }
+        }
+        let pollers = counts
+            .into_iter()
+            .map(|((address, tubes), connections)| pb::Poller {
+                address: address
+                    .map(|address| address.to_string())
+                    .unwrap_or_default(),
+                tubes: tubes.iter().map(ToString::to_string).collect(),
+                connections,
+            });
+        pb::CensusReply {
+            pollers: pollers.collect(),
+            has_more_pollers: examined > TUBES_MAX,
+            ..pb::CensusReply::default()
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The tubes that a session has polled. An empty poll is a read, so only its own node knows of it.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use trellis_types::TubeName;
+
+/// How long a poll counts. Frameworks sleep for a few seconds between two polls.
+const REMEMBERED_FOR: Duration = Duration::from_secs(60);
+/// Limits a session's memory, and the work for each poll.
+const TUBES_MAX: usize = 64;
+
+/// When each tube was last polled. The watch list is not enough, because some workers watch their
+/// tubes in turn.
+#[derive(Clone, Default)]
+pub(crate) struct RecentPolls(BTreeMap<TubeName, Instant>);
+
+impl RecentPolls {
+    pub(crate) fn record(&mut self, tubes: &[TubeName], now: Instant) {
+        if self.0.len() == TUBES_MAX {
+            self.0.retain(|_, at| is_recent(*at, now));
+        }
+        for tube in tubes.iter().take(TUBES_MAX) {
+            if let Some(at) = self.0.get_mut(tube) {
+                *at = now;
+            } else if self.0.len() < TUBES_MAX {
+                self.0.insert(tube.clone(), now);
+            }
+        }
+    }
+
+    pub(crate) fn tubes(&self, now: Instant) -> impl Iterator<Item = &TubeName> {
+        self.0
+            .iter()
+            .filter_map(move |(tube, at)| is_recent(*at, now).then_some(tube))
+    }
+}
+
+fn is_recent(at: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(at) < REMEMBERED_FOR
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_polls_make_room_for_new_ones() {
+        let tube = |number: usize| TubeName::parse(number.to_string().as_bytes()).expect("a name");
+        let (mut polls, start) = (RecentPolls::default(), trellis_consensus::time::now());
+        (0..100).for_each(|number| polls.record(&[tube(number)], start));
+        assert_eq!(polls.tubes(start).count(), TUBES_MAX);
+        let later = start + REMEMBERED_FOR;
+        polls.record(&[tube(99)], later);
+        assert!(polls.tubes(later).eq([&tube(99)]));
+    }
+}

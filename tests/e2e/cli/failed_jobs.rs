@@ -1,0 +1,101 @@
+//! Listing, retrying and dismissing the jobs that a framework has given up on.
+
+use serde_json::json;
+use trellis_testkit::Release;
+
+use super::{
+    Shell,
+    laravel::{job, uuid},
+};
+
+fn with_failed_jobs(shell: Shell, count: u32) -> Shell {
+    shell.ok("tubes convert mail");
+    (1..=count).for_each(|order| shell.give_up_on("mail", &job(order)));
+    shell
+}
+
+#[test]
+fn every_view_shows_failed_jobs_or_points_to_them() {
+    let shell = with_failed_jobs(Shell::new(), 2);
+    for queue in ["mail", "ma*"] {
+        for (command, text) in [
+            ("queues failed", "order: 2\n"),
+            ("queues failed --name Pay", "order: 2\n"),
+            ("queues failed --name pay", r"--name 'App\Pay'"),
+            ("tubes jobs --state failed", "declined"),
+            ("tubes peek --state failed", "\n  the middle"),
+            ("queues causes --state failed", r"2 of App\Pay"),
+            (
+                "queues stats",
+                "succeeded 0, failed jobs 2, failed attempts 2, postponed 0",
+            ),
+            ("queues stats --range 1h", "failed attempts"),
+            ("queues names", "failed jobs"),
+            ("queues causes", "2 failed jobs"),
+            ("queues dead-letters", "2 failed jobs"),
+            ("queues retry", "2 failed jobs"),
+            ("tubes kick", "2 failed jobs"),
+            ("queues dismiss --dry-run", "would dismiss 2 jobs of mail"),
+        ] {
+            shell.prints(&format!("{command} {queue}"), text);
+        }
+    }
+    shell.prints("top", "2 failed jobs");
+    shell.prints("queues list", "failed jobs  status");
+    shell
+        .run("queues purge mail --state failed", "")
+        .expect_exit(64, "queues dismiss");
+}
+
+#[test]
+fn no_form_of_retry_repeats_work() {
+    let shell = with_failed_jobs(Shell::new(), 6);
+    shell.put("mail", &job(6));
+    shell
+        .run("queues retry mail --state failed", "")
+        .expect_exit(1, "would retry 5 failed jobs of mail");
+    shell.prints(
+        "queues retry mail --state failed --limit 1",
+        "retried: 1 job",
+    );
+    shell.prints("queues retry mail 1", "1 is already retried");
+    shell.prints(&format!("queues retry * {}", uuid(2)), "retried: 1 job");
+    shell.prints("queues dismiss mail msg_3", "dismissed: 1 job");
+    shell.prints("queues show 3", "failed (dismissed)");
+    assert_eq!(
+        shell
+            .ok("queues resend * --state failed --name Pay --yes --json")
+            .json(),
+        json!({"done": 2, "already_resent": 2, "not_kept": 0, "superseded": 1})
+    );
+    shell.prints("queues retry mail --state failed", "retried: 0 jobs");
+    shell.prints("queues failed mail", "no matching");
+    assert_eq!(shell.get("mail")["ready"], 5);
+}
+
+fn check_unchecked_retry(shell: &Shell, reason: &str) {
+    for line in ["queues retry mail 1", "queues retry mail --state failed"] {
+        shell.run(line, "").expect_exit(1, reason);
+    }
+    shell.prints("queues failed mail", "msg_1");
+    assert_eq!(shell.get("mail")["ready"], 0);
+    shell.prints("queues resend mail --state failed --yes", reason);
+    shell.prints(
+        "queues resend mail --state failed --yes",
+        "1 skipped (already resent)",
+    );
+    assert_eq!(shell.get("mail")["ready"], 1);
+}
+
+#[test]
+fn a_job_without_a_framework_id_needs_consent() {
+    let shell = with_failed_jobs(Shell::new(), 0);
+    shell.give_up_on("mail", "hello");
+    check_unchecked_retry(&shell, "warning: cannot check 1 failed job");
+}
+
+#[test]
+fn release_7a32837_retries_failed_jobs_without_the_check() {
+    let shell = with_failed_jobs(Shell::with_server(&Release::V0_4.binary(), 1), 1);
+    check_unchecked_retry(&shell, "older release");
+}
