@@ -5,6 +5,7 @@ set -eu
 
 cd "$(dirname "$0")/../.."
 . tests/scripts/cache.sh
+sh tests/dashboard/format.sh --check || { echo "run: sh tests/dashboard/format.sh" >&2; exit 1; }
 place=$BUILD_CACHE/dashboard
 rm -rf "$place/crates" "$place/tests"
 mkdir -p "$place/crates/http" "$place/tests"
