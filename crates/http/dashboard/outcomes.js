@@ -1,6 +1,8 @@
 // Derives what happened to jobs from the API's counters, as "Failed jobs" in docs/guides/concepts.md defines it.
 // Earlier releases omit some counters. A late report can fall into a later period than its job, hence the clamping.
 
+import { plural } from './text.js';
+
 /** @typedef {import('./types.js').Rates} Rates */
 
 /** Attempts that the API counts as done, although they failed. @param {Rates} counts */
@@ -23,7 +25,13 @@ export const failedAttemptsLastHour = (queue) => queue.failed_attempts_last_hour
 export const isUnresolved = ({ finished }) => Boolean(finished?.failed && !finished.resolution);
 
 /**
- * Describes `failures`, which includes postponements unless the queue has a retry limit.
+ * Describes a message's setbacks; empty if it had none. Without a retry limit, `failures` includes postponements,
+ * so only the number of attempts is certain.
  * @param {import('./types.js').Message} message
  */
-export const failureNoun = (message) => (message.failures_left === undefined ? 'earlier attempt' : 'failure');
+export function setbacks({ failures, failures_left: left, attempt, state, finished }) {
+  if (failures === 0) return '';
+  if (left !== undefined) return plural(failures, 'failure');
+  const hasCurrentAttempt = state === 'in_flight' || finished?.outcome === 'done';
+  return plural(Math.max(failures, attempt - Number(hasCurrentAttempt)), 'earlier attempt');
+}

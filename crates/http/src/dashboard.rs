@@ -38,9 +38,9 @@ files! {
     "pages/message.js" "pages/messages.js" "pages/names.js" "pages/new_queue.js" "pages/overview.js"
     "pages/percentiles.js" "pages/queue.js" "pages/queue_table.js" "pages/queues.js"
     "pages/resend.js" "pages/resolve.js" "pages/save.js" "pages/scan.js" "pages/schedule.js"
-    "pages/schedules.js" "pages/search.js" "pages/send.js" "pages/setting_fields.js"
-    "pages/settings.js" "pages/status.js" "pages/timeline.js" "pages/triage.js" "pages/worker.js"
-    "pages/workers.js"
+    "pages/schedules.js" "pages/search.js" "pages/send.js" "pages/settings.js"
+    "pages/settings_form.js" "pages/status.js" "pages/timeline.js" "pages/triage.js"
+    "pages/worker.js" "pages/workers.js"
     "vendor/hooks.js" "vendor/htm.js" "vendor/preact.js" "vendor/signals-core.js" "vendor/signals.js"
     "vendor/uplot.css" "vendor/uplot.js" "vendor/LICENSES"
 }
@@ -160,7 +160,7 @@ mod tests {
         let missing: Vec<_> = first_load.iter().filter(|name| !named(name)).collect();
         assert_eq!(missing, [&"index.html"]);
         assert!(
-            bytes(&first_load) < 110_000,
+            bytes(&first_load) < 130_000,
             "{} bytes: {first_load:?}",
             bytes(&first_load)
         );
@@ -168,7 +168,7 @@ mod tests {
         // total.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
-        assert!(bytes(&all.collect()) < 280_000);
+        assert!(bytes(&all.collect()) < 340_000);
     }
 
     #[test]

@@ -3,10 +3,10 @@
 import { request } from '../api.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
-import { failureNoun } from '../outcomes.js';
+import { setbacks } from '../outcomes.js';
 import { Empty, Fault, Missing } from '../parts.js';
 import { route, to } from '../route.js';
-import { count, plural, span } from '../text.js';
+import { count, span } from '../text.js';
 import { html } from '../ui.js';
 import { Name, Since, Tags } from './messages.js';
 import { holder } from './worker.js';
@@ -58,7 +58,7 @@ function InFlight({ cluster }) {
             <td class="wrap"><span class="before">held by </span>${holder(message, cluster)}</td>
             <td class="number"><span class="before">for </span><${Since} message=${message} /></td>
             <td class="number" data-label="left">${span((message.lease_ends_in_ms ?? 0) / 1_000)}</td>
-            <td class=${failures ? '' : 'nothing'}>${failures ? plural(failures, failureNoun(message)) : 'none'} <${BriefError} error=${error} /></td>
+            <td class=${failures ? '' : 'nothing'}>${setbacks(message) || 'none'} <${BriefError} error=${error} /></td>
           </tr>`;
         })}
       </tbody>

@@ -3,7 +3,7 @@
 import { request, at, now, problemOf } from '../api.js';
 import { FullError } from '../errors.js';
 import { useLive } from '../live.js';
-import { failureNoun, isUnresolved } from '../outcomes.js';
+import { isUnresolved } from '../outcomes.js';
 import { Act, Fault, Moment } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { bytes, capitalize, count } from '../text.js';
@@ -190,6 +190,7 @@ function Facts({ message, timeline: { attempts, missing_attempts: missing }, nam
   const isRecorded = missing === 0 && attempts.length > 0;
   const postponed = attempts.filter((attempt) => attempt.postponed).length;
   const recorded = attempts.filter((attempt) => FAILED_OUTCOMES.includes(attempt.outcome)).length - postponed;
+  const mayIncludePostponed = !isRecorded && left === undefined && !died && message.failures > 0;
   const counted = isDead && died ? died.failures : message.failures;
   return html`<dl>
     ${queue !== name && html`<dt>Queue</dt><dd><a href=${to(['queues', queue])}>${queue}</a></dd>`}
@@ -197,7 +198,7 @@ function Facts({ message, timeline: { attempts, missing_attempts: missing }, nam
     ${error && html`<dt>Last error</dt><dd class=${message.finished?.resolution && 'settled'}><${FullError} error=${error} open /></dd>`}
     <dt>Sent</dt><dd><${Moment} at=${message.sent_at} /></dd>
     <dt>Deliveries</dt><dd>${count(message.attempt)}</dd>
-    <dt>${isRecorded ? 'Failed attempts' : `${capitalize(failureNoun(message))}s`}</dt>
+    <dt>${mayIncludePostponed ? 'Failed or postponed' : 'Failed attempts'}</dt>
     <dd>${count(isRecorded ? recorded : counted)}${left !== undefined && !isDead && ` (retries left: ${count(left)})`}</dd>
     ${postponed > 0 && html`<dt>Postponed</dt><dd>${count(postponed)}</dd>`}
     <dt>Priority</dt><dd>${count(message.priority)}</dd>

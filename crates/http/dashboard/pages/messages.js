@@ -3,7 +3,7 @@
 import { request, at, now } from '../api.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
-import { failureNoun } from '../outcomes.js';
+import { setbacks } from '../outcomes.js';
 import { Act, Empty, Fault, Moment, QueryForm, QuerySelect, dateTime } from '../parts.js';
 import { go, route, to } from '../route.js';
 import { DASH, bytes, count, plural, span } from '../text.js';
@@ -317,8 +317,8 @@ export function Tags({ name, state, message, within }) {
  * @param {{message: Message, cluster?: Cluster}} props
  */
 export function StateDetails({ message, cluster }) {
-  const { state, failures, error, died, finished } = message;
-  const failed = failures > 0 && plural(failures, failureNoun(message));
+  const { state, error, died, finished } = message;
+  const failed = setbacks(message);
   const why = html`<${BriefError} error=${error} />`;
   if (finished) {
     const isSettled = finished.resolution || finished.retried_as_copy;

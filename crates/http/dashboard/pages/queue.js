@@ -20,7 +20,7 @@ import { Percentiles } from './percentiles.js';
 import { setPaused } from './queue_table.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
-import { Plain, SettingsPage } from './settings.js';
+import { Plain, SettingsPage } from './settings_form.js';
 import { StatusTag, backlog, deadLetters, isSettled, tone } from './status.js';
 import { WorkersPage } from './workers.js';
 

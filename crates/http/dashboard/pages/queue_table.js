@@ -61,8 +61,8 @@ export function QueueTable({ queues, again }) {
         <th scope="col" class="number">In flight</th>
         <th scope="col" class="number">Failed jobs</th>
         <th scope="col" class="number">Dead</th>
-        <th scope="col" class="number">Failed attempts in 1 h</th>
-        <th scope="col" class="number">Dropped in 1 h</th>
+        <th scope="col" class="number">Failed attempts <br />in 1 h</th>
+        <th scope="col" class="number">Dropped <br />in 1 h</th>
         <th scope="col" class="number">Workers waiting</th>
         <th scope="col" class="number">Longest wait</th>
         <th scope="col"><span class="hidden">Actions</span></th>

@@ -1,197 +1,220 @@
-// The settings form of a queue. It sends only the changed fields, with If-Match to detect concurrent edits.
+// The table of a queue's settings, from which the form, its values and its PATCH body are all derived.
 
-import { request, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault, Field, notify } from '../parts.js';
-import { bytes, plural, span } from '../text.js';
-import { html, useEffect, useState } from '../ui.js';
-import { ConsumerSettings } from './consumer.js';
-import { DeleteSection } from './delete_queue.js';
-import { SECTIONS, formOf, patchOf, valuesOf } from './setting_fields.js';
+import { span } from '../text.js';
+import { DURATION_INPUT, SIZE_INPUT, formatDuration, formatSize, parseDuration, parseSize } from '../units.js';
 
-/** @typedef {import('../types.js').Settings} Settings */
-/** @typedef {import('../types.js').Queue} Queue */
-/** @typedef {import('./setting_fields.js').Values} Values */
+/** The text of each input, or the state of a checkbox. Empty text means unset. @typedef {Record<string, string | boolean>} Form */
 
-const HISTORY_BYTES_DEFAULT = 2 ** 30;
-
-/** @param {{queue: Queue, again: () => void}} props */
-export function SettingsPage({ queue, again }) {
-  if (!queue.settings) return html`<${Plain} name=${queue.name} again=${again} />`;
-  return html`<${ConsumerSettings} queue=${queue} again=${again} />
-    <${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} again=${again} />
-    <${DeleteSection} queue=${queue} />`;
-}
-
-/** @param {{name: string, again: () => void}} props */
-export function Plain({ name, again }) {
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const make = async (/** @type {object} */ json) => {
-    try {
-      await request('PUT', at`/queues/${name}`, { json, headers: { 'if-none-match': '*' } });
-      notify(`Converted ${name} to a queue`);
-      again();
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  return html`<section>
-    <h2>This is a plain tube</h2>
-    <p>Converting it to a managed queue keeps its jobs and workers. You can change the settings at any time.</p>
-    <ul class="choices">
-      <li><${Act} kind="first" does=${() => make({ max_retries: null, retry_delay_s: 0, exhausted: 'bury', history_s: 86_400 })}>Convert and keep its behavior<//>
-        <span>Jobs are delivered as before. The queue keeps a day of history, with the failures and run times of each kind of job.</span></li>
-      <li><${Act} does=${() => make({})}>Convert with retries<//>
-        <span>Released and timed-out jobs are retried with exponential backoff. After ${plural(4, 'failure')}, a job is a dead letter.</span></li>
-    </ul>
-    <${Fault} problem=${problem} />
-  </section>`;
-}
-
-/** @param {{name: string, version: number, settings: Settings, again: () => void}} props */
-function Managed({ name, version, settings, again }) {
-  const [base, setBase] = useState({ version, form: formOf(settings) });
-  const [form, setForm] = useState(base.form);
-  const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const [loss, setLoss] = useState('');
-  const changed = Object.keys(form).filter((path) => form[path] !== base.form[path]);
-  const [before, values] = [valuesOf(base.form), valuesOf(form)];
-  const json = patchOf(changed, values);
-  const isStale = version > base.version;
-  const start = () => {
-    const fresh = formOf(settings);
-    setBase({ version, form: fresh });
-    setForm(fresh);
-    setProblem(undefined);
-  };
-  useEffect(() => {
-    if (isStale && changed.length === 0) start();
-  }, [version]);
-  const save = async (/** @type {Event} */ event, isConfirmed = false) => {
-    event.preventDefault();
-    try {
-      const discarded = json.retention_s && !isConfirmed ? await retentionWarning(name, json.retention_s) : '';
-      const warning = isConfirmed
-        ? ''
-        : [discarded, historyWarning(before, values), droppingWarning(before, values)].filter(Boolean).join(' ');
-      setLoss(warning);
-      if (warning) return;
-      const headers = { 'if-match': `"${base.version}"` };
-      const response = /** @type {Queue} */ (await request('PATCH', at`/queues/${name}`, { json, headers }));
-      if (response.settings) {
-        const fresh = formOf(response.settings);
-        setBase({ version: response.version ?? 0, form: fresh });
-        setForm(fresh);
-      }
-      setProblem(undefined);
-      notify(`Updated ${plural(changed.length, 'setting')} of ${name}`);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-    again();
-  };
-  const makeQueue = async () => {
-    const other = values.dead_letter_queue;
-    try {
-      await request('PUT', at`/queues/${other}`, { json: {}, headers: { 'if-none-match': '*' } });
-      setProblem(undefined);
-      notify(`Created ${other}. Now save the settings.`);
-    } catch (error) {
-      setProblem(problemOf(error));
-    }
-  };
-  const input = (/** @type {import('./setting_fields.js').SettingField} */ { path, label, kind, hint, required }) => {
-    const mark = changed.includes(path) ? 'changed' : '';
-    const isCheckbox = kind.control === 'checkbox';
-    const set = (/** @type {any} */ { target }) =>
-      setForm({ ...form, [path]: isCheckbox ? target.checked : target.value });
-    if (isCheckbox) {
-      return html`<label class=${`tick ${mark}`}><input type="checkbox" name=${path} checked=${form[path]} onChange=${set} /> ${label}</label>`;
-    }
-    const options =
-      kind.options &&
-      Object.entries(kind.options).map(([value, text]) => html`<option value=${value}>${text}</option>`);
-    return html`<${Field} label=${label} hint=${typeof hint === 'function' ? hint(values) : hint}>
-      <${kind.control} ...${kind.attributes} name=${path} class=${mark} required=${required} value=${form[path]} onInput=${set}>${options}<//>
-    <//>`;
-  };
-  return html`<form class="settings" onSubmit=${save}>
-    ${Object.entries(SECTIONS).map(([title, fields]) => html`<fieldset><legend>${title}</legend><div class="fields">${fields.map(input)}</div></fieldset>`)}
-    ${
-      isStale &&
-      changed.length > 0 &&
-      html`<p class="fault" role="alert">The settings have changed since you loaded them.
-      <button type="button" onClick=${start}>Reload and discard my changes</button></p>`
-    }
-    <${Fault} problem=${problem} />
-    ${problem?.code === 'queue_not_found' && problem.field === 'dead_letter_queue' && html`<${Act} does=${makeQueue}>Create queue ${values.dead_letter_queue}<//>`}
-    <div class="buttons bar">
-      ${changed.length > 0 && html`<button type="button" onClick=${start}>Undo</button>`}
-      <${Save} count=${changed.length} />
-    </div>
-  </form>
-  ${
-    loss &&
-    html`<${Dialog} title=${`Discard messages in ${name}?`} close=${() => setLoss('')}>
-    <p>${loss} <strong>This cannot be undone.</strong></p>
-    <div class="buttons">
-      <button type="button" autofocus onClick=${() => setLoss('')}>Cancel</button>
-      <button type="button" class="danger" onClick=${(/** @type {Event} */ event) => save(event, true)}>Save and discard</button>
-    </div>
-  <//>`
-  }`;
-}
+/** The parsed form, with null for an unset field and NaN for an invalid one. @typedef {Record<string, any>} Values */
 
 /**
- * Describes the messages that a retention period would discard; empty if there are none.
- * @param {string} name
- * @param {number} seconds
+ * @typedef {object} Kind
+ * @property {'input' | 'textarea' | 'select' | 'checkbox'} control
+ * @property {(value: any) => string | boolean} format
+ * @property {(text: any) => unknown} parse
+ * @property {object} [attributes]
+ * @property {Record<string, string>} [options] The first is the default.
+ * @property {unknown} [empty] The value that clears the setting, if it is not null.
  */
-async function retentionWarning(name, seconds) {
-  const start = `A retention of ${span(seconds)} discards`;
-  try {
-    const { discards, discards_soon: soon } = await request('POST', at`/queues/${name}/preview`, {
-      json: { settings: { retention_s: seconds } },
-    });
-    const parts = [
-      discards && `${plural(discards, 'message')} now`,
-      soon && `${plural(soon, 'message')} within a minute unless delivered`,
-    ];
-    return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
-  } catch (error) {
-    // During an upgrade, the queue's shard may not have this route yet.
-    if (['unanswered', 'route_not_found'].includes(problemOf(error).code))
-      return `${start} all older messages, which could not be counted.`;
-    throw error;
+
+/** @typedef {{path: string, label: string, kind: Kind, hint?: string | ((values: Values) => string), required?: boolean}} SettingField */
+
+/** Stands for the empty pointer, because an empty line means nothing. */
+const WHOLE_BODY = '*';
+
+/** @param {string} text */
+const lines = (text) =>
+  text
+    .split('\n')
+    .map((line) => line.trim())
+    .filter(Boolean);
+
+/** @type {Kind} */
+const COUNT = { control: 'input', format: String, parse: Number, attributes: { type: 'number', min: 1 } };
+/** @type {Kind} */
+const COUNT_FROM_ZERO = { ...COUNT, attributes: { type: 'number', min: 0 } };
+/** @type {Kind} */
+const DURATION = { control: 'input', format: formatDuration, parse: parseDuration, attributes: DURATION_INPUT };
+/** @type {Kind} */
+const SIZE = { control: 'input', format: formatSize, parse: parseSize, attributes: SIZE_INPUT };
+/** @type {Kind} */
+const NAME = { control: 'input', format: String, parse: (text) => text.trim(), attributes: { maxlength: 200 } };
+/** @type {Kind} */
+const FLAG = { control: 'checkbox', format: Boolean, parse: Boolean };
+/** @type {Kind} */
+const POINTERS = {
+  control: 'textarea',
+  attributes: { rows: 2, spellcheck: false },
+  format: (/** @type {string[]} */ pointers) => pointers.map((pointer) => pointer || WHOLE_BODY).join('\n'),
+  parse: (text) => lines(text).map((line) => (line === WHOLE_BODY ? '' : line)),
+};
+/** @type {Kind} */
+const LABELS = {
+  ...POINTERS,
+  empty: {},
+  format: (labels) =>
+    Object.entries(labels)
+      .map((label) => label.join('='))
+      .join('\n'),
+  parse: (text) =>
+    Object.fromEntries(lines(text).map((line) => [line.split('=', 1)[0], line.slice(line.indexOf('=') + 1)])),
+};
+/** @type {(options: Record<string, string>) => Kind} */
+const choice = (options) => ({ control: 'select', format: String, parse: String, options });
+
+/** The fields under each heading. A new setting needs only a row here. @type {Record<string, SettingField[]>} */
+export const SECTIONS = {
+  Retries: [
+    {
+      path: 'max_retries',
+      label: 'Maximum retries',
+      kind: COUNT_FROM_ZERO,
+      hint: 'Leave empty if the framework decides when to give up.',
+    },
+    { path: 'retry_delay_s', label: 'Initial backoff', kind: DURATION, hint: backoffHint, required: true },
+    { path: 'retry_delay_max_s', label: 'Maximum backoff', kind: DURATION, required: true },
+    {
+      path: 'dead_letter_queue',
+      label: 'Dead-letter queue',
+      kind: NAME,
+      hint: 'Receives messages that exhaust their retries. Optional.',
+    },
+    {
+      path: 'exhausted',
+      label: 'Otherwise, exhausted messages are',
+      kind: choice({ bury: 'buried, and can be retried', drop: 'dropped permanently' }),
+    },
+  ],
+  Delivery: [
+    {
+      path: 'processing_timeout_s',
+      label: 'Visibility timeout',
+      kind: DURATION,
+      hint: 'A worker can override it. beanstalkd jobs use their own TTR.',
+      required: true,
+    },
+    { path: 'concurrency', label: 'Maximum messages in flight', kind: COUNT },
+    { path: 'rate.starts', label: 'Rate limit, in deliveries', kind: COUNT },
+    { path: 'rate.per_s', label: 'Rate period', kind: DURATION, hint: 'Such as 1 s or 5 min.' },
+    { path: 'rate.burst', label: 'Burst size', kind: COUNT },
+  ],
+  Keys: [
+    { path: 'per_key.concurrency', label: 'Maximum in flight per key', kind: COUNT },
+    { path: 'per_key.max_messages', label: 'Backlog limit per key', kind: COUNT },
+    { path: 'per_key.rate.starts', label: 'Deliveries per key and period', kind: COUNT },
+    { path: 'per_key.rate.per_s', label: 'Period per key', kind: DURATION, hint: 'Such as 1 s or 5 min.' },
+    { path: 'per_key.rate.burst', label: 'Burst per key', kind: COUNT },
+    { path: 'per_key.ordered', label: 'FIFO: deliver each key’s messages one at a time, in order', kind: FLAG },
+    { path: 'per_key.fair', label: 'Fair: serve the key with the fewest messages in flight first', kind: FLAG },
+  ],
+  'From the JSON body of new messages': [
+    { path: 'from_body.key', label: 'Key', kind: POINTERS, hint: 'One JSON Pointer per line, such as /tenant_id.' },
+    { path: 'from_body.labels', label: 'Labels', kind: LABELS, hint: 'One per line, such as job=/displayName.' },
+    {
+      path: 'from_body.dedup.id',
+      label: 'Deduplication ID',
+      kind: POINTERS,
+      hint: `One pointer per line, or ${WHOLE_BODY} for the whole body.`,
+    },
+    {
+      path: 'from_body.dedup.mode',
+      label: 'Of two waiting duplicates, keep',
+      kind: choice({ latest: 'the latest', until_started: 'the first' }),
+    },
+    {
+      path: 'from_body.dedup.max_wait_s',
+      label: 'Debounce for at most',
+      kind: DURATION,
+      hint: 'Such as 5 min. Each duplicate restarts the delay.',
+    },
+  ],
+  'Message history': [
+    { path: 'history_s', label: 'Keep history for', kind: DURATION, hint: historyHint },
+    {
+      path: 'history_bytes',
+      label: 'Maximum history size',
+      kind: SIZE,
+      hint: 'The oldest records are deleted first. Leave empty for 1 GiB.',
+    },
+  ],
+  Limits: [
+    { path: 'max_messages', label: 'Maximum messages', kind: COUNT },
+    { path: 'max_bytes', label: 'Maximum total body size', kind: SIZE, hint: 'Such as 500 MB.' },
+    {
+      path: 'retention_s',
+      label: 'Retention',
+      kind: DURATION,
+      hint: 'Such as 4 d. Messages that wait longer are discarded.',
+    },
+    {
+      path: 'ops_per_day',
+      label: 'Maximum operations per day',
+      kind: COUNT,
+      hint: 'Counts sends, deliveries and settlements. Exceeding it blocks only sends.',
+    },
+    { path: 'closed', label: 'Closed: reject new messages', kind: FLAG },
+  ],
+};
+
+const FIELDS = Object.values(SECTIONS).flat();
+
+/** The API replaces these objects as a whole. Each is unset if its first field is. */
+const COMPOSITES = ['rate', 'per_key.rate', 'from_body.dedup'];
+
+/** @param {import('../types.js').Settings} settings @returns {Form} */
+export function formOf(settings) {
+  const entries = FIELDS.map(({ path, kind }) => {
+    const value =
+      path.split('.').reduce((/** @type {any} */ parent, part) => parent?.[part], settings) ??
+      Object.keys(kind.options ?? {})[0];
+    return [path, value === undefined ? '' : kind.format(value)];
+  });
+  return Object.fromEntries(entries);
+}
+
+/** @param {Form} form @returns {Values} */
+export function valuesOf(form) {
+  return Object.fromEntries(
+    FIELDS.map(({ path, kind }) => [path, String(form[path]).trim() ? kind.parse(form[path]) : (kind.empty ?? null)]),
+  );
+}
+
+/** @param {string} composite @param {Values} values */
+function compose(composite, values) {
+  const parts = Object.keys(values).filter((path) => path.startsWith(`${composite}.`));
+  if (values[parts[0]] === null) return null;
+  return Object.fromEntries(
+    parts.filter((path) => values[path] !== null).map((path) => [path.slice(composite.length + 1), values[path]]),
+  );
+}
+
+/** Returns the PATCH body that sets the fields at `paths`. @param {string[]} paths @param {Values} values */
+export function patchOf(paths, values) {
+  /** @type {Record<string, any>} */
+  const json = {};
+  for (const path of paths) {
+    const composite = COMPOSITES.find((prefix) => path.startsWith(`${prefix}.`));
+    const value = composite ? compose(composite, values) : values[path];
+    const [setting, part] = (composite ?? path).split('.');
+    json[setting] = part ? { ...json[setting], [part]: value } : value;
   }
+  return json;
 }
 
-/**
- * Which history records a change deletes; empty if none.
- * @param {Values} from
- * @param {Values} to
- */
-function historyWarning(from, to) {
-  if (!from.history_s) return '';
-  if (!to.history_s) return 'Turning history off deletes all records of finished messages, failed jobs and attempts.';
-  const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
-  const parts = [
-    to.history_s < from.history_s && `records older than ${span(to.history_s)}`,
-    size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
-  ].filter(Boolean);
-  return parts.length ? `Reducing history deletes ${parts.join(', and ')}.` : '';
+/** @param {Values} values */
+function historyHint({ history_s: seconds }) {
+  return seconds
+    ? 'Failed jobs expire with it. Shortening or clearing it deletes records.'
+    : 'Off: finished messages and failed jobs are not kept. Enter 1 d for one day.';
 }
 
-/**
- * A warning if the queue begins to discard the messages that fail; otherwise empty.
- * @param {Values} from
- * @param {Values} to
- */
-function droppingWarning(from, to) {
-  const drops = (/** @type {Values} */ form) =>
-    form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
-  return drops(to) && !drops(from) ? 'Messages that exhaust their retries will be discarded instead of kept.' : '';
+/** @param {Values} values */
+function backoffHint({ retry_delay_s: first, retry_delay_max_s: longest, max_retries: limit }) {
+  const retries = limit ?? Infinity;
+  if (retries === 0) return 'Failed messages are not retried.';
+  if (first === 0 || longest === 0) return 'No backoff: only a delay that the worker asks for applies.';
+  if (!first || !longest) return 'Such as 30 s or 5 min.';
+  if (first >= longest) return `About ${span(longest)} each time.`;
+  const delays = Array.from({ length: Math.min(retries, 4) }, (_, i) => span(Math.min(first * 2 ** i, longest)));
+  return `Doubles each time: about ${delays.join(', ')}${retries > delays.length ? ' …' : ''}`;
 }
-
-/** @param {{count: number}} props */
-const Save = ({ count }) =>
-  html`<button class="first" disabled=${count === 0}>${count ? `Save ${plural(count, 'change')}` : 'No changes'}</button>`;
