@@ -18,7 +18,7 @@ async function takeScreenshots(url, directory, retried) {
   await sleep(WARM_UP_MS);
   const browser = await open();
   try {
-    const page = await browser.newPage({ viewport: { width: 1180, height: 1080 }, deviceScaleFactor: 1 });
+    const page = await browser.newPage({ viewport: { width: 1180, height: 955 }, deviceScaleFactor: 1 });
     const save = (/** @type {string} */ name) => page.screenshot({ path: join(directory, `${name}.png`) });
     await page.goto(url);
     await page.locator('.uplot canvas').first().waitFor();
