@@ -42,6 +42,9 @@ pub struct JobName {
     /// limit.
     #[serde(default)]
     pub postponed: u64,
+    /// The part of `failed` that buried or rejected its job, and so made a dead letter.
+    #[serde(default)]
+    pub rejected: u64,
     /// The failed jobs in the whole history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,

@@ -16,7 +16,8 @@ export const failedAttempts = (counts) =>
   Math.max(0, counts.failed - (counts.postponed ?? 0)) + deletedAfterError(counts);
 
 /** A name's `failed` already includes reported failures. @param {import('./types.js').JobName} name */
-export const failedAttemptsOfName = ({ failed, postponed = 0 }) => Math.max(0, failed - postponed);
+export const failedAttemptsOfName = ({ failed, postponed = 0, rejected = 0 }) =>
+  Math.max(0, failed - postponed - rejected);
 
 /** @param {import('./types.js').Summary} queue */
 export const failedAttemptsLastHour = (queue) => queue.failed_attempts_last_hour ?? queue.failures_last_hour;

@@ -135,7 +135,7 @@
 
 /**
  * @typedef {Record<State | 'done' | 'failed', number> & Record<'run_p50_ms' | 'run_p95_ms', number | null>
- *   & {name: string, postponed?: number, failed_jobs?: number, last_error?: {id: string, error: string}}} JobName
+ *   & {name: string, postponed?: number, rejected?: number, failed_jobs?: number, last_error?: {id: string, error: string}}} JobName
  */
 
 /** @typedef {{names: JobName[], other_names: number, at_least: boolean, history_s?: number}} JobNames */

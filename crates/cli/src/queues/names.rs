@@ -50,7 +50,7 @@ fn format_names(found: &JobNames) -> String {
             job.dead.to_string(),
             count(job.failed_jobs),
             count(job.done),
-            count(job.failed.saturating_sub(job.postponed)),
+            count(job.failed.saturating_sub(job.postponed + job.rejected)),
             count(job.postponed),
             time(job.run_p50_ms),
             time(job.run_p95_ms),

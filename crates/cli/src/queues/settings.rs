@@ -309,13 +309,15 @@ pub(crate) fn retry_summary(settings: &Settings) -> String {
     };
     match retries {
         Some(1) => {
-            format!("a failed job is retried {delays}; after the second failure, {final_action}")
+            format!(
+                "a failed attempt is retried {delays}; after the second failure, {final_action}"
+            )
         }
         Some(n) => format!(
-            "a failed job is retried {delays}; after {} failures, {final_action}",
+            "a failed attempt is retried {delays}; after {} failures, {final_action}",
             n + 1
         ),
-        None => format!("a failed job is retried {delays}, with no retry limit"),
+        None => format!("a failed attempt is retried {delays}, with no retry limit"),
     }
 }
 
@@ -389,11 +391,11 @@ mod tests {
         };
         assert_eq!(
             summary(json!(3), 5, json!("failed"), "drop"),
-            "a failed job is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed"
+            "a failed attempt is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed"
         );
         assert_eq!(
             summary(json!(1), 5, Value::Null, "drop"),
-            "a failed job is retried after about 5s; after the second failure, it is dropped"
+            "a failed attempt is retried after about 5s; after the second failure, it is dropped"
         );
         assert_eq!(
             summary(json!(0), 5, Value::Null, "bury"),
@@ -401,7 +403,7 @@ mod tests {
         );
         assert_eq!(
             summary(json!(20), 60, Value::Null, "bury"),
-            "a failed job is retried after about 60s, 2m, 4m, 8m, …, at most 12h; after 21 failures, \
+            "a failed attempt is retried after about 60s, 2m, 4m, 8m, …, at most 12h; after 21 failures, \
              it is buried"
         );
         assert_eq!(

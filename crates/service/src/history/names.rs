@@ -166,7 +166,11 @@ impl Tally {
         let error = reported.unwrap_or(attempt.error);
         match attempt.outcome {
             Done if error.is_empty() => group.counts.done += 1,
-            Done | Failed | Rejected | Buried | TimedOut | Disconnected => group.counts.failed += 1,
+            Done | Failed | TimedOut | Disconnected => group.counts.failed += 1,
+            Rejected | Buried => {
+                group.counts.failed += 1;
+                group.counts.rejected += 1;
+            }
             Postponed => {
                 group.counts.failed += 1;
                 group.counts.postponed += u64::from(error.is_empty());

@@ -370,7 +370,12 @@ fn latest_error(managed: &ManagedView) -> String {
         .map(|failure| error_line(&failure.error));
     error
         .filter(|error| !error.is_empty())
-        .map(|error| format!(" Latest error: {}.", error.trim_end_matches('.')))
+        .map(|error| {
+            format!(
+                " Latest error: {}.",
+                error.trim_end_matches(['.', '…', ' '])
+            )
+        })
         .unwrap_or_default()
 }
 

@@ -109,7 +109,7 @@ fn queue_commands_describe_what_happens_to_failed_jobs() {
     assert_eq!(
         shell.succeeds("queues set emails --dead-letter-queue failed --create-dead-letter-queue"),
         "failed: created\nemails: created: dead_letter_queue failed\n\
-         emails: a failed job is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed\n"
+         emails: a failed attempt is retried after about 5s, 10s and 20s; after 4 failures, it moves to failed\n"
     );
     assert_eq!(
         shell.succeeds("queues set emails --max-retries 0 --no-dead-letter-queue"),

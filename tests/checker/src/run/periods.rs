@@ -32,8 +32,8 @@ const VERDICT_TIME: Nanos = 15 * SECOND;
 const RELAPSE_WITHIN: Nanos = 60 * SECOND;
 const RELAPSES_MAX: usize = 3;
 
-/// A faulty leader makes all nodes late until it is replaced, which prolongs a verdict. This applies
-/// to a fault of any node, because only the product knows which one leads.
+/// A faulty leader makes all nodes late until it is replaced, which prolongs a verdict. This
+/// applies to a fault of any node, because only the product knows which one leads.
 const LEADER_FAULT_EXTENSION: Nanos = 5 * SECOND;
 
 /// The faults that make their node clearly slower than its peers. A slow disk (29) does not,

@@ -61,7 +61,7 @@ impl Machine {
         will_retry: bool,
     ) -> Result<(), SettleOutcome> {
         let key = self.check_first_change(tube, job, exit, "report")?;
-        // When memory is full, it is better to count a concurrent report twice than to lose this one.
+        // If memory is full, counting a concurrent report twice is better than losing this one.
         self.remember_change(key);
         self.count_deletion_with_error(tube, will_retry);
         if !will_retry {
