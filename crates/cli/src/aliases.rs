@@ -16,6 +16,14 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
         let line = [&[*program], &command[..], &words[2..]].concat();
         return Some(line.into_iter().map(str::to_owned).collect());
     }
+    // `trellis failed` and the like lack only their first word.
+    if words
+        .first()
+        .is_some_and(|word| QUEUE_COMMANDS.contains(word))
+    {
+        let line = [&[*program, "queues"], words].concat();
+        return Some(line.into_iter().map(str::to_owned).collect());
+    }
     let ["queues" | "queue", words @ ..] = words else {
         return None;
     };
@@ -40,6 +48,11 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
         ["ack", rest @ ..] if has_flag("--retry") => (&["queues", "fail"], rest, Some("--retry")),
         ["dead-letters", "retry", rest @ ..] => (&["queues", "retry"], rest, None),
         ["dead-letters", "purge", rest @ ..] => (&["queues", "purge", "--state=dead"], rest, None),
+        ["retry", rest @ ..] if has_flag("--failed") => (
+            &["queues", "retry", "--state=failed"],
+            rest,
+            Some("--failed"),
+        ),
         ["create" | "set", ..] => (&["queues"], words, None),
         _ => return None,
     };
@@ -120,6 +133,8 @@ mod tests {
         };
         for (typed, native) in [
             ("queues consumer q --url U", "webhooks set q --url U"),
+            ("failed q", "queues failed q"),
+            ("queues retry q --failed", "queues retry --state=failed q"),
             ("tubes failed q", "queues failed q"),
             ("tubes kick q msg_7", "queues retry q msg_7"),
             ("queues peek q", "tubes peek q"),

@@ -212,7 +212,12 @@ impl BulkAction<'_> {
     ) -> Result<(), Failure> {
         let (client, filter) = (common.connect()?, subset.content.conditions()?);
         if self.verb == Verb::Retry && subset.ids.is_empty() {
-            mention_failed_jobs(&client, queue, "retry", " --state failed");
+            let flags = if filter.is_empty() {
+                " --state failed"
+            } else {
+                " --state failed SAME_FILTERS"
+            };
+            mention_failed_jobs(&client, queue, "retry", flags);
         }
         if self.verb == Verb::Retry
             && subset.ids.is_empty()

@@ -31,7 +31,7 @@ pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str,
     if count > 0 {
         let (jobs, queue) = (failed_job_count(count), shell_word(pattern));
         notice(&format!(
-            "this leaves out {jobs}: see `trellis queues {command} {queue}{flags}`"
+            "this does not cover the {jobs} of {queue}: use `trellis queues {command} {queue}{flags}`"
         ));
     }
 }

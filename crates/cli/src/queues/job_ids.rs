@@ -26,6 +26,13 @@ pub(super) fn locate(
 ) -> Result<(TubeName, Vec<String>), Failure> {
     let (mut queue, mut ids) = (None, Vec::new());
     for job in jobs {
+        // This is how `artisan queue:retry` selects every job.
+        if job == "all" {
+            return Err(Failure::new(
+                Exit::Failed,
+                "name no job to select all of them, and add `--state failed` for failed jobs",
+            ));
+        }
         if parse_id("id", job).is_ok() && !pattern.ends_with('*') {
             ids.push(job.clone());
             continue;

@@ -181,7 +181,7 @@ pub(super) fn coverage(queue: &TubeName, history: Option<HistoryView>, now: Time
     let suspended = history.is_some_and(|history| history.is_suspended);
     let summary = match &since {
         None => format!(
-            "{queue} keeps no history, so finished messages cannot be found; `trellis queues set {queue} --history 24h` enables it for a queue, and `trellis tubes convert {queue}` for a plain tube"
+            "{queue} keeps no history, so finished messages cannot be found; `trellis tubes convert {queue}` enables it for a plain tube, and `trellis queues set {queue} --history 24h` for a managed queue"
         ),
         Some(_) if suspended => format!(
             "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"

@@ -292,7 +292,10 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
         }));
     let summary = match (share, &managed.failing_name) {
         (Some((failed, done)), _) => {
-            format!("{failed} of {done} recent jobs failed.")
+            format!(
+                "Recent jobs: {failed} failed and unresolved, {} succeeded.",
+                done - failed
+            )
         }
         (None, Some(name)) if unresolved > 0 => {
             format!("A noticeable share of the jobs named {name} failed.")
