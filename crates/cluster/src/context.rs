@@ -451,8 +451,12 @@ impl ClusterContext {
                 info!("{} no longer counts as slow", self.name_of(*node));
             }
         }
-        if let Some(data_plane) = self.data_plane.get() {
-            data_plane.set_slow(verdicts.slow.contains_key(&self.id()));
+        let [was_slow, is_slow] =
+            [&before, &verdicts].map(|verdicts| verdicts.slow.contains_key(&self.id()));
+        if (was_slow || is_slow)
+            && let Some(data_plane) = self.data_plane.get()
+        {
+            data_plane.set_slow(is_slow);
         }
     }
 

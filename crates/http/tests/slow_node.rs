@@ -4,6 +4,7 @@ use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
@@ -81,7 +82,10 @@ fn an_idle_worker_is_told_to_reconnect() {
         socket.send(request.into()).expect("it reads");
         while !socket.read().expect("a reply").is_text() {}
         cluster.node("a").data_plane().set_slow(true);
+        let start = Instant::now();
         let frame = loop {
+            // Pings keep the read from timing out.
+            assert!(start.elapsed() < WAIT_TIMEOUT, "timed out on {path}");
             if let Message::Close(frame) = socket.read().expect("a close frame") {
                 break frame;
             }

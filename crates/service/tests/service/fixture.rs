@@ -2,12 +2,13 @@
 
 use std::{
     fmt::Debug,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, mpsc},
 };
 
 use http::{HeaderMap, header};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::runtime::Handle;
 use trellis_api::{
     Operation, Problem, RawRequest, RawResponse, Request,
     routes::{CreateToken, PutQueue},
@@ -82,6 +83,22 @@ impl Group {
 
     pub(crate) fn run<T: Debug>(&self, future: impl Future<Output = T>) -> T {
         self.cluster.block_on(NODE, future)
+    }
+
+    /// Polls a request once while the node's threads are blocked, so that it cannot complete
+    /// however long the poll takes.
+    pub(crate) fn begin(&self, request: &mut (impl Future + Unpin)) {
+        self.run(async {
+            let block_thread = |_| {
+                let (sender, receiver) = mpsc::sync_channel(0);
+                tokio::spawn(async move { while receiver.recv() == Ok(()) {} });
+                sender.send(()).expect("the task runs");
+                sender
+            };
+            let threads = Handle::current().metrics().num_workers();
+            let _blocked: Vec<_> = (0..threads).map(block_thread).collect();
+            assert!(futures::poll!(request).is_pending());
+        });
     }
 
     pub(crate) fn wait(&self, what: &str, is_reached: impl Fn() -> bool) {

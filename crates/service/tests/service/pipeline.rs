@@ -1,6 +1,5 @@
 //! Authorization and routing.
 
-use futures::FutureExt;
 use serde_json::json;
 use trellis_api::{
     Code, Operation, Scope,
@@ -135,7 +134,7 @@ fn a_read_is_routed_if_the_node_learns_of_other_groups_meanwhile() {
     let groups = [Group::start(), Group::start()];
     let (caller, request) = (Caller::node(), raw(&ShowQueue::ROUTE, "far", ""));
     let mut read = Box::pin(groups[0].service.call_raw(&caller, &request));
-    groups[0].run(async { assert!((&mut read).now_or_never().is_none()) });
+    groups[0].begin(&mut read);
     Group::join(&groups);
     groups[1].create_queue("far");
     assert_eq!(groups[0].run(read).status(), 200);

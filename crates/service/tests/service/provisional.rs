@@ -128,8 +128,7 @@ fn a_client_that_leaves_during_the_confirmation_takes_no_message() {
     let is_confirmed = |job| message(&group, job).holder == Some(SessionId::default());
     // Once the pull's reply has arrived, one poll submits the confirmation.
     group.run(group.service.local().catch_up()).expect("a read");
-    let is_pending = group.run(async { poll!(&mut pull.response).is_pending() });
-    assert!(is_pending);
+    group.begin(&mut pull.response);
     group.wait("the confirmation", || is_confirmed(pull.job));
     let job = pull.job;
     group.run(async { drop(pull) });
