@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     env, fs, io,
     path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
@@ -69,6 +70,18 @@ fn assert_conforms(backend: &Backend) {
     assert!(report.failures.is_empty(), "{report}");
 }
 
+fn installed_beanstalkd() -> ServerKind {
+    let version = Command::new("beanstalkd")
+        .arg("-v")
+        .output()
+        .expect("beanstalkd");
+    if version.stdout.starts_with(b"beanstalkd 1.12") {
+        ServerKind::OldBeanstalkd
+    } else {
+        ServerKind::Beanstalkd
+    }
+}
+
 fn start_beanstalkd(flags: &[String]) -> io::Result<Server> {
     Server::start(ServerCommand {
         program: "beanstalkd".into(),
@@ -101,7 +114,7 @@ fn start_node(binary: &Path, flags: &[String]) -> io::Result<Server> {
 fn debians_beanstalkd_conforms() {
     assert_conforms(&Backend {
         name: "Debian's beanstalkd".into(),
-        server_kind: ServerKind::Beanstalkd,
+        server_kind: installed_beanstalkd(),
         // Without addresses, each script gets its own server. In beanstalkd 1.12, busy clients
         // disturb the timers of other clients.
         addresses: Vec::new(),

@@ -21,8 +21,10 @@ pub(super) const EARLY_TOLERANCE: Duration = Duration::from_millis(3);
 pub enum ServerKind {
     /// A Trellis node.
     Trellis,
-    /// The original beanstalkd.
+    /// The original beanstalkd, from version 1.13.
     Beanstalkd,
+    /// beanstalkd 1.12.
+    OldBeanstalkd,
 }
 
 /// The result of one read from a client's socket.

@@ -73,7 +73,7 @@ pub struct Difference {
 pub enum DifferenceKind {
     /// `@differs`: Trellis deliberately deviates from beanstalkd.
     Deliberate,
-    /// `@age`: Trellis follows beanstalkd 1.13, and the installed version is 1.12.
+    /// `@age`: Trellis follows beanstalkd 1.13, which differs from 1.12.
     Version,
 }
 
@@ -86,6 +86,10 @@ pub enum AppliesTo {
     Trellis,
     /// Only beanstalkd.
     Beanstalkd,
+    /// Trellis, and beanstalkd from version 1.13.
+    CurrentServers,
+    /// Only beanstalkd 1.12.
+    OldBeanstalkd,
 }
 
 /// One step of a script, with its source line. A shorthand such as `works on` yields several steps

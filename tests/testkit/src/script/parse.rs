@@ -124,6 +124,10 @@ type Block = Option<Option<AppliesTo>>;
 
 fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> Result<(), String> {
     let (word, rest) = directive.split_once(' ').unwrap_or((directive, ""));
+    let is_age = script
+        .differences
+        .last()
+        .is_some_and(|last| last.kind == DifferenceKind::Version);
     match (word, block.is_some()) {
         ("alone", false) => script.alone = true,
         ("fresh", false) => {
@@ -143,6 +147,8 @@ fn apply_directive(directive: &str, script: &mut Script, block: &mut Block) -> R
             });
             *block = Some(None);
         }
+        ("trellis", true) if is_age => *block = Some(Some(AppliesTo::CurrentServers)),
+        ("beanstalkd", true) if is_age => *block = Some(Some(AppliesTo::OldBeanstalkd)),
         ("trellis", true) => *block = Some(Some(AppliesTo::Trellis)),
         ("beanstalkd", true) => *block = Some(Some(AppliesTo::Beanstalkd)),
         ("end", true) => *block = None,

@@ -65,9 +65,12 @@ pub(crate) fn run(
         elapsed_from: Duration::ZERO,
         transcript: VecDeque::new(),
     };
-    let other_server = match server_kind {
-        ServerKind::Trellis => AppliesTo::Beanstalkd,
-        ServerKind::Beanstalkd => AppliesTo::Trellis,
+    let applies = |to| match to {
+        AppliesTo::Both => true,
+        AppliesTo::Trellis => server_kind == ServerKind::Trellis,
+        AppliesTo::Beanstalkd => server_kind != ServerKind::Trellis,
+        AppliesTo::CurrentServers => server_kind != ServerKind::OldBeanstalkd,
+        AppliesTo::OldBeanstalkd => server_kind == ServerKind::OldBeanstalkd,
     };
     let name = script.file.display();
     if script.alone {
@@ -76,11 +79,7 @@ pub(crate) fn run(
             runner.failure(script, name.to_string(), "(start of script)", message)
         })?;
     }
-    for line in script
-        .lines
-        .iter()
-        .filter(|line| line.applies_to != other_server)
-    {
+    for line in script.lines.iter().filter(|line| applies(line.applies_to)) {
         let result = runner.run_line(line);
         result.map_err(|message| {
             runner.failure(
