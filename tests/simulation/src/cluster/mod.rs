@@ -48,5 +48,6 @@ mod variant;
 mod webhooks;
 mod world;
 
+pub use nemesis::scripted;
 pub use run::{Outcome, RunConfig, run_seed};
 pub use seeds::{SeedSeries, run_series};

@@ -78,5 +78,4 @@ impl Nemesis {
     }
 }
 
-#[cfg(test)]
-mod tests;
+pub mod scripted;

@@ -1,4 +1,7 @@
 //! Tests of recovery from stale disks and restores, with scripted faults.
+//!
+//! They panic if they fail. Integration tests call them, because as unit tests they would make the
+//! compiler optimize the whole simulated node a second time.
 
 use std::time::Duration;
 
@@ -56,8 +59,7 @@ fn wait_until_all_ready(world: &mut World) {
 
 /// If the fault ends just after the node has detected its stale disk, and before the world has
 /// sampled its status, the stop must not be reported as a violation.
-#[test]
-fn a_stale_disk_fault_can_be_healed_at_any_time() {
+pub fn a_stale_disk_fault_can_be_healed_at_any_time() {
     trellis_consensus::run_blocking_inline();
     let mut stopped = 0;
     for heal_after_ms in [0, 60, 125, 350, 700] {
@@ -102,8 +104,8 @@ fn a_stale_disk_fault_can_be_healed_at_any_time() {
     );
 }
 
-#[test]
-fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
+/// The other nodes of a restored cluster start before the one that has the data.
+pub fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
     trellis_consensus::run_blocking_inline();
     let mut world = three_node_world(1);
     (0..3).for_each(|index| world.start(index));
@@ -139,8 +141,8 @@ fn empty_nodes_join_a_restored_cluster_whose_first_node_was_unreachable() {
     wait_until_all_ready(&mut world);
 }
 
-#[test]
-fn a_node_that_restarts_after_a_refused_join_is_admitted() {
+/// A node asks to join while the cluster has no leader, and again after its own restart.
+pub fn a_node_that_restarts_after_a_refused_join_is_admitted() {
     let mut world = three_node_world(1);
     (0..3).for_each(|index| world.start(index));
     assert!(world.run_until(READY_TIMEOUT_MS, |world| {
