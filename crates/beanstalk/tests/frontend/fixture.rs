@@ -447,7 +447,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(
         }
         assert!(
             Instant::now() < deadline,
-            "waited {TIMEOUT:?} until {description}"
+            "timed out after {TIMEOUT:?} waiting until {description}"
         );
         sleep(Duration::from_millis(2)).await;
     }

@@ -181,9 +181,10 @@ async fn commands_sent_before_a_half_close_run_despite_backpressure() {
         .expect("the sending side can be shut");
 
     until_true("the half-close is noticed though nothing is read", || {
-        session.half_closed.load(Ordering::Relaxed)
+        session.half_closed.load(Ordering::Relaxed) || fixture.connections() == 0
     })
     .await;
+    assert_eq!(fixture.connections(), 1, "the half-close ended the session");
     session.resume_reading();
     let mut received = String::new();
     let end = tokio::time::timeout(fixture::TIMEOUT, input.read_to_string(&mut received)).await;

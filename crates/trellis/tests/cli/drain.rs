@@ -51,7 +51,7 @@ fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
     while !is_met() {
         assert!(
             Instant::now() < deadline,
-            "waited {TIMEOUT:?} until {condition}"
+            "timed out after {TIMEOUT:?} waiting until {condition}"
         );
         thread::sleep(Duration::from_millis(50));
     }

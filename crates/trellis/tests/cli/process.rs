@@ -134,7 +134,7 @@ pub(crate) fn wait_until<T>(condition: &str, mut poll: impl FnMut() -> Option<T>
         }
         assert!(
             Instant::now() < deadline,
-            "waited {TIMEOUT:?} until {condition}"
+            "timed out after {TIMEOUT:?} waiting until {condition}"
         );
         thread::sleep(Duration::from_millis(20));
     }
