@@ -52,7 +52,7 @@ const BACKOFF_SECONDS: [u64; 5] = [4, 16, 60, 240, 960];
 /// | State | When |
 /// | --- | --- |
 /// | `Leading` | The leader and the followers that are prompt or catching up are a majority |
-/// | `NoSuccessor` | The reachable followers that are not catching up are no majority |
+/// | `NoSuccessor` | The reachable followers are no majority |
 /// | `ResignedInOutage` | The leader and the followers that are not blocked are no majority |
 /// | `BackingOff` | Earlier leaders have resigned in vain, and this one's time is not over |
 /// | `ResignedDegraded` | Otherwise |
@@ -166,15 +166,12 @@ impl Resignation {
             let is_still_late = self.state.has_resigned() || debt.was_late_within(LATE_WITHIN);
             follower.is_catching_up || !(is_still_late && debt.has_reached(RESIGN_AFTER))
         });
-        let successors: BTreeSet<NodeId> = followers
-            .iter()
-            .filter(|(_, follower)| !follower.is_catching_up)
-            .map(|(node, _)| *node)
-            .collect();
+        // A follower that is catching up cannot win, but it can vote.
+        let reachable: BTreeSet<NodeId> = followers.keys().copied().collect();
 
         if !is_outage && !is_degraded {
             State::Leading
-        } else if !membership.is_majority(&successors) {
+        } else if !membership.is_majority(&reachable) {
             State::NoSuccessor
         } else if is_outage {
             State::ResignedInOutage

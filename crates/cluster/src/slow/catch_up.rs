@@ -17,6 +17,10 @@ const LONG_PERIOD: Duration = Duration::from_secs(30);
 /// A member has this long to start gaining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
+/// A member that takes this many times as long to receive entries as the cluster took to commit
+/// them is behind a narrow link, which may be the leader's.
+const SLOWDOWN_MAX: u32 = 2;
+
 /// A gap of this length between two samples means that the member was absent.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
@@ -30,6 +34,8 @@ pub(crate) struct Sample {
     pub(crate) received: u64,
     /// Whether the member lacks an entry that was committed a while ago.
     pub(crate) is_behind: bool,
+    /// When the first entry that the member lacks was committed, if the leader still knows.
+    pub(crate) missing_since: Option<Instant>,
     pub(crate) needs_snapshot: bool,
     /// Whether the leader is verifying that snapshot, which precedes the transfer.
     pub(crate) is_verifying: bool,
@@ -126,7 +132,19 @@ impl CatchUp {
         self.latest.is_behind
             && (has_just_returned
                 || self.latest.has_hidden_progress()
-                || self.has_gained(SHORT_PERIOD, bytes_after))
+                || (self.has_gained(SHORT_PERIOD, bytes_after) && !self.receives_slowly()))
+    }
+
+    /// Whether the member receives the log far more slowly than it was committed. A narrow link of
+    /// the leader also holds back new entries, so such a member can still appear to gain.
+    fn receives_slowly(&self) -> bool {
+        let (start, end) = (self.first_within(SHORT_PERIOD), &self.latest);
+        match (start.missing_since, end.missing_since) {
+            (Some(from), Some(to)) if !start.needs_snapshot => {
+                end.at - start.at > to.saturating_duration_since(from) * SLOWDOWN_MAX
+            }
+            _ => false,
+        }
     }
 
     /// Whether the member is behind, and can be expected to catch up if the log is kept for it.
@@ -159,12 +177,15 @@ impl CatchUp {
         }
     }
 
-    fn has_gained(&self, period: Duration, bytes_after: BytesAfter<'_>) -> bool {
-        let end = &self.latest;
+    fn first_within(&self, period: Duration) -> &Sample {
         let position = self
             .samples
-            .partition_point(|sample| sample.at + period < end.at);
-        let start = self.samples.get(position).unwrap_or(end);
+            .partition_point(|sample| sample.at + period < self.latest.at);
+        self.samples.get(position).unwrap_or(&self.latest)
+    }
+
+    fn has_gained(&self, period: Duration, bytes_after: BytesAfter<'_>) -> bool {
+        let (start, end) = (self.first_within(period), &self.latest);
         // Sizes are exact only to a MiB, so the number of entries breaks a tie.
         let bytes_and_entries = |from: u64, to: u64| {
             (
@@ -194,6 +215,7 @@ mod tests {
             appended: 100_000,
             received: 0,
             is_behind: true,
+            missing_since: None,
             needs_snapshot,
             is_verifying: false,
             snapshot: Some(SnapshotProgress::default()),
@@ -261,6 +283,21 @@ mod tests {
         run(&mut member, 1, |_| {});
         assert!(!member.is_gaining(&bytes_after));
         assert_eq!(member.blocked_for(), Duration::from_secs(2));
+    }
+
+    #[test]
+    fn a_member_does_not_gain_merely_because_writes_have_slowed_down() {
+        // Each 100 ms, it receives what the cluster once committed in this many.
+        for (committed_in_ms, expected) in [(15, false), (60, true), (500, true)] {
+            let mut member = far_behind(false);
+            run(&mut member, 5, |sample| {
+                sample.received += 20;
+                *sample.missing_since.get_or_insert(sample.at) +=
+                    Duration::from_millis(committed_in_ms);
+            });
+            assert_eq!(member.is_gaining(&bytes_after), expected);
+            assert!(member.deserves_log(&bytes_after));
+        }
     }
 
     #[test]

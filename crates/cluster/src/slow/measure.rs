@@ -147,6 +147,7 @@ impl<'a> Measurements<'a> {
             appended: metrics.last_log.unwrap_or_default(),
             received: reply.received,
             is_behind: needs_snapshot || lag.is_none_or(|lag| lag > BEHIND_AFTER),
+            missing_since: lag.and_then(|lag| reply.sent_at.checked_sub(lag)),
             needs_snapshot,
             is_verifying: needs_snapshot && self.consensus.is_verifying_snapshot(),
             snapshot: reply.snapshot,

@@ -97,6 +97,17 @@ fn a_leader_stays_while_its_followers_cannot_replace_it() {
 }
 
 #[test]
+fn a_follower_that_is_catching_up_can_vote_for_a_successor() {
+    for patterns in [&["L", "L", "c"][..], &["B", "B", "c", "x"]] {
+        let mut fixture = Fixture::new(patterns.len() as u64 + 1, 0);
+        assert!(
+            fixture.resigns_within(3, patterns).is_some(),
+            "{patterns:?}"
+        );
+    }
+}
+
+#[test]
 fn spikes_and_one_long_pause_of_the_leader_are_no_reason_to_resign() {
     let spike: Pattern = ("L".repeat(20) + &".".repeat(80)).leak();
     let rare: Pattern = ("L".to_owned() + &".".repeat(24)).leak();
