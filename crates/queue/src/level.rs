@@ -160,6 +160,10 @@ features! {
     /// A queue counts its failed jobs and postponements. Its history keeps whole errors, and how
     /// each failed job was resolved (ADR 0032).
     FailedJobs = 6,
+    /// A queue that retries as a plain tube does reserves memory for a failure only when one occurs.
+    DeferredFailureMemory = 6,
+    /// The store may copy a body into its history record later (ADR 0033). `apply` is unchanged.
+    DeferredCopies = 6,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -127,7 +127,7 @@ impl FailureResolution {
 }
 
 /// How a delivery ended. The numbers are part of the stored format and of the digest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AttemptOutcome {
     /// The worker acknowledged the message.
     Done = 1,

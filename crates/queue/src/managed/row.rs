@@ -74,9 +74,9 @@ pub struct Counters {
     pub fault_sequence: u64,
     /// `None` if no delivery has failed, and below feature level 4.
     pub last_failure: Option<Arc<FailureRecord>>,
-    /// The jobs with a lower ID were in the tube when it became a queue. Each reserves memory for a
-    /// failure only once it has attributes. 0 if the tube had no jobs, or was converted below
-    /// feature level 4.
+    /// Each job with a lower ID reserves memory for a failure only once it has attributes. It was
+    /// in the tube when that became a queue or, from feature level 6, while the queue retried as a
+    /// plain tube does. Always 0 below feature level 4.
     pub converted_before: u64,
     pub reindexing: Reindexing,
     /// The number of failure reports. 0 below feature level 5.

@@ -101,7 +101,7 @@ impl Machine {
             tube.total_jobs = tube.total_jobs.saturating_add(1);
             tube.bytes = tube.bytes.saturating_add(u64::from(body_bytes));
         }
-        self.account_memory(0, self.failure_bytes_in(tube));
+        self.reserve_failure_memory(id, tube);
         let order = self.on_job_inserted(id, &new_job, body_bytes);
 
         let job = Job {

@@ -96,7 +96,7 @@ impl Machine {
             is_queue = tube.managed.is_some();
         }
         if is_queue {
-            self.account_memory(self.failure_bytes_of(id, tube), 0);
+            self.release_failure_memory(id, tube);
             self.drop_attributes(id);
             self.clear_pull_worker(id);
         }

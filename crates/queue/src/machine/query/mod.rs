@@ -139,6 +139,11 @@ impl Machine {
         self.meta.default_messages_max
     }
 
+    /// See [`Setting::TubesMax`](crate::Setting::TubesMax).
+    pub fn tubes_max(&self) -> u64 {
+        self.meta.tubes_max
+    }
+
     pub fn next_job_id(&self) -> JobId {
         JobId(self.meta.next_job)
     }

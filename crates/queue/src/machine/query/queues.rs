@@ -67,7 +67,7 @@ impl Machine {
         self.queue_named(name).is_some()
     }
 
-    pub(crate) fn queue_count(&self) -> u64 {
+    pub fn queue_count(&self) -> u64 {
         super::count(self.queue_ids.len())
     }
 

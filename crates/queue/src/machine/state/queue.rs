@@ -38,6 +38,8 @@ pub(crate) struct ManagedQueue {
     pub(crate) age_index: Option<AgeIndex>,
     /// The number of queues that use this one as their dead-letter queue.
     pub(crate) dead_letter_sources: u32,
+    /// The number of jobs that have reserved memory for a failure, but have no attributes yet.
+    pub(crate) unused_failure_reserves: u64,
 }
 
 impl ManagedQueue {
@@ -57,6 +59,7 @@ impl ManagedQueue {
             unkeyed_head: None,
             age_index: None,
             dead_letter_sources: 0,
+            unused_failure_reserves: 0,
         }
     }
 

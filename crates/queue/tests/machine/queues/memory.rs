@@ -326,6 +326,32 @@ fn a_tube_that_fills_the_memory_can_be_limited_and_then_fail() {
 }
 
 #[test]
+fn a_queue_that_retries_as_a_tube_does_charges_only_the_jobs_that_fail() {
+    for (level, expected) in [
+        (5, [832, 1_664, 2_496, 2_496]),
+        (6, [832, 640, 1_472, 1_984]),
+    ] {
+        let (mut fixture, client) = setup_at_level(level);
+        let as_tube = Policy {
+            max_retries: None,
+            retry_delay: Seconds(0),
+            ..two_retries()
+        };
+        fixture.configure_queue(client, "q", two_retries());
+        let (empty, mut used) = (fixture.machine.memory_bytes(), Vec::new());
+        for policy in [two_retries(), as_tube, two_retries()] {
+            fixture.configure_queue(client, "q", policy);
+            fixture.request(client, put("q", 0, 0, 60, "body"));
+            used.push(fixture.machine.memory_bytes() - empty);
+        }
+        let job = fixture.try_reserve(client, &["q"]).expect("a job");
+        fixture.release(client, job, 0, 0);
+        used.push(fixture.machine.memory_bytes() - empty);
+        assert_eq!(used, expected);
+    }
+}
+
+#[test]
 fn a_converted_tube_whose_jobs_all_fail_frees_the_memory() {
     let (mut fixture, client) = setup_at_level(4);
     fixture.set(Setting::JobsMax(8 * JOBS_MAX));

@@ -193,6 +193,8 @@ impl Machine {
             let mut managed = ManagedQueue::new(config);
             if is_lazy && tube.has_jobs() {
                 managed.counters.converted_before = self.meta.next_job;
+            } else {
+                managed.unused_failure_reserves = tube.job_count();
             }
             managed.counters.totals.moved_in = tube.job_count();
             for resolution in Resolution::ALL {

@@ -263,10 +263,8 @@ impl Machine {
         if let Some(tube) = self.tubes.get_mut(target) {
             tube.bytes = tube.bytes.saturating_add(bytes);
         }
-        self.account_memory(
-            self.failure_bytes_of(id, source),
-            self.failure_bytes_in(target),
-        );
+        self.release_failure_memory(id, source);
+        self.account_memory(0, self.failure_bytes_in(target));
         if self.managed(target).is_none() {
             self.drop_attributes(id);
             return;
@@ -285,7 +283,7 @@ impl Machine {
     pub(super) fn attributes_mut(&mut self, id: JobId) -> &mut Attributes {
         self.mark_dirty(Key::Attributes(id));
         if !self.attributes.contains_key(&id) {
-            self.account_memory(0, self.deferred_failure_bytes(id));
+            self.use_failure_memory(id);
             self.counts.extra_job_equivalents = self.counts.extra_job_equivalents.saturating_add(1);
         }
         self.attributes.entry(id).or_default()

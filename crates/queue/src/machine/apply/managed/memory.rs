@@ -6,16 +6,16 @@
 //!
 //! The total is not stored in a row. It is updated with each change, and recounted on loading.
 
-use trellis_types::{JobId, limits::JOB_MEMORY_BYTES};
+use trellis_types::limits::JOB_MEMORY_BYTES;
 
 use crate::{
-    Feature, TubeId,
+    Feature,
     machine::{
         Machine,
         state::{
             reduce,
             sizes::{
-                CONSUMER_BYTES, FAILURE_BYTES, PULL_WORKER_BYTES, TRAILER_BYTES, attribute_bytes,
+                CONSUMER_BYTES, PULL_WORKER_BYTES, TRAILER_BYTES, attribute_bytes,
                 dedup_record_bytes, managed_bytes, message_bytes, message_group_bytes,
                 stored_document_bytes,
             },
@@ -128,47 +128,9 @@ impl Machine {
         reduce(&mut self.counts.managed_bytes, old_bytes);
     }
 
-    /// Returns the memory that a job in this tube reserves for a failure, in addition to
-    /// [`JOB_MEMORY_BYTES`].
-    pub(crate) fn failure_bytes_in(&self, tube: TubeId) -> u64 {
-        self.managed(tube).map_or(0, |_| FAILURE_BYTES)
-    }
-
-    /// Like [`Self::failure_bytes_in`], for a job that exists.
-    pub(crate) fn failure_bytes_of(&self, job: JobId, tube: TubeId) -> u64 {
-        if self.defers_failure_memory(job, tube) {
-            0
-        } else {
-            self.failure_bytes_in(tube)
-        }
-    }
-
-    /// See [`Counters::converted_before`](crate::managed::Counters::converted_before).
-    fn defers_failure_memory(&self, job: JobId, tube: TubeId) -> bool {
-        self.managed(tube)
-            .is_some_and(|managed| job.0 < managed.counters.converted_before)
-            && !self.attributes.contains_key(&job)
-    }
-
-    /// Returns the memory that a job must still reserve before it gets attributes.
-    pub(super) fn deferred_failure_bytes(&self, job: JobId) -> u64 {
-        let tube = self.jobs.get(job).map(|job| job.tube);
-        if tube.is_some_and(|tube| self.defers_failure_memory(job, tube)) {
-            FAILURE_BYTES
-        } else {
-            0
-        }
-    }
-
-    /// Returns whether a converted job cannot get attributes now, because memory is full. It may
-    /// use headroom, so that a queue whose jobs all fail can still exhaust their retries and free
-    /// memory.
-    pub(crate) fn lacks_failure_memory(&self, job: JobId) -> bool {
-        !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
-    }
-
     /// Computes the memory total from scratch, after loading.
     pub(crate) fn recount_memory(&mut self) {
+        self.recount_failure_reserves();
         let queues = self
             .tubes
             .values()

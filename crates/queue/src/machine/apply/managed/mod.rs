@@ -27,6 +27,7 @@ mod documents;
 mod expiry;
 pub(super) mod fail;
 mod failed_jobs;
+mod failure_memory;
 mod failure_reports;
 pub(super) mod faults;
 mod history;

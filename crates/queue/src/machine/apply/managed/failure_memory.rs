@@ -1,0 +1,125 @@
+//! The memory that a message needs in order to fail (ADR 0018).
+//!
+//! A message normally reserves it on arrival, because a failure that is not stored costs no retry.
+//! The jobs of a converted tube reserve it when they first get attributes.
+
+use trellis_types::{JobId, Seconds};
+
+use super::memory::MemoryPurpose;
+use crate::{
+    Feature, Key, TubeId,
+    machine::{
+        Machine,
+        state::{reduce, sizes::FAILURE_BYTES},
+    },
+};
+
+impl Machine {
+    /// Reserves the memory of a new job, unless its queue lets it do that later.
+    pub(crate) fn reserve_failure_memory(&mut self, job: JobId, tube: TubeId) {
+        let may_defer = self.has(Feature::DeferredFailureMemory);
+        let Some(managed) = self.managed(tube) else {
+            return;
+        };
+        // In such a queue, a failure that is not counted changes no delivery.
+        let policy = &managed.config.policy;
+        if may_defer && policy.max_retries.is_none() && policy.retry_delay == Seconds(0) {
+            self.defer_failure_memory_up_to(job, tube);
+        } else if !self.attributes.contains_key(&job)
+            && let Some(managed) = self.managed_mut(tube)
+        {
+            managed.unused_failure_reserves = managed.unused_failure_reserves.saturating_add(1);
+        }
+        self.account_memory(0, self.failure_bytes_of(job, tube));
+    }
+
+    /// This also frees what the queue's earlier jobs have reserved and not used.
+    fn defer_failure_memory_up_to(&mut self, job: JobId, tube: TubeId) {
+        self.mark_dirty(Key::Counters(tube));
+        if let Some(managed) = self.managed_mut(tube) {
+            managed.counters.converted_before = job.0.saturating_add(1);
+            let unused = std::mem::take(&mut managed.unused_failure_reserves);
+            self.account_memory(unused.saturating_mul(FAILURE_BYTES), 0);
+        }
+    }
+
+    /// Frees the memory of a job that leaves `tube`. Call this before its attributes change.
+    pub(crate) fn release_failure_memory(&mut self, job: JobId, tube: TubeId) {
+        let bytes = self.failure_bytes_of(job, tube);
+        self.account_memory(bytes, 0);
+        let was_unused = bytes > 0 && !self.attributes.contains_key(&job);
+        if was_unused && let Some(managed) = self.managed_mut(tube) {
+            reduce(&mut managed.unused_failure_reserves, 1);
+        }
+    }
+
+    /// Accounts for a job that is about to get its first attributes.
+    pub(super) fn use_failure_memory(&mut self, job: JobId) {
+        if let Some(tube) = self.queue_of(job) {
+            self.release_failure_memory(job, tube);
+            self.account_memory(0, FAILURE_BYTES);
+        }
+    }
+
+    pub(super) fn recount_failure_reserves(&mut self) {
+        for job in self.jobs.iter() {
+            let tube = self.tubes.get_mut(job.tube);
+            if let Some(managed) = tube.and_then(|tube| tube.managed.as_deref_mut())
+                && job.id.0 >= managed.counters.converted_before
+                && !self.attributes.contains_key(&job.id)
+            {
+                managed.unused_failure_reserves = managed.unused_failure_reserves.saturating_add(1);
+            }
+        }
+    }
+
+    /// Returns the memory that a job in this tube reserves for a failure, in addition to
+    /// that of a plain job.
+    pub(crate) fn failure_bytes_in(&self, tube: TubeId) -> u64 {
+        self.managed(tube).map_or(0, |_| FAILURE_BYTES)
+    }
+
+    /// Like [`Self::failure_bytes_in`], for a job that exists.
+    pub(crate) fn failure_bytes_of(&self, job: JobId, tube: TubeId) -> u64 {
+        if self.defers_failure_memory(job, tube) {
+            0
+        } else {
+            self.failure_bytes_in(tube)
+        }
+    }
+
+    /// See [`Counters::converted_before`](crate::managed::Counters::converted_before).
+    fn defers_failure_memory(&self, job: JobId, tube: TubeId) -> bool {
+        self.managed(tube)
+            .is_some_and(|managed| job.0 < managed.counters.converted_before)
+            && !self.attributes.contains_key(&job)
+    }
+
+    /// Returns the memory that a job must still reserve before it gets attributes.
+    fn deferred_failure_bytes(&self, job: JobId) -> u64 {
+        let tube = self.jobs.get(job).map(|job| job.tube);
+        if tube.is_some_and(|tube| self.defers_failure_memory(job, tube)) {
+            FAILURE_BYTES
+        } else {
+            0
+        }
+    }
+
+    /// Returns whether a converted job cannot get attributes now, because memory is full. It may
+    /// use headroom, so that a queue whose jobs all fail can still exhaust their retries and free
+    /// memory.
+    pub(crate) fn lacks_failure_memory(&self, job: JobId) -> bool {
+        !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
+    }
+
+    /// Returns whether a job can store a reported error. A report gets more headroom than a
+    /// release, because without it a failed job would count as done.
+    pub(super) fn has_memory_for_report(&self, job: JobId) -> bool {
+        let purpose = if self.has(Feature::DeferredFailureMemory) {
+            MemoryPurpose::Delivery
+        } else {
+            MemoryPurpose::Statistics
+        };
+        self.has_free_bytes(self.deferred_failure_bytes(job), purpose)
+    }
+}
