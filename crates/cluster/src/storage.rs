@@ -72,6 +72,10 @@ pub trait Disk: Send + Sync + 'static {
     fn log_index_keeping(&self, bytes: u64) -> Option<u64>;
     /// The approximate size in bytes of the stored state.
     fn state_bytes(&self) -> u64;
+    /// Whether the state keeps the bodies of deleted jobs, until it has copied them into history.
+    fn has_deferred_copies(&self) -> bool {
+        false
+    }
     /// How long the oldest pending log write has been waiting, or `None` if no write is pending.
     fn oldest_write_age(&self) -> Option<Duration>;
     /// Reclaims the space of deleted data. It blocks until the compaction has finished.

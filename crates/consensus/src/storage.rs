@@ -125,6 +125,12 @@ pub trait BodyStore: Send + Sync {
     /// Returns a view of the message history up to the last entry of `machine`. This is fast. It
     /// must be called from [`Consensus::between_entries`](crate::Consensus::between_entries).
     fn history(&self, machine: &Machine) -> Box<dyn HistorySource>;
+
+    /// Returns whether changes arrive faster than the disk takes them. Bulk work should then wait,
+    /// so that `apply` need not.
+    fn has_backlog(&self) -> bool {
+        false
+    }
 }
 
 /// A job's body that is waiting to be sent to a client. The body stays readable while this value

@@ -147,6 +147,9 @@ pub struct StateOptions {
     /// The number of closed windows that may wait for the writer. When that many are waiting and
     /// the open window is full, `apply` blocks.
     pub queued_windows_max: usize,
+    /// How long the writer may read bodies for the history records of one window. It leaves the
+    /// remaining bodies to the copier.
+    pub body_read_time: Duration,
     /// The size of the written windows that triggers a flush, which makes them durable.
     pub flush_bytes: u64,
     /// A flush is also triggered when a restart would have to replay more than this many bytes of
@@ -176,6 +179,7 @@ impl Default for StateOptions {
             window_duration: Duration::from_millis(200),
             window_bytes: 32 * 1024 * 1024,
             queued_windows_max: 2,
+            body_read_time: Duration::from_millis(20),
             flush_bytes: 32 * 1024 * 1024,
             replay_bytes: 256 * 1024 * 1024,
             body_cache_bytes: limits::BODY_CACHE_BYTES_DEFAULT,

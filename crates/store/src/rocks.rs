@@ -51,6 +51,11 @@ pub(crate) fn instance_options() -> (Options, BackgroundError) {
     (options, background_error)
 }
 
+/// Bypasses RocksDB's write-ahead log, so that the batch becomes durable only with the next flush.
+pub(crate) fn write_without_wal(db: &DB, batch: rocksdb::WriteBatch) -> io::Result<()> {
+    db.write_without_wal(batch).map_err(io_error)
+}
+
 /// Returns the handle of an open column family.
 pub(crate) fn family<'a>(db: &'a DB, name: &str) -> io::Result<Arc<BoundColumnFamily<'a>>> {
     db.cf_handle(name)

@@ -81,6 +81,8 @@ pub(crate) struct StorageView {
     pub(crate) log_bytes: u64,
     /// The size of the stored state.
     pub(crate) state_bytes: u64,
+    /// Whether the state still needs the bodies of some deleted jobs.
+    pub(crate) has_deferred_copies: bool,
     /// The last applied index.
     pub(crate) applied: u64,
     /// The last index in the newest durable snapshot, or 0 if there is none.
@@ -155,7 +157,9 @@ impl SnapshotPolicy {
         self.reclaim = match self.reclaim {
             Reclaim::Idle | Reclaim::Wait(_) if !is_drained => Reclaim::Idle,
             Reclaim::Idle => Reclaim::Wait(view.now),
-            Reclaim::Wait(since) if view.now >= since + RECLAIM_DELAY => {
+            Reclaim::Wait(since)
+                if view.now >= since + RECLAIM_DELAY && !view.has_deferred_copies =>
+            {
                 *peak = view.job_bytes;
                 Reclaim::Snapshot(view.applied)
             }

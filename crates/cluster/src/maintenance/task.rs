@@ -453,6 +453,7 @@ impl Maintenance {
             )
         })?;
         Some(StorageView {
+            has_deferred_copies: context.disk.has_deferred_copies(),
             now: time::since(context.started_at),
             log_bytes: context.disk.log_bytes_after(snapshot),
             retention_index: context

@@ -57,6 +57,7 @@ struct Inner {
     install_count: u64,
     windows_held: bool,
     writes_fail: bool,
+    is_history_hidden: bool,
     windows_max: Option<usize>,
 }
 
@@ -119,6 +120,11 @@ impl MemoryState {
     /// Makes `apply` wait while `max` windows are unwritten.
     pub fn set_windows_max(&self, max: usize) {
         self.0.inner.lock().windows_max = Some(max);
+    }
+
+    /// Makes all later reads of history find nothing, which shows who still reads it.
+    pub fn hide_history(&self) {
+        self.0.inner.lock().is_history_hidden = true;
     }
 
     /// Makes all later calls to [`StateStore::record`] fail.
@@ -447,8 +453,17 @@ impl StateStore for MemoryState {
 }
 
 impl BodyStore for MemoryState {
+    fn has_backlog(&self) -> bool {
+        self.0.inner.lock().windows_held
+    }
+
     fn history(&self, _: &Machine) -> Box<dyn HistorySource> {
-        Box::new(self.0.inner.lock().history())
+        let inner = self.0.inner.lock();
+        Box::new(if inner.is_history_hidden {
+            HistoryRecords::new()
+        } else {
+            inner.history()
+        })
     }
 
     fn pin_body(&self, job: JobId, _bytes: u32) -> PinnedBody {

@@ -143,6 +143,16 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
     }
 }
 
+/// Adds the body to a record's value that was encoded without it.
+pub fn with_body(value: &[u8], body: Bytes) -> Vec<u8> {
+    // Protobuf merges concatenated messages.
+    let only_body = pb::HistoryRecord {
+        body,
+        ..Default::default()
+    };
+    [value, &only_body.encode_to_vec()].concat()
+}
+
 /// Decodes the value of a record of message `job`. The returned body is empty unless it was kept.
 pub fn decode(job: JobId, value: &[u8]) -> Result<(HistoryRecord, Bytes), RowError> {
     let invalid = || RowError(format!("a history record of message {job} is damaged"));

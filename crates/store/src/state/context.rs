@@ -246,6 +246,35 @@ impl StateContext {
             || self.queue.lock().windows.len() < self.options.queued_windows_max
     }
 
+    /// Whether the writer or the flusher is busy, and already has its next work waiting.
+    pub(super) fn has_backlog(&self) -> bool {
+        let is_filling = self.dirty.lock().bytes() >= self.options.window_bytes / 4;
+        let queue = self.queue.lock();
+        queue.flush_requested || queue.windows.len() + usize::from(is_filling) > 1
+    }
+
+    /// Blocks until `generation` has deferred copies. Returns false once `should_stop` is true.
+    pub(super) fn wait_for_deferred_copies(
+        &self,
+        generation: &Generation,
+        should_stop: impl Fn() -> bool,
+    ) -> bool {
+        let mut queue = self.queue.lock();
+        let is_idle = |_: &mut WindowQueue| !should_stop() && !generation.copies.is_pending();
+        self.queue_changed.wait_while(&mut queue, is_idle);
+        !should_stop()
+    }
+
+    /// Requests a flush if the copier has made one due.
+    pub(super) fn on_bodies_copied(&self, bytes: usize) {
+        let mut queue = self.queue.lock();
+        queue.unflushed_bytes += bytes as u64;
+        if queue.unflushed_bytes >= self.options.flush_bytes {
+            queue.flush_requested = true;
+            self.queue_changed.notify_all();
+        }
+    }
+
     /// Blocks until the windows up to `index` are written. Returns false if a snapshot was
     /// installed since `install_count` was read.
     pub(super) fn wait_written(&self, index: u64, install_count: u64) -> io::Result<bool> {

@@ -54,6 +54,8 @@ pub(super) struct DirtySet {
     orphans: BTreeSet<JobId>,
     persisted: PersistedIds,
     records: Vec<PendingRecord>,
+    /// See [`WriteWindow::may_defer_copies`].
+    pub(super) may_defer_copies: bool,
 }
 
 /// Describes which rows may exist in RocksDB once the closed windows are written. Any other row was
@@ -164,9 +166,11 @@ impl DirtySet {
                 };
                 if record.body_bytes() > 0 {
                     record.body = self.body(job).or_else(|| cached_body(job));
-                    self.bytes += record.body.as_ref().map_or(BODY_READ_COST_BYTES, |_| 0);
                 }
-                self.bytes += record.bytes();
+                if record.needs_read() && !self.may_defer_copies {
+                    self.bytes += BODY_READ_COST_BYTES;
+                }
+                self.bytes += record.bytes(self.may_defer_copies);
                 self.records.push(record);
             }
         }
@@ -280,6 +284,7 @@ impl DirtySet {
             new_orphans: Vec::new(),
             deleted_orphans: Vec::new(),
             records: std::mem::take(&mut self.records),
+            may_defer_copies: self.may_defer_copies,
             bytes: 0,
         };
         self.orphans.retain(|job| {
@@ -345,7 +350,11 @@ impl DirtySet {
         }
         window.bodies.sort_unstable_by_key(|(job, _)| *job);
         let bodies: usize = window.bodies.iter().map(|(_, body)| body.len()).sum();
-        let records: usize = window.records.iter().map(PendingRecord::bytes).sum();
+        let records: usize = window
+            .records
+            .iter()
+            .map(|record| record.bytes(self.may_defer_copies))
+            .sum();
         window.bytes = window.encoded_rows.len() + bodies + records + window.operation_count() * 32;
         self.last_closed = Some(applied);
         self.dirty_since = None;

@@ -4,18 +4,20 @@
 //! window is one `WriteBatch`, and flushes are atomic across all column families. Whenever RocksDB
 //! flushes, the rows in its files are therefore those at the end of some window.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BottommostLevelCompaction, BoundColumnFamily, ColumnFamilyDescriptor, CompactOptions, DB,
-    FlushOptions, IteratorMode, Options, WriteBatch, WriteOptions,
+    FlushOptions, IteratorMode, Options, WriteBatch,
 };
 use trellis_consensus::{LoadedState, Membership, Position};
 use trellis_queue::{Key, Row};
@@ -23,12 +25,14 @@ use trellis_rpc::codec::decode_row;
 use trellis_types::JobId;
 
 use super::blob_gc::BlobStats;
+use super::deferred_copies::DeferredCopies;
 use super::dirty_set::PersistedIds;
 use super::loading::{load_state, read_position};
 use super::read_view::ReadView;
 use super::schema::{
     APPLIED_KEY, BLOCKED_RESERVES_CF, BODIES_CF, DIGEST_KEY, FAMILIES, HISTORY_CF, MEMBERSHIP_KEY,
-    META_CF, META_ROW_KEY, ORPHAN_PREFIX, family_options, history_options, locate_row, orphan_key,
+    META_CF, META_ROW_KEY, ORPHAN_PREFIX, decode_job_key, family_options, history_options,
+    locate_row, orphan_key,
 };
 use super::window::WriteWindow;
 use crate::codec;
@@ -48,14 +52,17 @@ const OPEN_FILES_MAX: i32 = 384;
 pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) history_options: Options,
+    pub(super) copies: DeferredCopies,
+    /// See [`StateOptions::body_read_time`].
+    pub(super) body_read_time: Duration,
     /// Held shared during a flush, and exclusively while a family is created. RocksDB chooses the
     /// families of a flush before it stops writes, so it could otherwise make a window durable
     /// without its history.
     pub(super) family_list_lock: RwLock<()>,
     background_error: BackgroundError,
     number: u64,
-    /// The value of `blob_garbage_collection_age_cutoff` that RocksDB currently uses.
-    gc_age_cutoff: Mutex<String>,
+    /// The value of `blob_garbage_collection_age_cutoff` that each family currently uses.
+    gc_age_cutoffs: Mutex<BTreeMap<&'static str, String>>,
     // This field must follow `db`, so that the database is closed before its directory is deleted.
     dir_guard: DirGuard,
 }
@@ -96,6 +103,9 @@ impl Generation {
         db_options.create_if_missing(!exists);
         db_options.set_max_background_jobs(3);
         db_options.set_max_open_files(OPEN_FILES_MAX);
+        // Jobs are mostly read in the order in which they were written, so the kernel's readahead
+        // saves most reads.
+        db_options.set_advise_random_on_open(false);
         // Without a write-ahead log, flushing only one family would leave the families at different
         // applied indexes after a crash.
         db_options.set_atomic_flush(true);
@@ -112,12 +122,14 @@ impl Generation {
         }
         let db = DB::open_cf_descriptors(&db_options, path, families).map_err(rocks::open_error)?;
         let generation = Self {
+            copies: DeferredCopies::open(&db)?,
+            body_read_time: options.body_read_time,
             db,
             history_options,
             family_list_lock: RwLock::default(),
             background_error,
             number,
-            gc_age_cutoff: Mutex::new("0".to_owned()),
+            gc_age_cutoffs: Mutex::default(),
             dir_guard: DirGuard {
                 path: path.to_owned(),
                 obsolete: AtomicBool::new(false),
@@ -180,7 +192,7 @@ impl Generation {
     /// Writes a window's history records, and then the rest of the window as one atomic batch. It
     /// becomes durable with the next flush.
     pub(crate) fn write(&self, window: &WriteWindow) -> io::Result<()> {
-        self.write_records(&window.records)?;
+        let incomplete = self.write_records(window)?;
         let meta = &rocks::family(&self.db, META_CF)?;
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let mut batch = WriteBatch::with_capacity_bytes(window.bytes);
@@ -207,9 +219,6 @@ impl Generation {
         for (job, body) in &window.bodies {
             batch.put_cf(bodies, job.0.to_be_bytes(), body);
         }
-        for job in &window.deleted_bodies {
-            batch.delete_cf(bodies, job.0.to_be_bytes());
-        }
         for job in &window.new_orphans {
             batch.put_cf(meta, orphan_key(*job), b"");
         }
@@ -223,9 +232,8 @@ impl Generation {
             MEMBERSHIP_KEY,
             codec::encode_membership(&window.membership),
         );
-        self.db
-            .write_opt(batch, &without_wal())
-            .map_err(rocks::io_error)
+        self.copies
+            .commit(&self.db, batch, incomplete, &window.deleted_bodies)
     }
 
     /// Makes all written windows durable, and blocks until they are. It also reports an earlier
@@ -247,11 +255,19 @@ impl Generation {
         names.filter_map(|name| self.db.cf_handle(name))
     }
 
-    /// Sets how many of the oldest blob files compactions may rewrite to remove deleted bodies.
+    /// Sets how many of the oldest blob files compactions may rewrite to remove deleted values.
     fn update_blob_gc(&self) -> io::Result<()> {
-        let bodies = &rocks::family(&self.db, BODIES_CF)?;
+        [BODIES_CF, HISTORY_CF]
+            .into_iter()
+            .try_for_each(|name| self.update_blob_gc_of(name))
+    }
+
+    fn update_blob_gc_of(&self, name: &'static str) -> io::Result<()> {
+        let Some(family) = &self.db.cf_handle(name) else {
+            return Ok(());
+        };
         let read_property = |property: &str| {
-            let value = self.db.property_int_value_cf(bodies, property);
+            let value = self.db.property_int_value_cf(family, property);
             value
                 .map(Option::unwrap_or_default)
                 .map_err(rocks::io_error)
@@ -263,11 +279,12 @@ impl Generation {
             free_bytes: free_space(&self.dir_guard.path)?.free,
         };
         let cutoff = stats.gc_age_cutoff();
-        let mut current = self.gc_age_cutoff.lock();
+        let mut cutoffs = self.gc_age_cutoffs.lock();
+        let current = cutoffs.entry(name).or_insert_with(|| "0".to_owned());
         if *current != cutoff {
             let option = ("blob_garbage_collection_age_cutoff", &*cutoff);
             self.db
-                .set_options_cf(bodies, &[option])
+                .set_options_cf(family, &[option])
                 .map_err(rocks::io_error)?;
             *current = cutoff;
         }
@@ -334,12 +351,13 @@ impl Generation {
         // Only now does RocksDB know which bodies are deleted. The others keep their blob files
         // until they are copied.
         self.update_blob_gc()?;
-        if *self.gc_age_cutoff.lock() == "1" {
+        let cutoffs = self.gc_age_cutoffs.lock().clone();
+        for (name, _) in cutoffs.iter().filter(|(_, cutoff)| *cutoff == "1") {
             let mut options = CompactOptions::default();
             options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-            let bodies = rocks::family(&self.db, BODIES_CF)?;
+            let family = rocks::family(&self.db, name)?;
             self.db
-                .compact_range_cf_opt(&bodies, None::<&[u8]>, None::<&[u8]>, &options);
+                .compact_range_cf_opt(&family, None::<&[u8]>, None::<&[u8]>, &options);
         }
         self.update_blob_gc()
     }
@@ -347,15 +365,16 @@ impl Generation {
     /// Stores a raw row, to simulate a kind of row that only a newer version knows.
     #[cfg(test)]
     pub(crate) fn put_in_default_family(&self, name: &[u8], row: &[u8]) {
-        self.db.put_opt(name, row, &without_wal()).unwrap();
+        let mut batch = WriteBatch::default();
+        batch.put(name, row);
+        rocks::write_without_wal(&self.db, batch).unwrap();
     }
 
     /// Deletes the bodies that have an orphan marker, along with the markers. Their jobs are
     /// deleted, and their pins belonged to an earlier process or another node.
     fn delete_orphaned_bodies(&self) -> io::Result<()> {
         let meta = &rocks::family(&self.db, META_CF)?;
-        let bodies = &rocks::family(&self.db, BODIES_CF)?;
-        let mut batch = WriteBatch::default();
+        let (mut batch, mut orphans) = (WriteBatch::default(), Vec::new());
         for item in self.db.iterator_cf(
             meta,
             IteratorMode::From(ORPHAN_PREFIX, rocksdb::Direction::Forward),
@@ -364,24 +383,14 @@ impl Generation {
             let Some(job) = key.strip_prefix(ORPHAN_PREFIX) else {
                 break;
             };
-            batch.delete_cf(bodies, job);
+            orphans.push(decode_job_key(job)?);
             batch.delete_cf(meta, &key);
         }
         if batch.is_empty() {
             return Ok(());
         }
-        self.db
-            .write_opt(batch, &without_wal())
-            .map_err(rocks::io_error)
+        self.copies.commit(&self.db, batch, Vec::new(), &orphans)
     }
-}
-
-/// Returns options that bypass RocksDB's write-ahead log, so that a write becomes durable only with
-/// the next flush.
-pub(super) fn without_wal() -> WriteOptions {
-    let mut options = WriteOptions::default();
-    options.disable_wal(true);
-    options
 }
 
 /// Whether `path` contains a table file, which shows that a database has existed there.

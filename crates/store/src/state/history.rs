@@ -9,17 +9,20 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
 use trellis_consensus::HistorySource;
 use trellis_queue::Machine;
-use trellis_rpc::codec::history;
+use trellis_rpc::codec::history::{self, RecordId};
+use trellis_rpc::pb::RecordLocation;
+use trellis_types::JobId;
 
 use super::context::StateContext;
-use super::generation::{Generation, without_wal};
-use super::schema::HISTORY_CF;
-use super::window::PendingRecord;
+use super::deferred_copies::{INCOMPLETE, required_body};
+use super::generation::Generation;
+use super::schema::{BODIES_CF, HISTORY_CF};
+use super::window::WriteWindow;
 use crate::codec;
 use crate::rocks;
 
@@ -33,10 +36,13 @@ const READ_WINDOWS_MAX: usize = 8;
 
 impl Generation {
     /// Writes history records, before their window is written. If a crash preserves only the
-    /// records, replaying the log writes the same ones again.
-    pub(super) fn write_records(&self, records: &[PendingRecord]) -> io::Result<()> {
-        if records.is_empty() {
-            return Ok(());
+    /// records, replaying the log writes the same ones again. Returns those that lack their body.
+    pub(super) fn write_records(
+        &self,
+        window: &WriteWindow,
+    ) -> io::Result<Vec<(JobId, RecordLocation)>> {
+        if window.records.is_empty() {
+            return Ok(Vec::new());
         }
         // Earlier releases treat an unknown column family as damage. It is therefore created only
         // with the first record, which requires feature level 3.
@@ -46,35 +52,38 @@ impl Generation {
             created.map_err(rocks::io_error)?;
         }
         let family = &rocks::family(&self.db, HISTORY_CF)?;
-        let write = |batch| {
-            let result = self.db.write_opt(batch, &without_wal());
-            result.map_err(rocks::io_error)
-        };
-        let mut batch = WriteBatch::default();
+        // Bodies lie on the disk in the order of their IDs.
+        let mut records: Vec<_> = window.records.iter().collect();
+        records.sort_by_key(|pending| pending.segment_record.record.job);
+        let (mut batch, mut incomplete) = (WriteBatch::default(), Vec::new());
+        let mut read_time = Duration::ZERO;
         for pending in records {
-            history::encode(
-                &pending.segment_record,
-                self.body_to_keep(pending)?,
-                |key, value| {
+            let stored = &pending.segment_record;
+            let (job, segment, position) = (stored.record.job, stored.segment, stored.position);
+            let mut body = pending.body.clone().unwrap_or_default();
+            let is_deferred =
+                pending.needs_read() && window.may_defer_copies && read_time >= self.body_read_time;
+            if is_deferred {
+                incomplete.push((job, RecordLocation { segment, position }));
+            } else if pending.needs_read() {
+                let started_at = Instant::now();
+                body = required_body(job, self.body(job)?)?;
+                read_time += started_at.elapsed();
+            }
+            history::encode(stored, body, |key, value| {
+                let is_index_entry = value.is_empty();
+                if is_deferred && !is_index_entry {
+                    batch.put_cf(family, key, [INCOMPLETE, &value].concat());
+                } else {
                     batch.put_cf(family, key, value);
-                },
-            );
+                }
+            });
             if batch.size_in_bytes() >= BATCH_BYTES {
-                write(std::mem::take(&mut batch))?;
+                rocks::write_without_wal(&self.db, std::mem::take(&mut batch))?;
             }
         }
-        write(batch)
-    }
-
-    fn body_to_keep(&self, pending: &PendingRecord) -> io::Result<Bytes> {
-        let job = pending.segment_record.record.job;
-        match &pending.body {
-            Some(body) => Ok(body.clone()),
-            None if pending.body_bytes() == 0 => Ok(Bytes::new()),
-            None => self
-                .body(job)?
-                .ok_or_else(|| codec::invalid_data(format!("the body of job {job} is missing"))),
-        }
+        rocks::write_without_wal(&self.db, batch)?;
+        Ok(incomplete)
     }
 
     pub(super) fn delete_history_segment(&self, number: u64, batch: &mut WriteBatch) {
@@ -93,8 +102,7 @@ impl Generation {
         let first = history::segment_key_range(self.persisted_ids()?.next_sequence).start;
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(&family, first, u64::MAX.to_be_bytes().to_vec());
-        let result = self.db.write_opt(batch, &without_wal());
-        result.map_err(rocks::io_error)
+        rocks::write_without_wal(&self.db, batch)
     }
 
     fn scan_history(
@@ -107,9 +115,26 @@ impl Generation {
         };
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(keys.end);
-        let mut entries = self.db.raw_iterator_cf_opt(&family, options);
+        // The snapshot keeps the bodies of the incomplete records that the iterator sees.
+        let snapshot = self.db.snapshot();
+        let complete = |key: &[u8], value: &[u8]| -> io::Result<Vec<u8>> {
+            let id = RecordId::from_key(key)
+                .ok_or_else(|| codec::invalid_data("invalid history key"))?;
+            let body = snapshot
+                .get_cf(&rocks::family(&self.db, BODIES_CF)?, id.job.0.to_be_bytes())
+                .map_err(rocks::io_error)?;
+            Ok(history::with_body(value, required_body(id.job, body)?))
+        };
+        let mut entries = snapshot.raw_iterator_cf_opt(&family, options);
         entries.seek(keys.start);
-        while entries.item().is_some_and(|(key, value)| visit(key, value)) {
+        while let Some((key, value)) = entries.item() {
+            let wants_more = match value.strip_prefix(INCOMPLETE) {
+                Some(incomplete) => visit(key, &complete(key, incomplete)?),
+                None => visit(key, value),
+            };
+            if !wants_more {
+                break;
+            }
             entries.next();
         }
         entries.status().map_err(rocks::io_error)

@@ -44,6 +44,7 @@ mod blob_gc;
 mod body_cache;
 mod context;
 mod current_file;
+mod deferred_copies;
 mod dirty_set;
 mod generation;
 mod history;

@@ -36,6 +36,10 @@ pub(super) struct RocksBodies {
 }
 
 impl BodyStore for RocksBodies {
+    fn has_backlog(&self) -> bool {
+        self.context.has_backlog()
+    }
+
     fn history(&self, machine: &Machine) -> Box<dyn HistorySource> {
         Box::new(StoredHistory::new(&self.context, machine))
     }

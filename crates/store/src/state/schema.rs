@@ -4,17 +4,17 @@
 //! Each row of the state machine is one key with a protobuf value. Bodies are stored separately
 //! under their job's ID, so a change to a job does not rewrite its body.
 
-use std::ops::Range;
+use std::{io, ops::Range};
 
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, Options};
 use trellis_queue::{Key, Machine, managed::Resolution};
 use trellis_rpc::codec::append_row;
 use trellis_types::{JobId, SessionKey};
 
-use crate::options::StateOptions;
+use crate::{codec, options::StateOptions};
 
 /// The applied position, the membership, the digest, the state machine's meta row, and the markers
-/// of orphaned bodies.
+/// of orphaned bodies and deferred copies.
 pub(super) const META_CF: &str = "meta";
 pub(super) const TUBES_CF: &str = "tubes";
 pub(super) const JOBS_CF: &str = "jobs";
@@ -61,6 +61,9 @@ pub(super) const DIGEST_KEY: &[u8] = b"digest";
 
 /// The key prefix of the markers for bodies whose job is deleted, but which may still be pinned.
 pub(super) const ORPHAN_PREFIX: &[u8] = b"orphan/";
+
+/// The key prefix of the markers for bodies that history records still lack.
+pub(super) const COPY_PREFIX: &[u8] = b"copy/";
 
 /// A RocksDB key that needs no allocation.
 pub(super) enum DbKey {
@@ -147,6 +150,21 @@ pub(super) fn orphan_key(job: JobId) -> Vec<u8> {
     [ORPHAN_PREFIX, &job.0.to_be_bytes()].concat()
 }
 
+/// Decodes the end of a marker's key.
+pub(super) fn decode_job_key(key: &[u8]) -> io::Result<JobId> {
+    Ok(JobId(u64::from_be_bytes(
+        key.try_into().map_err(codec::invalid_data)?,
+    )))
+}
+
+pub(super) fn copy_key(job: JobId) -> Vec<u8> {
+    [COPY_PREFIX, &job.0.to_be_bytes()].concat()
+}
+
+/// History records of at least this size are stored in blob files. Smaller ones compress better
+/// together.
+const HISTORY_BLOB_BYTES_MIN: u64 = 512;
+
 /// The format of RocksDB's table files. Snapshots send these files to other nodes, and a node
 /// reports a format that it cannot read as damage. Changing it therefore needs a feature level, and
 /// must not follow from a RocksDB upgrade.
@@ -178,17 +196,22 @@ pub(super) fn family_options(options: &StateOptions) -> Vec<ColumnFamilyDescript
         family.set_max_bytes_for_level_base(options.level_bytes);
         family.set_max_compaction_bytes(2 * options.level_bytes);
         if name == BODIES_CF {
-            family.set_enable_blob_files(true);
-            family.set_min_blob_size(options.blob_bytes_min);
-            family.set_blob_compression_type(DBCompressionType::Lz4);
-            family.set_enable_blob_gc(true);
-            // At first, a blob file is deleted only when all its bodies are.
-            // `Generation::update_blob_gc` raises this value when there is much garbage.
-            family.set_blob_gc_age_cutoff(0.0);
+            enable_blobs(&mut family, options.blob_bytes_min);
         }
         ColumnFamilyDescriptor::new(name, family)
     };
     FAMILIES.into_iter().map(family).collect()
+}
+
+/// Stores large values in blob files, so that compactions copy only their keys.
+fn enable_blobs(family: &mut Options, bytes_min: u64) {
+    family.set_enable_blob_files(true);
+    family.set_min_blob_size(bytes_min);
+    family.set_blob_compression_type(DBCompressionType::Lz4);
+    family.set_enable_blob_gc(true);
+    // At first, a blob file is deleted only when all its values are. `Generation::update_blob_gc`
+    // raises this value when there is much garbage.
+    family.set_blob_gc_age_cutoff(0.0);
 }
 
 /// Returns the options of the history family, which is written once and rarely read. Large blocks
@@ -201,7 +224,10 @@ pub(super) fn history_options(options: &StateOptions) -> Options {
     family.set_block_based_table_factory(&table);
     family.set_compression_type(DBCompressionType::Lz4);
     family.set_max_write_buffer_number(4);
-    family.set_write_buffer_size(options.memtable_bytes / 16);
+    family.set_write_buffer_size(options.memtable_bytes / 4);
+    enable_blobs(&mut family, HISTORY_BLOB_BYTES_MIN);
+    // A few records of a quiet queue would otherwise keep the files that a busy one has filled.
+    family.set_blob_gc_force_threshold(0.5);
     family.set_target_file_size_base(options.table_bytes / 2);
     family.set_max_bytes_for_level_base(options.level_bytes / 4);
     family.set_max_compaction_bytes(options.level_bytes);

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use trellis_consensus::{
     BodyStore, LoadedState, Membership, Position, Snapshot, SnapshotReceiver, StateStore,
 };
-use trellis_queue::{Change, Machine};
+use trellis_queue::{Change, Feature, Machine};
 
 use super::body_cache::BodyCache;
 use super::context::{StateContext, as_gauge};
@@ -49,7 +49,7 @@ const SNAPSHOT_NICE: i32 = 10;
 /// background, so `apply` normally waits for the disk only when too many windows are unwritten.
 pub struct RocksStateStore {
     pub(super) context: Arc<StateContext>,
-    /// The writer and the flusher of the current generation. An install replaces them.
+    /// The threads of the current generation. An install replaces them.
     threads: Arc<Mutex<Option<StateThreads>>>,
 }
 
@@ -178,6 +178,11 @@ impl RocksStateStore {
             .map(|(closed_at, _)| closed_at.elapsed())
     }
 
+    /// Returns whether the bodies of some jobs remain to be copied into history.
+    pub fn has_deferred_copies(&self) -> bool {
+        self.context.generation().copies.is_pending()
+    }
+
     /// Returns the total size of the bodies that are currently pinned for replies.
     pub fn pinned_bytes(&self) -> u64 {
         u64::try_from(self.context.metrics.pinned_bytes.get()).unwrap_or(0)
@@ -223,6 +228,14 @@ impl RocksStateStore {
     /// Stops the writer and the flusher, as if the process had ended.
     pub(crate) fn halt(&self) {
         self.threads.lock().take();
+    }
+
+    pub(crate) fn pause_copier(&self) {
+        let generation = self.context.generation();
+        generation
+            .copies
+            .is_paused
+            .store(true, std::sync::atomic::Ordering::SeqCst);
     }
 
     pub(crate) fn generation(&self) -> Arc<Generation> {
@@ -290,6 +303,7 @@ impl StateStore for RocksStateStore {
         self.context.end_replacement();
         let now = Instant::now();
         let mut dirty = self.context.dirty.lock();
+        dirty.may_defer_copies = machine.has(Feature::DeferredCopies);
         let cached_body = |job| self.context.cache.get(job);
         dirty.record(applied, membership, &mut changes, cached_body, now);
         if self.context.should_close_window(&dirty, now) {

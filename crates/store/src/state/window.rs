@@ -33,6 +33,8 @@ pub(crate) struct WriteWindow {
     pub(crate) deleted_orphans: Vec<JobId>,
     /// The history records, in the order in which they were emitted.
     pub(crate) records: Vec<PendingRecord>,
+    /// Whether the feature level allows a record to be written before its body.
+    pub(crate) may_defer_copies: bool,
     /// The approximate size of the window.
     pub(crate) bytes: usize,
 }
@@ -50,6 +52,7 @@ impl WriteWindow {
             new_orphans: Vec::new(),
             deleted_orphans: Vec::new(),
             records: Vec::new(),
+            may_defer_copies: false,
             bytes: 0,
         }
     }
@@ -88,8 +91,18 @@ impl PendingRecord {
             .map_or(0, |exit| exit.body_bytes as usize)
     }
 
-    /// Returns an estimate of the record's size on disk.
-    pub(super) fn bytes(&self) -> usize {
-        self.body_bytes() + 128
+    /// Whether the body must be read from RocksDB.
+    pub(super) fn needs_read(&self) -> bool {
+        self.body.is_none() && self.body_bytes() > 0
+    }
+
+    /// Returns an estimate of the bytes that the writer must store with the record's window.
+    pub(super) fn bytes(&self, may_defer_copy: bool) -> usize {
+        const RECORD_BYTES: usize = 128;
+        if may_defer_copy && self.needs_read() {
+            RECORD_BYTES
+        } else {
+            RECORD_BYTES + self.body_bytes()
+        }
     }
 }

@@ -1,24 +1,27 @@
-//! The two background threads of a generation.
+//! The background threads of a generation.
 //!
 //! The *writer* takes closed windows in order, waits until the log is synced up to each, and writes
 //! it to RocksDB's memtables. The *flusher* makes the written windows durable on request. They are
-//! separate so that a flush, which can take half a second, does not delay the windows. An error in
-//! either stops the store.
+//! separate so that a flush, which can take half a second, does not delay the windows. The *copier*
+//! completes [deferred copies](super::deferred_copies). An error in any of them stops the store.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::context::StateContext;
 use super::generation::Generation;
 
-/// The nice value of both threads, so that they yield the CPU to the threads that serve clients.
+/// The nice value of the threads, so that they yield the CPU to the threads that serve clients.
 /// `apply` waits for them only when the window queue and the open window are both full.
 const WRITER_NICE: i32 = 5;
 
-/// Owns the writer and the flusher of one generation.
+/// The copier's longest pause, which it takes after each step while the store has a backlog.
+const COPIER_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Owns the threads of one generation.
 pub(super) struct StateThreads {
     context: Arc<StateContext>,
     stop: Arc<AtomicBool>,
@@ -38,6 +41,7 @@ impl StateThreads {
         for (name, run) in [
             ("state-writer", write_windows as fn(&ThreadContext)),
             ("state-flusher", flush_on_request),
+            ("state-copier", copy_bodies),
         ] {
             let thread_context = ThreadContext {
                 context: context.clone(),
@@ -121,5 +125,27 @@ fn flush_on_request(thread: &ThreadContext) {
         if thread.context.flush(&thread.generation).is_err() {
             return;
         }
+    }
+}
+
+fn copy_bodies(thread: &ThreadContext) {
+    let (context, generation) = (&thread.context, &thread.generation);
+    while context.wait_for_deferred_copies(generation, || thread.should_stop()) {
+        let started_at = Instant::now();
+        match generation.copies.copy_some(&generation.db) {
+            Ok(bytes) => context.on_bodies_copied(bytes),
+            Err(error) => {
+                context
+                    .failure
+                    .stop_on_error("cannot copy bodies into history", &error);
+                return;
+            }
+        }
+        // Leave at least half of the disk's time to clients.
+        std::thread::sleep(if context.has_backlog() {
+            COPIER_PAUSE_MAX
+        } else {
+            started_at.elapsed().min(COPIER_PAUSE_MAX)
+        });
     }
 }

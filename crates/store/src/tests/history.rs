@@ -3,7 +3,7 @@
 use trellis_consensus::StateStore as _;
 use trellis_queue::{
     Command, EntryContent, LeaderCommand, Setting,
-    managed::{Policy, SetQueue},
+    managed::{BulkCommand, BulkOperation, Policy, SetQueue},
 };
 use trellis_rpc::codec::history::{RecordId, decode};
 use trellis_types::{JobId, Seconds};
@@ -29,6 +29,7 @@ fn uncached_dir() -> TestDir {
     TestDir::with(|options| {
         options.state.window_duration = Duration::from_secs(3600);
         options.state.body_cache_bytes = 0;
+        options.state.body_read_time = Duration::ZERO;
     })
 }
 
@@ -155,4 +156,120 @@ fn a_restored_state_has_a_gap_instead_of_the_history() {
         (0, node.machine.now())
     );
     assert_eq!(history_bodies(&restored), []);
+}
+
+/// Returns a node whose copier is paused, and whose jobs 1 and 2 are on disk.
+fn replica_with_stored_jobs(dir: &TestDir, level: u32) -> Replica {
+    let mut node = replica_with_history(dir);
+    node.apply(&trellis_queue::Entry {
+        timestamp: node.machine.now(),
+        content: EntryContent::Leader(vec![LeaderCommand::Set(Setting::FeatureLevel(level))]),
+    });
+    node.store.state.pause_copier();
+    node.put("one");
+    node.put("two");
+    node.write_all();
+    node
+}
+
+fn both_jobs() -> [(JobId, Bytes); 2] {
+    [(JobId(1), "one".into()), (JobId(2), "two".into())]
+}
+
+fn wait_until(condition: &str, is_reached: impl Fn() -> bool) {
+    let start = std::time::Instant::now();
+    while !is_reached() {
+        assert!(
+            start.elapsed() < Duration::from_secs(120),
+            "timed out waiting until {condition}"
+        );
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// Waits for the copier, and returns whether the jobs 1 and 2 still have their own bodies.
+fn bodies_after_copying(node: &Replica) -> [bool; 2] {
+    let state = &node.store.state;
+    wait_until("the copier has finished", || !state.has_deferred_copies());
+    [1, 2].map(|job| state.body_on_disk(JobId(job)).is_some())
+}
+
+#[test]
+fn a_deferred_body_is_readable_and_is_copied_after_a_restart_or_an_install() {
+    for (level, is_deferred) in [(5, false), (6, true)] {
+        let (source, target) = (uncached_dir(), uncached_dir());
+        let mut node = replica_with_stored_jobs(&source, level);
+        // The pin makes this body an orphan, which the next start would delete.
+        let pin = node.pin_body(JobId(2), 3);
+        node.apply_commands(vec![delete(JobId(1)), delete(JobId(2))]);
+        assert_eq!(history_bodies(&node), both_jobs());
+        assert_eq!(node.store.state.has_deferred_copies(), is_deferred);
+
+        let (snapshot, mut other) = (node.snapshot(), Replica::new(&target));
+        let received = snapshot::send(&*snapshot, &*other.store.state, |_, _| ()).unwrap();
+        other.machine = snapshot::install(&other, received, snapshot.position())
+            .unwrap()
+            .machine;
+        drop((pin, snapshot, node));
+        for node in [other, Replica::load(source.open())] {
+            assert_eq!(bodies_after_copying(&node), [false; 2]);
+            assert_eq!(history_bodies(&node), both_jobs());
+        }
+    }
+}
+
+#[test]
+fn the_copier_deletes_the_body_of_a_moved_job_only_if_the_job_is_gone() {
+    let dir = uncached_dir();
+    let mut node = replica_with_stored_jobs(&dir, 6);
+    node.apply_commands(vec![Command::Bulk(Box::new(BulkCommand {
+        tube: tube("mail"),
+        jobs: vec![JobId(1), JobId(2)],
+        phase: None,
+        cutoff: node.machine.cutoff(),
+        action: BulkOperation::Move(tube("default")),
+    }))]);
+    node.write_all();
+    node.apply_commands(vec![delete(JobId(1))]);
+    node.write_all();
+    assert_eq!(history_bodies(&node), both_jobs());
+    drop(node);
+    let node = Replica::load(dir.open());
+    assert_eq!(bodies_after_copying(&node), [false, true]);
+    assert_eq!(history_bodies(&node), both_jobs());
+}
+
+#[test]
+fn a_deferred_body_is_freed_with_its_segment() {
+    let dir = uncached_dir();
+    let mut node = replica_with_stored_jobs(&dir, 6);
+    node.apply_commands(vec![delete(JobId(1))]);
+    node.write_all();
+    set_history(&mut node, None);
+    node.write_all();
+    drop(node);
+    let node = Replica::load(dir.open());
+    assert_eq!(bodies_after_copying(&node), [false, true]);
+    assert_eq!(history_bodies(&node), []);
+}
+
+#[test]
+fn large_records_are_in_blob_files_that_are_deleted_with_their_segments() {
+    let dir = uncached_dir();
+    let blob_files = || {
+        let files = std::fs::read_dir(dir.path().join("state/1")).unwrap();
+        files
+            .flatten()
+            .filter(|file| file.path().extension() == Some("blob".as_ref()))
+            .count()
+    };
+    let mut node = replica_with_history(&dir);
+    put_and_delete(&mut node, "x".repeat(1_000).leak());
+    node.write_all();
+    node.store.state.flush();
+    assert_eq!(blob_files(), 1);
+    set_history(&mut node, None);
+    node.write_all();
+    node.store.state.compact().unwrap();
+    wait_until("the blob file is deleted", || blob_files() == 0);
 }

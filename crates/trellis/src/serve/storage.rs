@@ -88,6 +88,10 @@ impl Disk for Volume {
         self.state.bytes()
     }
 
+    fn has_deferred_copies(&self) -> bool {
+        self.state.has_deferred_copies()
+    }
+
     fn oldest_write_age(&self) -> Option<Duration> {
         self.log.stalled_for()
     }

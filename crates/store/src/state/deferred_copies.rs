@@ -1,0 +1,252 @@
+//! Copies bodies into history in the background, so that no window waits for disk reads (ADR 0033).
+//!
+//! If the writer has no time to read a body, it stores an *incomplete* record, and a *marker* under
+//! the job's ID. Readers then take the body from its own row. The copier completes the records and
+//! deletes the marker in one atomic batch.
+//!
+//! Invariant: the body of an incomplete record is stored. If its job is deleted, the body belongs
+//! to the marker, and is deleted with that.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use rocksdb::{DB, IteratorMode, ReadOptions, WriteBatch};
+use trellis_queue::Key;
+use trellis_rpc::{
+    codec::history::{self, RecordId},
+    pb::{DeferredCopy, RecordLocation},
+};
+use trellis_types::JobId;
+
+use super::schema::{
+    BODIES_CF, COPY_PREFIX, HISTORY_CF, META_CF, copy_key, decode_job_key, locate_row,
+};
+use crate::{codec, rocks};
+
+/// Precedes the value of an incomplete record. No protobuf message starts with it.
+pub(super) const INCOMPLETE: &[u8] = &[0];
+
+/// The limits of one step of the copier.
+const STEP_BYTES_MAX: usize = 1024 * 1024;
+const STEP_TIME_MAX: Duration = Duration::from_millis(20);
+
+/// The deferred copies of one generation.
+pub(super) struct DeferredCopies {
+    /// Held while markers change or segments are deleted, but never while a body is read.
+    progress: Mutex<Progress>,
+    /// False if there is certainly no marker.
+    is_pending: AtomicBool,
+    /// Keeps the copier from running during a test.
+    #[cfg(test)]
+    pub(super) is_paused: AtomicBool,
+}
+
+/// The copier passes over the markers in the order of their IDs, as the bodies lie on the disk.
+#[derive(Default)]
+struct Progress {
+    /// The lowest ID that the current pass has not reached.
+    next: u64,
+    /// The lowest ID whose marker has changed since this pass began.
+    next_pass: Option<u64>,
+}
+
+/// A marker whose records are ready to be written.
+struct PreparedCopy {
+    job: JobId,
+    records: Vec<(RecordLocation, Option<Vec<u8>>)>,
+}
+
+impl DeferredCopies {
+    pub(super) fn open(db: &DB) -> io::Result<Self> {
+        Ok(Self {
+            progress: Mutex::default(),
+            is_pending: markers_from(db, 0)?.next().transpose()?.is_some().into(),
+            #[cfg(test)]
+            is_paused: AtomicBool::default(),
+        })
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::SeqCst)
+    }
+
+    /// Writes `batch` together with the markers of the `incomplete` records, and the deletion of
+    /// the `unused_bodies` that no record needs.
+    pub(super) fn commit(
+        &self,
+        db: &DB,
+        mut batch: WriteBatch,
+        incomplete: Vec<(JobId, RecordLocation)>,
+        unused_bodies: &[JobId],
+    ) -> io::Result<()> {
+        let (meta, bodies) = (&rocks::family(db, META_CF)?, &rocks::family(db, BODIES_CF)?);
+        let mut progress = self.progress.lock();
+        let mut markers = BTreeMap::new();
+        for (job, location) in incomplete {
+            let marker = match markers.entry(job) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(self.marker(db, job)?.unwrap_or_default()),
+            };
+            marker.records.push(location);
+        }
+        for &job in unused_bodies {
+            if let Some(marker) = markers.get_mut(&job) {
+                marker.owns_body = true;
+            } else if let Some(marker) = self.marker(db, job)? {
+                markers.insert(
+                    job,
+                    DeferredCopy {
+                        owns_body: true,
+                        ..marker
+                    },
+                );
+            } else {
+                batch.delete_cf(bodies, job.0.to_be_bytes());
+            }
+        }
+        for (job, marker) in &markers {
+            batch.put_cf(meta, copy_key(*job), marker.encode_to_vec());
+        }
+        rocks::write_without_wal(db, batch)?;
+        if let Some(lowest) = markers.keys().next() {
+            progress.next_pass = Some(lowest.0.min(progress.next_pass.unwrap_or(u64::MAX)));
+            self.is_pending.store(true, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Completes the records of the next markers, and returns the bytes that it has written.
+    pub(super) fn copy_some(&self, db: &DB) -> io::Result<usize> {
+        #[cfg(test)]
+        if self.is_paused.load(Ordering::SeqCst) {
+            return Ok(0);
+        }
+        let (start, started_at) = (self.progress.lock().next, Instant::now());
+        let (mut copies, mut bytes) = (Vec::new(), 0);
+        for item in markers_from(db, start)? {
+            let (job, marker) = item?;
+            let mut records = Vec::new();
+            for location in marker.records {
+                let value = completed_record(db, job, location)?;
+                bytes += value.as_ref().map_or(0, Vec::len);
+                records.push((location, value));
+                if bytes >= STEP_BYTES_MAX {
+                    break;
+                }
+            }
+            copies.push(PreparedCopy { job, records });
+            if bytes >= STEP_BYTES_MAX || started_at.elapsed() >= STEP_TIME_MAX {
+                break;
+            }
+        }
+
+        let mut progress = self.progress.lock();
+        match copies.last() {
+            // The last marker may have more records.
+            Some(last) => progress.next = last.job.0,
+            None => {
+                self.is_pending
+                    .store(progress.next_pass.is_some(), Ordering::SeqCst);
+                progress.next = progress.next_pass.take().unwrap_or(u64::MAX);
+            }
+        }
+        let mut batch = WriteBatch::default();
+        for copy in copies {
+            self.finish(db, copy, &mut batch)?;
+        }
+        rocks::write_without_wal(db, batch)?;
+        Ok(bytes)
+    }
+
+    /// Adds a copy to `batch`. Since it was prepared, the writer may have changed its marker or
+    /// deleted its segments.
+    fn finish(&self, db: &DB, copy: PreparedCopy, batch: &mut WriteBatch) -> io::Result<()> {
+        let PreparedCopy { job, records } = copy;
+        let mut marker = self.marker(db, job)?.unwrap_or_default();
+        for (location, value) in records {
+            marker.records.retain(|other| *other != location);
+            let (family, segment_key) = locate_row(Key::HistorySegment(location.segment));
+            if let Some(value) = value
+                && get(db, family, segment_key)?.is_some()
+            {
+                batch.put_cf(
+                    &rocks::family(db, HISTORY_CF)?,
+                    record_key(job, location),
+                    value,
+                );
+            }
+        }
+        let meta = &rocks::family(db, META_CF)?;
+        if marker.records.is_empty() {
+            batch.delete_cf(meta, copy_key(job));
+            if marker.owns_body {
+                batch.delete_cf(&rocks::family(db, BODIES_CF)?, job.0.to_be_bytes());
+            }
+        } else {
+            batch.put_cf(meta, copy_key(job), marker.encode_to_vec());
+        }
+        Ok(())
+    }
+
+    fn marker(&self, db: &DB, job: JobId) -> io::Result<Option<DeferredCopy>> {
+        if !self.is_pending() {
+            return Ok(None);
+        }
+        get(db, META_CF, copy_key(job))?
+            .as_deref()
+            .map(decode_marker)
+            .transpose()
+    }
+}
+
+/// Returns the body that was read for a history record of `job`. A missing one means damage.
+pub(super) fn required_body(job: JobId, body: Option<impl Into<Bytes>>) -> io::Result<Bytes> {
+    body.map(Into::into)
+        .ok_or_else(|| codec::invalid_data(format!("the body of job {job} is missing")))
+}
+
+/// Returns a record's value with its body, or `None` if it no longer needs one.
+fn completed_record(db: &DB, job: JobId, location: RecordLocation) -> io::Result<Option<Vec<u8>>> {
+    let stored = get(db, HISTORY_CF, record_key(job, location))?.unwrap_or_default();
+    let Some(value) = stored.strip_prefix(INCOMPLETE) else {
+        return Ok(None);
+    };
+    let body = required_body(job, get(db, BODIES_CF, job.0.to_be_bytes())?)?;
+    Ok(Some(history::with_body(value, body)))
+}
+
+fn record_key(job: JobId, RecordLocation { segment, position }: RecordLocation) -> Vec<u8> {
+    history::key(segment, None, RecordId { job, position })
+}
+
+fn markers_from(
+    db: &DB,
+    first: u64,
+) -> io::Result<impl Iterator<Item = io::Result<(JobId, DeferredCopy)>>> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_range(copy_key(JobId(first))..copy_key(JobId(u64::MAX)));
+    let rows = db.iterator_cf_opt(&rocks::family(db, META_CF)?, options, IteratorMode::Start);
+    Ok(rows.map(|row| {
+        let (key, value) = row.map_err(rocks::io_error)?;
+        Ok((
+            decode_job_key(&key[COPY_PREFIX.len()..])?,
+            decode_marker(&value)?,
+        ))
+    }))
+}
+
+fn decode_marker(value: &[u8]) -> io::Result<DeferredCopy> {
+    DeferredCopy::decode(value).map_err(codec::invalid_data)
+}
+
+fn get(db: &DB, family: &str, key: impl AsRef<[u8]>) -> io::Result<Option<Vec<u8>>> {
+    db.get_cf(&rocks::family(db, family)?, key)
+        .map_err(rocks::io_error)
+}
