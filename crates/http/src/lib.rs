@@ -11,6 +11,7 @@ mod adf;
 mod admin;
 mod api;
 mod browser;
+mod connection_table;
 mod dashboard;
 mod listener;
 mod proxy_admin;

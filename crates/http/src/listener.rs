@@ -1,9 +1,5 @@
 //! The listener of all HTTP ports: allow-list, connection limit, TLS, and limits on request
 //! headers.
-//!
-//! A port has a fixed number of regular connections. When they are all in use, it accepts a few
-//! *overflow connections*, each of which serves one short request. Long polls and idle clients
-//! therefore cannot lock out probes and producers.
 
 use std::{
     io,
@@ -15,7 +11,15 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, extract::ConnectInfo};
+use axum::{
+    Router,
+    body::Body,
+    extract::ConnectInfo,
+    http::{HeaderValue, StatusCode, header},
+    response::Response,
+};
+use futures::TryFutureExt as _;
+use http_body_util::BodyExt as _;
 use hyper::{
     Request,
     body::Incoming,
@@ -30,19 +34,19 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
     time::{Instant, sleep},
 };
 use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
-use crate::stream::HttpStream;
+use crate::{
+    connection_table::{Activity, ConnectionTable, Place},
+    stream::HttpStream,
+};
 
 /// How long a client may take to send the next request line and headers, including the time that
 /// the connection is idle.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(120);
-/// Replaces [`HEAD_TIMEOUT`] on an overflow connection.
-const OVERFLOW_HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a request line with its headers, and of a connection's buffer. nginx allows
 /// the same by default.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -60,12 +64,11 @@ pub(crate) struct Tls {
 }
 
 /// The connection on which a request arrived.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Connection {
     pub(crate) endpoints: Endpoints,
-    /// Whether the connection exceeds the port's limit. It then serves only one request, which must
-    /// not wait for messages.
-    pub(crate) is_overflow: bool,
+    /// `None` for an in-process connection.
+    pub(crate) place: Option<Arc<Place>>,
     /// Shared with the [`HttpStream`], which corrects a header of the WebSocket handshake while
     /// this is set.
     is_upgrading: Arc<AtomicBool>,
@@ -78,7 +81,7 @@ impl Connection {
     pub(crate) fn local() -> Self {
         Self {
             endpoints: Endpoints::LOOPBACK,
-            is_overflow: false,
+            place: None,
             is_tls: Arc::default(),
             opened_at: Instant::now(),
             is_upgrading: Arc::default(),
@@ -106,9 +109,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 }
 
 /// Serves a port for as long as the process runs.
-///
-/// Beyond `connections_max`, it accepts overflow connections: an eighth as many, but at least 16.
-/// Further clients wait in the listen backlog.
+/// While it is full, new clients wait in the listen backlog.
 pub(crate) async fn serve(
     listener: TcpListener,
     connections_max: usize,
@@ -116,8 +117,7 @@ pub(crate) async fn serve(
     tls: Option<Tls>,
     routes: Router,
 ) -> io::Result<()> {
-    let regular = Arc::new(Semaphore::new(connections_max));
-    let overflow = Arc::new(Semaphore::new((connections_max / 8).max(16)));
+    let table = ConnectionTable::new(connections_max);
     loop {
         let Ok((socket, address)) = listener.accept().await else {
             sleep(ACCEPT_RETRY_DELAY).await;
@@ -131,26 +131,19 @@ pub(crate) async fn serve(
         let Ok(server) = socket.local_addr() else {
             continue;
         };
-        let (slot, is_overflow) = match Arc::clone(&regular).try_acquire_owned() {
-            Ok(slot) => (slot, false),
-            Err(_) => tokio::select! {
-                biased;
-                slot = Arc::clone(&regular).acquire_owned() => (slot.map_err(io::Error::other)?, false),
-                slot = Arc::clone(&overflow).acquire_owned() => (slot.map_err(io::Error::other)?, true),
-            },
-        };
+        let place = Arc::new(table.admit().await);
         let socket = match tls.clone() {
             Some(tls) => ServerStream::with_tls(socket, tls.server, tls.required),
             None => ServerStream::plain(socket),
         };
         let connection = Connection {
             endpoints: Endpoints::new(address.ip(), server.ip()),
-            is_overflow,
+            place: Some(Arc::clone(&place)),
             is_tls: socket.tls_flag(),
             opened_at: Instant::now(),
             is_upgrading: Arc::default(),
         };
-        let stream = HttpStream::new(socket, Arc::clone(&connection.is_upgrading), slot);
+        let stream = HttpStream::new(socket, Arc::clone(&connection.is_upgrading), place);
         tokio::spawn(serve_connection(stream, connection, routes.clone()));
     }
 }
@@ -164,12 +157,7 @@ pub(crate) async fn serve_connection(
     let mut server = http1::Builder::new();
     server
         .timer(TokioTimer::new())
-        .header_read_timeout(if connection.is_overflow {
-            OVERFLOW_HEAD_TIMEOUT
-        } else {
-            HEAD_TIMEOUT
-        })
-        .keep_alive(!connection.is_overflow)
+        .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
         // Otherwise hyper copies each response into a buffer that the connection keeps, outside of
         // any budget.
@@ -182,13 +170,55 @@ pub(crate) async fn serve_connection(
         request
             .extensions_mut()
             .insert(ConnectInfo(connection.clone()));
-        routes.call(request)
+        let active = connection.place.clone().map(ActiveRequest::new);
+        routes.call(request).map_ok(|response| match active {
+            Some(active) => active.attach_to(response),
+            None => response,
+        })
     });
     let serving = server.serve_connection(TokioIo::new(stream), service);
     // An error ends only this connection. Oversized headers are counted as an overload. Timeouts
     // are not, because idle connections also end that way.
     if (serving.with_upgrades().await).is_err_and(|error| error.is_parse_too_large()) {
         drop(Overload::Headers.refuse(&address));
+    }
+}
+
+/// Marks a connection as busy until this is dropped.
+struct ActiveRequest {
+    place: Arc<Place>,
+    afterwards: Activity,
+}
+
+impl ActiveRequest {
+    fn new(place: Arc<Place>) -> Self {
+        place.set_activity(Activity::Request);
+        Self {
+            place,
+            afterwards: Activity::BetweenRequests,
+        }
+    }
+
+    /// Keeps the connection busy until the body has been produced, which takes long for a backup.
+    fn attach_to(mut self, mut response: Response) -> Response {
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            self.afterwards = Activity::WebSocket;
+        } else if self.place.is_overflow() {
+            response
+                .headers_mut()
+                .insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        let keep_active = move |error| {
+            let _active = &self;
+            error
+        };
+        response.map(|body| Body::new(body.map_err(keep_active)))
+    }
+}
+
+impl Drop for ActiveRequest {
+    fn drop(&mut self) {
+        self.place.set_activity(self.afterwards);
     }
 }
 
@@ -249,8 +279,14 @@ mod tests {
         for _ in 0..20 {
             idle.push(TcpStream::connect(address).await.expect("it listens"));
         }
-        let response = exchange(address, b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        let response = exchange(
+            address,
+            b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n",
+        )
+        .await;
         assert!(response.ends_with("hello"), "{response}");
+        let read = timeout(TIMEOUT, idle[0].read(&mut [0])).await;
+        assert!(matches!(read, Ok(Ok(0))), "the oldest was closed: {read:?}");
     }
 
     #[tokio::test]

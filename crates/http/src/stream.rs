@@ -1,5 +1,5 @@
-//! An accepted HTTP connection. It adds two things that hyper lacks: the exact spelling of a
-//! WebSocket header, and a lingering close.
+//! An accepted HTTP connection. It adds what hyper lacks: the exact spelling of a WebSocket
+//! header, eviction from a full port, and a lingering close.
 
 use std::{
     io::{self, IoSlice},
@@ -14,10 +14,12 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::OwnedSemaphorePermit,
     time::{Sleep, sleep},
 };
+use tokio_util::sync::WaitForCancellationFutureOwned;
 use trellis_tls::ServerStream;
+
+use crate::connection_table::Place;
 
 /// How long input is read and discarded after the last response, before the socket is closed.
 const LINGER: Duration = Duration::from_secs(2);
@@ -31,21 +33,35 @@ pub(crate) struct HttpStream {
     is_upgrading: Arc<AtomicBool>,
     linger_timer: Option<Pin<Box<Sleep>>>,
     /// Counts this connection toward the port's limit.
-    _slot: OwnedSemaphorePermit,
+    _place: Arc<Place>,
+    eviction: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
 impl HttpStream {
     pub(crate) fn new(
         inner: ServerStream,
         is_upgrading: Arc<AtomicBool>,
-        slot: OwnedSemaphorePermit,
+        place: Arc<Place>,
     ) -> Self {
         Self {
             inner,
             is_upgrading,
             linger_timer: None,
-            _slot: slot,
+            eviction: Box::pin(place.evicted()),
+            _place: place,
         }
+    }
+
+    /// Turns a wait into an error once the connection has lost its place.
+    fn unless_evicted<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        poll: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if poll.is_pending() && self.eviction.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        poll
     }
 }
 
@@ -55,7 +71,8 @@ impl AsyncRead for HttpStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_read(cx, buffer)
+        let read = Pin::new(&mut self.inner).poll_read(cx, buffer);
+        self.unless_evicted(cx, read)
     }
 }
 
@@ -84,7 +101,8 @@ impl AsyncWrite for HttpStream {
             self.is_upgrading.store(false, Ordering::Relaxed);
             return Poll::Ready(written);
         }
-        Pin::new(&mut self.inner).poll_write_vectored(cx, slices)
+        let written = Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
+        self.unless_evicted(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -35,6 +35,7 @@ struct AdmissionState {
     allowed_hosts: Vec<String>,
     request_budget: Arc<Budget>,
     read_budget: ReadBudget,
+    lookup_budget: ReadBudget,
 }
 
 impl Admission {
@@ -44,6 +45,7 @@ impl Admission {
             allowed_hosts: settings.hosts.clone(),
             request_budget: Arc::new(Budget::new(settings.capacity.share_bytes)),
             read_budget: ReadBudget::new(settings.capacity),
+            lookup_budget: ReadBudget::new(settings.capacity),
         }))
     }
 
@@ -53,6 +55,10 @@ impl Admission {
 
     pub(super) fn read_budget(&self) -> &ReadBudget {
         &self.0.read_budget
+    }
+
+    pub(super) fn lookup_budget(&self) -> &ReadBudget {
+        &self.0.lookup_budget
     }
 
     /// The account that a caller's WebSocket messages count against. They share the budget of
@@ -76,12 +82,21 @@ impl Admission {
         // instead, which makes the dashboard prompt for a token.
         if caller.is_identified() {
             self.check_browser(&caller, headers)?;
+            if let Some(place) = &client.place {
+                place.set_client(caller.budget_owner());
+            }
         }
-        Ok(if client.is_overflow {
-            caller.without_waiting()
-        } else {
-            caller
-        })
+        Ok(
+            if client
+                .place
+                .as_ref()
+                .is_some_and(|place| place.is_overflow())
+            {
+                caller.without_waiting()
+            } else {
+                caller
+            },
+        )
     }
 
     /// Refuses cross-site requests and DNS rebinding, which would let a web page use its visitor's

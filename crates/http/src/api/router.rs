@@ -21,7 +21,7 @@ use trellis_sqs::Frontend;
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
-    read_budget::is_read,
+    read_budget::{is_lookup, is_read},
     settings::ApiSettings,
     sqs, worker,
 };
@@ -169,7 +169,12 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
     let response = if is_read(&raw) {
         let (owner, address) = (caller.budget_owner(), caller.address());
-        admission.read_budget().run(&owner, address, execute).await
+        let budget = if is_lookup(&raw) {
+            admission.lookup_budget()
+        } else {
+            admission.read_budget()
+        };
+        budget.run(&owner, address, execute).await
     } else {
         execute().await
     };

@@ -1,0 +1,269 @@
+//! Decides which connections a port keeps when it is full.
+//!
+//! A new connection gets the first of these places that exists:
+//!
+//! 1. A free regular place, or that of an idle connection.
+//! 2. A place for an *overflow connection*, which serves one short request. It becomes regular if
+//!    its request shows a client other than one that holds more than half of the regular places.
+//!
+//! Otherwise it waits.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+/// A connection that was used within this time is not idle. Its next request may be on its way.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+/// After this time, the request of an overflow connection is no longer short.
+const OVERFLOW_REQUEST_MAX: Duration = Duration::from_secs(3);
+/// How often a waiting connection checks whether another has become idle.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The connections of one port.
+pub(crate) struct ConnectionTable {
+    places: Mutex<Places>,
+    freed: Notify,
+}
+
+struct Places {
+    regular: BTreeMap<u64, Entry>,
+    overflow: BTreeMap<u64, Entry>,
+    regular_max: usize,
+    next_id: u64,
+}
+
+struct Entry {
+    activity: Activity,
+    since: Instant,
+    /// The client of the latest request that had one.
+    client: Option<String>,
+    eviction: CancellationToken,
+}
+
+/// What a connection is doing. Closing it does more harm with each variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Activity {
+    /// It has not sent a whole request head yet.
+    Silent,
+    BetweenRequests,
+    Request,
+    WebSocket,
+}
+
+/// One connection's place, which is freed on drop.
+pub(crate) struct Place {
+    table: Arc<ConnectionTable>,
+    id: u64,
+    eviction: CancellationToken,
+}
+
+impl ConnectionTable {
+    pub(crate) fn new(regular_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            places: Mutex::new(Places {
+                regular: BTreeMap::new(),
+                overflow: BTreeMap::new(),
+                regular_max,
+                next_id: 0,
+            }),
+            freed: Notify::new(),
+        })
+    }
+
+    /// Waits for a place for a new connection.
+    pub(crate) async fn admit(self: &Arc<Self>) -> Place {
+        let eviction = CancellationToken::new();
+        loop {
+            if let Some(id) = self.places.lock().insert(&eviction) {
+                return Place {
+                    table: Arc::clone(self),
+                    id,
+                    eviction,
+                };
+            }
+            // Both results are a reason to try again.
+            let _ = timeout(RECHECK_INTERVAL, self.freed.notified()).await;
+        }
+    }
+}
+
+impl Places {
+    fn insert(&mut self, eviction: &CancellationToken) -> Option<u64> {
+        let (now, overflow_max) = (Instant::now(), (self.regular_max / 8).max(16));
+        let is_idle =
+            |entry: &Entry| entry.activity < Activity::Request && now >= entry.since + IDLE_MIN;
+        let is_overdue =
+            |entry: &Entry| is_idle(entry) || now >= entry.since + OVERFLOW_REQUEST_MAX;
+        let entries = if self.regular.len() < self.regular_max
+            || evict_one(&mut self.regular, is_idle)
+        {
+            &mut self.regular
+        } else if self.overflow.len() < overflow_max || evict_one(&mut self.overflow, is_overdue) {
+            &mut self.overflow
+        } else {
+            return None;
+        };
+        self.next_id += 1;
+        let entry = Entry {
+            activity: Activity::Silent,
+            since: now,
+            client: None,
+            eviction: eviction.clone(),
+        };
+        entries.insert(self.next_id, entry);
+        Some(self.next_id)
+    }
+
+    fn get_mut(&mut self, id: u64) -> Option<&mut Entry> {
+        self.regular
+            .get_mut(&id)
+            .or_else(|| self.overflow.get_mut(&id))
+    }
+
+    /// Frees a regular place for `client`, if another client has more than half of them.
+    fn make_room_for(&mut self, client: &str) -> bool {
+        if self.regular.len() < self.regular_max {
+            return true;
+        }
+        let mut counts = HashMap::<&String, usize>::new();
+        let owners = self
+            .regular
+            .values()
+            .filter_map(|entry| entry.client.as_ref());
+        for other in owners.filter(|owner| *owner != client) {
+            *counts.entry(other).or_default() += 1;
+        }
+        let largest = counts
+            .into_iter()
+            .find(|(_, count)| *count > self.regular_max.div_ceil(2))
+            .map(|(other, _)| other.clone());
+        largest.is_some() && evict_one(&mut self.regular, |entry| entry.client == largest)
+    }
+}
+
+/// Closes the selected connection whose loss does the least harm. Returns whether there was one.
+fn evict_one(entries: &mut BTreeMap<u64, Entry>, is_selected: impl Fn(&Entry) -> bool) -> bool {
+    let id = entries
+        .iter()
+        .filter(|(_, entry)| is_selected(entry))
+        .min_by_key(|(_, entry)| (entry.activity, entry.since))
+        .map(|(id, _)| *id);
+    let evicted = id.and_then(|id| entries.remove(&id));
+    evicted.inspect(|entry| entry.eviction.cancel()).is_some()
+}
+
+impl Place {
+    pub(crate) fn set_activity(&self, activity: Activity) {
+        if let Some(entry) = self.table.places.lock().get_mut(self.id) {
+            (entry.activity, entry.since) = (activity, Instant::now());
+        }
+    }
+
+    /// Records who uses the connection, which may make it a regular one.
+    pub(crate) fn set_client(&self, client: String) {
+        let mut places = self.table.places.lock();
+        if places.overflow.contains_key(&self.id)
+            && places.make_room_for(&client)
+            && let Some(entry) = places.overflow.remove(&self.id)
+        {
+            places.regular.insert(self.id, entry);
+        }
+        if let Some(entry) = places.get_mut(self.id) {
+            entry.client = Some(client);
+        }
+    }
+
+    pub(crate) fn is_overflow(&self) -> bool {
+        self.table.places.lock().overflow.contains_key(&self.id)
+    }
+
+    /// Resolves when another connection has taken this place.
+    pub(crate) fn evicted(&self) -> WaitForCancellationFutureOwned {
+        self.eviction.clone().cancelled_owned()
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut places = self.table.places.lock();
+        places.regular.remove(&self.id);
+        places.overflow.remove(&self.id);
+        self.table.freed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn open(
+        table: &Arc<ConnectionTable>,
+        client: &str,
+        activities: &[Activity],
+    ) -> Vec<Place> {
+        let mut places = Vec::new();
+        for activity in activities {
+            let place = table.admit().await;
+            place.set_activity(*activity);
+            place.set_client(client.to_owned());
+            places.push(place);
+        }
+        places
+    }
+
+    fn evicted(places: &[Place]) -> Vec<bool> {
+        places
+            .iter()
+            .map(|place| place.eviction.is_cancelled())
+            .collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_connections_give_way_before_idle_ones_and_busy_ones_stay() {
+        let table = ConnectionTable::new(3);
+        let old = open(
+            &table,
+            "a",
+            &[
+                Activity::Request,
+                Activity::BetweenRequests,
+                Activity::Silent,
+            ],
+        )
+        .await;
+        assert!(table.admit().await.is_overflow(), "none is idle yet");
+        tokio::time::advance(IDLE_MIN).await;
+        let _first = table.admit().await;
+        assert_eq!(evicted(&old), [false, false, true]);
+        let _second = table.admit().await;
+        assert!(table.admit().await.is_overflow());
+        assert_eq!(evicted(&old), [false, true, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_keeps_more_than_half_only_while_no_other_wants_it() {
+        let table = ConnectionTable::new(4);
+        let sockets = open(&table, "a", &[Activity::WebSocket; 2]).await;
+        let polls = open(&table, "a", &[Activity::Request; 2]).await;
+        let _overflow = open(&table, "a", &[Activity::Request; 16]).await;
+        assert_eq!(evicted(&polls), [false; 2]);
+        let other = open(&table, "b", &[Activity::Request; 3]).await;
+        assert_eq!(
+            other.iter().map(Place::is_overflow).collect::<Vec<_>>(),
+            [false, false, true]
+        );
+        assert_eq!(
+            [evicted(&sockets), evicted(&polls)],
+            [[false; 2], [true; 2]]
+        );
+    }
+}
