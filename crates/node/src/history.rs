@@ -20,7 +20,10 @@ pub use trellis_rpc::codec::history::{IndexTerm, RecordId};
 const END: RecordId = RecordId::first_of(JobId(0));
 
 /// A reader of the message history of this node's group.
-pub struct MessageHistory(Box<dyn HistorySource>);
+pub struct MessageHistory {
+    source: Box<dyn HistorySource>,
+    before_record: Box<dyn Fn() -> io::Result<()> + Send>,
+}
 
 /// A history record with its location and body.
 #[derive(Clone, Debug)]
@@ -58,13 +61,27 @@ impl DataPlane {
         read: impl FnOnce(&Machine) -> R + Send + 'static,
     ) -> Option<(R, MessageHistory)> {
         let bodies = self.0.bodies.clone();
-        let read_both =
-            move |machine: &Machine| (read(machine), MessageHistory(bodies.history(machine)));
+        let read_both = move |machine: &Machine| {
+            let history = MessageHistory {
+                source: bodies.history(machine),
+                before_record: Box::new(|| Ok(())),
+            };
+            (read(machine), history)
+        };
         self.0.consensus()?.between_entries(read_both).await
     }
 }
 
 impl MessageHistory {
+    /// Makes all scans call `hook` before each record. It may block, or end the scan with an error.
+    #[must_use]
+    pub fn before_each_record(self, hook: impl Fn() -> io::Result<()> + Send + 'static) -> Self {
+        Self {
+            before_record: Box::new(hook),
+            ..self
+        }
+    }
+
     /// Visits the records of a segment, starting at `from` and in descending order of message ID,
     /// until `visit` returns false. With `index_term`, it visits only the exit records that are
     /// indexed under that term.
@@ -101,6 +118,7 @@ impl MessageHistory {
         visit: &mut dyn FnMut(StoredRecord) -> bool,
     ) -> io::Result<()> {
         let mut visit_row = |key: &[u8], value: &[u8]| {
+            (self.before_record)()?;
             let id = RecordId::from_key(key).ok_or(io::ErrorKind::InvalidData)?;
             let mut wants_more = true;
             if index_term.is_some() {
@@ -131,7 +149,7 @@ impl MessageHistory {
         if keys.is_empty() {
             return Ok(());
         }
-        self.0.scan(keys, &mut |key, value| {
+        self.source.scan(keys, &mut |key, value| {
             result = visit_row(key, value);
             matches!(result, Ok(true))
         })?;

@@ -47,6 +47,7 @@ mod tasks;
 mod throttle;
 mod totals;
 mod tube_series;
+mod tube_shares;
 mod worker;
 
 pub use boot::{BootParts, boot, boot_with};
@@ -80,6 +81,7 @@ pub use trellis_rpc::pb::{
     WorkerUpstream,
 };
 pub use tube_series::{TubeSeries, TubeStep};
+pub use tube_shares::{ShareExhausted, TubeKind};
 pub use worker::Worker;
 
 // The cluster layer's types are part of a node's interface, so its users need no second dependency.

@@ -85,9 +85,14 @@ pub struct Permit(
 impl Budget {
     /// A budget in which each owner may hold `share` units.
     pub fn new(share: usize) -> Self {
+        Self::with_shares(share, 2)
+    }
+
+    /// As [`Self::new`], with room for this many full shares.
+    pub(crate) fn with_shares(share: usize, shares: usize) -> Self {
         Self {
             share: u32::try_from(share).unwrap_or(u32::MAX),
-            pool: Arc::new(Semaphore::new(share.saturating_mul(2))),
+            pool: Arc::new(Semaphore::new(share.saturating_mul(shares))),
             owners: Mutex::default(),
         }
     }

@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{
-    sync::{Mutex, Semaphore},
-    time::{Instant, timeout},
+    sync::Mutex,
+    time::{Instant, sleep},
 };
 use trellis_api::{Code, Problem};
 use trellis_node::{
@@ -30,20 +30,26 @@ use crate::{
     auth::access::Caller,
     budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES},
     error::command_problem,
+    history::cache::ScanCache,
     overload::Overload,
+    pool::{Pool, Slot, Work},
 };
 
-/// How long a request waits for response memory, or for its turn to read the message history,
-/// before it is refused.
+/// How long a request waits for response memory before it is refused.
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
-/// The maximum number of concurrent reads of the message history. Each blocks a thread and competes
-/// with jobs for the disk.
-const HISTORY_READS_MAX: usize = 4;
+/// Bulk work takes its next step after this time even if storage is still behind, because ordinary
+/// traffic may keep it so.
+const STORAGE_WAIT_MAX: Duration = Duration::from_secs(5);
+const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The queues of this group, without authorization or routing. Clones share one response budget.
 #[derive(Clone)]
-pub struct LocalQueues(Arc<Shared>);
+pub struct LocalQueues {
+    shared: Arc<Shared>,
+    /// Whose turns in the [`Pool`] this handle uses.
+    client: String,
+}
 
 struct Shared {
     node: Arc<OnceLock<Node>>,
@@ -55,7 +61,8 @@ struct Shared {
     responses: Budget,
     waits: Budget,
     connections: Budget,
-    history_reads: Arc<Semaphore>,
+    pool: Pool,
+    scan_cache: ScanCache,
     price_per_million: Option<f64>,
     /// When the latest successful [`LocalQueues::catch_up_shared`] started its round trip.
     last_catch_up: Mutex<Option<Instant>>,
@@ -96,7 +103,7 @@ impl LocalQueues {
         price_per_million: Option<f64>,
         capacity: Capacity,
     ) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             price_per_million,
             node,
             push,
@@ -107,24 +114,56 @@ impl LocalQueues {
             // A client's share is 7/8 of the connections, because all workers often use the same
             // token.
             connections: Budget::new(capacity.connections - capacity.connections / 8),
-            history_reads: Arc::new(Semaphore::new(HISTORY_READS_MAX)),
+            pool: Pool::new(capacity),
+            scan_cache: ScanCache::new(capacity),
             last_catch_up: Mutex::default(),
-        }))
+        });
+        Self {
+            shared,
+            client: "this node".to_owned(),
+        }
+    }
+
+    /// Returns a handle whose scans and bulk actions count as those of `caller`.
+    #[must_use]
+    pub fn for_client(&self, caller: &Caller) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            client: caller.budget_owner(),
+        }
+    }
+
+    /// Waits for one of this client's slots in the pool.
+    pub(crate) async fn slot(&self, work: Work) -> Result<Slot, Problem> {
+        self.shared.pool.reserve(&self.client, work).await
+    }
+
+    pub(crate) fn scan_cache(&self) -> &ScanCache {
+        &self.shared.scan_cache
+    }
+
+    /// Delays bulk work while this node's storage is behind.
+    pub(crate) async fn wait_for_storage(&self) -> Result<(), Problem> {
+        let (data_plane, start) = (self.node()?.data_plane(), Instant::now());
+        while data_plane.has_storage_backlog() && start.elapsed() < STORAGE_WAIT_MAX {
+            sleep(STORAGE_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     pub(crate) fn price_per_million(&self) -> Option<f64> {
-        self.0.price_per_million
+        self.shared.price_per_million
     }
 
     /// Returns the node, or an error if it has not started.
     pub fn node(&self) -> Result<&Node, Problem> {
         let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
-        self.0.node.get().ok_or_else(starting)
+        self.shared.node.get().ok_or_else(starting)
     }
 
     /// Returns this node's group and the routing table, or `None` if there is only one group.
     pub(crate) fn routing(&self) -> Option<(GroupId, Arc<RoutingTable>)> {
-        self.0.node.get()?.groups().routing()
+        self.shared.node.get()?.groups().routing()
     }
 
     /// Whether there is more than one group.
@@ -134,7 +173,7 @@ impl LocalQueues {
 
     pub(crate) fn push(&self) -> Result<&Push, Problem> {
         let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
-        self.0.push.get().ok_or_else(starting)
+        self.shared.push.get().ok_or_else(starting)
     }
 
     /// Submits one command to this group's log, and returns its reply.
@@ -257,9 +296,30 @@ impl LocalQueues {
         self.read_after(self.catch_up().await?, read).await
     }
 
-    /// Reads the state without catching up again. `at` is the cluster time that the request's
-    /// earlier [`Self::catch_up`] returned.
-    pub(crate) async fn read_after<R: Send + 'static>(
+    /// As [`Self::read_linearizable`], for a read that examines many messages or queues.
+    pub async fn read_page<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
+    ) -> Result<R, Problem> {
+        self.read_page_after(self.catch_up().await?, read).await
+    }
+
+    /// Reads a page without catching up again. `at` is the cluster time that the request's earlier
+    /// [`Self::catch_up`] returned.
+    pub(crate) async fn read_page_after<R: Send + 'static>(
+        &self,
+        at: Timestamp,
+        read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
+    ) -> Result<R, Problem> {
+        let slot = self.slot(Work::Page).await?;
+        self.read_after(at, move |replica| {
+            let _slot = slot;
+            read(replica)
+        })
+        .await
+    }
+
+    async fn read_after<R: Send + 'static>(
         &self,
         at: Timestamp,
         read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
@@ -282,18 +342,16 @@ impl LocalQueues {
     }
 
     /// Runs `read_state` as a linearizable read, then passes its result to `read`, together with
-    /// the message history up to that state. `read` runs on a thread that may block.
+    /// the message history up to that state. `read` runs in the pool.
     pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
         &self,
+        work: Work,
         read_state: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
         read: impl FnOnce(S, &MessageHistory) -> io::Result<R> + Send + 'static,
     ) -> Result<R, Problem> {
         let data_plane = self.node()?.data_plane();
         let at = self.catch_up().await?;
-        let permit = timeout(RESPONSE_WAIT, self.0.history_reads.clone().acquire_owned()).await;
-        let Ok(Ok(permit)) = permit else {
-            return Err(Overload::HistoryReads.refuse(&"a client"));
-        };
+        let slot = self.slot(work).await?;
         let shared_plane = data_plane.clone();
         let found = data_plane.read_with_history(move |machine| {
             let (now, data_plane) = (at.max(machine.now()), &shared_plane);
@@ -305,23 +363,15 @@ impl LocalQueues {
         });
         let stopping = || Problem::new(Code::NotServing, "the node is stopping");
         let (state, reader) = found.await.ok_or_else(stopping)?;
-        let reading = trellis_node::blocking(move || {
-            let _permit = permit;
-            read(state, &reader)
-        });
-        reading.await.map_err(|error| {
-            Problem::new(
-                Code::NotServing,
-                format!("cannot read the history: {error}"),
-            )
-        })
+        slot.run(move |slot| read(state, &reader.before_each_record(move || slot.take_turn())))
+            .await
     }
 
     /// As [`Self::catch_up`], but concurrent callers share one round trip. This bounds the load
     /// from unauthenticated requests, whose token lookups end up here.
     pub(crate) async fn catch_up_shared(&self) -> Result<(), Problem> {
         let requested = Instant::now();
-        let mut last = self.0.last_catch_up.lock().await;
+        let mut last = self.shared.last_catch_up.lock().await;
         if last.is_some_and(|started| started >= requested) {
             return Ok(());
         }
@@ -420,7 +470,11 @@ impl LocalQueues {
         if let Some(permit) = self.try_reserve_memory(queue, bytes) {
             return Ok(permit);
         }
-        let permit = self.0.responses.reserve(queue, bytes, RESPONSE_WAIT).await;
+        let permit = self
+            .shared
+            .responses
+            .reserve(queue, bytes, RESPONSE_WAIT)
+            .await;
         permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
     }
 
@@ -441,14 +495,14 @@ impl LocalQueues {
     fn try_reserve_memory(&self, queue: &str, bytes: usize) -> Option<Permit> {
         match bytes {
             ..=UNBUDGETED_BYTES => Some(Permit::default()),
-            _ => self.0.responses.try_reserve(queue, bytes),
+            _ => self.shared.responses.try_reserve(queue, bytes),
         }
     }
 
     /// The limit on the total size of the bodies in one pull. Several pulls must fit into a queue's
     /// share of the response budget.
     pub fn pulled_bytes_max(&self) -> u64 {
-        limits::PULLED_BYTES_MAX.min(self.0.capacity.share_bytes as u64 / 4)
+        limits::PULLED_BYTES_MAX.min(self.shared.capacity.share_bytes as u64 / 4)
     }
 
     /// Counts one long poll or subscription against the caller's limit.
@@ -456,14 +510,17 @@ impl LocalQueues {
         if !caller.may_wait() {
             return Err(Overload::Connections.refuse(&caller.address()));
         }
-        let permit = self.0.waits.try_reserve(&caller.budget_owner(), 1);
+        let permit = self.shared.waits.try_reserve(&caller.budget_owner(), 1);
         permit.ok_or_else(|| Overload::Waits.refuse(&caller.address()))
     }
 
     /// Reserves the caller's connection for a long poll or a WebSocket, which may hold it
     /// indefinitely.
     pub fn reserve_connection(&self, caller: &Caller) -> Result<Permit, Problem> {
-        let permit = self.0.connections.try_reserve(&caller.budget_owner(), 1);
+        let permit = self
+            .shared
+            .connections
+            .try_reserve(&caller.budget_owner(), 1);
         (permit.filter(|_| caller.may_wait()))
             .ok_or_else(|| Overload::Connections.refuse(&caller.address()))
     }
@@ -477,7 +534,7 @@ impl LocalQueues {
     async fn require_level(&self, node: &Node, command: &Command) -> Result<(), Problem> {
         let level = command.level();
         let is_reached = || node.data_plane().with_machine(Machine::feature_level) >= Some(level);
-        if level <= self.0.level.load(Ordering::Relaxed) {
+        if level <= self.shared.level.load(Ordering::Relaxed) {
             return Ok(());
         }
         if !is_reached() {
@@ -497,7 +554,7 @@ impl LocalQueues {
                 }
             }
         }
-        self.0.level.fetch_max(level, Ordering::Relaxed);
+        self.shared.level.fetch_max(level, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -33,7 +33,7 @@ pub enum Overload {
     Waits,
     /// The buffer for a request's line and headers.
     Headers,
-    /// The concurrent reads of message history.
+    /// The concurrent scans, and reads of message history.
     HistoryReads,
 }
 

@@ -166,9 +166,10 @@ impl QueueService {
         if let Err(problem) = authorize_request(caller, raw, id, route, queue.as_deref()) {
             return problem.into();
         }
+        let local = self.local.for_client(caller);
         let call = AuthorizedRequest {
             cx: Context {
-                local: &self.local,
+                local: &local,
                 caller,
                 raw,
             },

@@ -216,8 +216,9 @@ impl Frontend {
         let trace = headers
             .get("x-amzn-trace-id")
             .and_then(|value| value.to_str().ok());
+        let local = self.service.local().for_client(caller);
         let cx = Context {
-            local: self.service.local(),
+            local: &local,
             caller,
             action: call.action,
             endpoint: self.endpoint(headers, is_tls),

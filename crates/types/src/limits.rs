@@ -76,6 +76,13 @@ pub const KICK_CHUNK_JOBS: u32 = 250;
 /// with a full week of statistics.
 pub const QUEUES_MAX: u64 = 20_000;
 
+/// A client whose rights are limited to some names gets one of this many shares of a shard's tubes.
+/// An ID in a tube's name would otherwise use up all of them.
+pub const TUBE_SHARES: u64 = 4;
+
+/// The same for queues, of which there are far fewer.
+pub const QUEUE_SHARES: u64 = 2;
+
 /// The maximum number of documents, such as tokens and schedules, in a cluster.
 pub const DOCUMENTS_MAX: usize = 20_000;
 

@@ -36,6 +36,8 @@ pub const SHORT_LEASE: Duration = Duration::from_secs(3);
 
 /// The nodes of one test, by name.
 pub struct Cluster {
+    /// The job limit of the nodes that start from now on.
+    pub jobs_max: u64,
     hosts: BTreeMap<String, Host>,
     next_id: u64,
     timers: Timers,
@@ -109,6 +111,7 @@ impl Cluster {
             hosts: BTreeMap::new(),
             next_id: 1,
             timers,
+            jobs_max: limits::JOBS_MAX_DEFAULT,
             allows_kills: true,
             lease: node_settings(timers).node_lease,
             default_messages_max: 0,
@@ -263,7 +266,7 @@ impl Cluster {
                 initial_members: seeds,
                 join: host.join.clone(),
                 disk_threshold: DiskThreshold::default(),
-                jobs_max: limits::JOBS_MAX_DEFAULT,
+                jobs_max: self.jobs_max,
                 default_messages_max,
                 slow_node_delay: timers.slow_node_delay(),
             },

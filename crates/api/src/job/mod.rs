@@ -3,15 +3,15 @@
 //! Bodies are untrusted. The work is linear in their size, and a body that is not understood simply
 //! has no name.
 
+mod object;
 mod php;
 mod summary;
-
-use std::{borrow::Cow, collections::BTreeMap};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use memchr::memmem;
 use serde_json::value::RawValue;
 
+use object::Object;
 pub use summary::SUMMARY_BYTES_MAX;
 
 /// A larger body has no name and no arguments.
@@ -109,28 +109,6 @@ impl Arguments {
     }
 }
 
-/// A JSON object whose values are not parsed yet.
-struct Object<'a>(BTreeMap<Cow<'a, str>, &'a RawValue>);
-
-impl<'a> Object<'a> {
-    fn parse(json: &'a [u8]) -> Option<Self> {
-        serde_json::from_slice(json).ok().map(Self)
-    }
-
-    fn object(&self, field: &str) -> Option<Self> {
-        Self::parse(self.0.get(field)?.get().as_bytes())
-    }
-
-    fn text(&self, field: &str) -> Option<String> {
-        let text: String = serde_json::from_str(self.0.get(field)?.get()).ok()?;
-        (!text.is_empty()).then_some(text)
-    }
-
-    fn json(&self, field: &str) -> Option<Arguments> {
-        Some(Arguments::Json(self.0.get(field)?.get().to_owned()))
-    }
-}
-
 fn parse(body: &[u8]) -> Option<Job> {
     match body.trim_ascii() {
         _ if body.len() > BODY_BYTES_MAX => None,
@@ -184,7 +162,7 @@ fn parse_envelope(envelope: &Object<'_>) -> Option<Job> {
 
 /// Parses a job of ActiveJob within the wrapper class of its adapter.
 fn parse_active_job(wrapper: &Object<'_>) -> Option<Job> {
-    let [job]: [&RawValue; 1] = serde_json::from_str(wrapper.0.get("args")?.get()).ok()?;
+    let [job]: [&RawValue; 1] = serde_json::from_str(wrapper.get("args")?.get()).ok()?;
     let job = Object::parse(job.get().as_bytes())?;
     job.text("job_class").and_then(|_| parse_fields(&job))
 }
@@ -194,14 +172,15 @@ fn parse_fields(job: &Object<'_>) -> Option<Job> {
     // Laravel serializes the job's object.
     let command = job.object("data").and_then(|data| data.text("command"));
     let arguments = match command {
-        Some(command) if job.0.contains_key("displayName") => Some(Arguments::Laravel(command)),
+        Some(command) if job.get("displayName").is_some() => Some(Arguments::Laravel(command)),
         _ => ["arguments", "args", "data"]
             .iter()
-            .find_map(|field| job.json(field)),
+            .find_map(|field| job.get(field))
+            .map(|json| Arguments::Json(json.get().to_owned())),
     };
     let id = ID_FIELDS
         .iter()
-        .find_map(|(name, id)| job.0.get(*name).and_then(|_| job.text(id)));
+        .find_map(|(name, id)| job.get(name).and_then(|_| job.text(id)));
     Some(Job {
         name,
         id,

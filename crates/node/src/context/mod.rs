@@ -72,6 +72,8 @@ pub(crate) struct NodeContext {
     pub(crate) queue_metrics: Mutex<QueueMetrics>,
     /// It may be locked while the state machine is.
     pub(crate) tube_series: Mutex<crate::tube_series::TubeSeries>,
+    /// It may be locked while the state machine is.
+    pub(crate) tube_shares: Mutex<crate::tube_shares::TubeShares>,
     /// Empty until `DataPlane::start`.
     pub(crate) running: OnceLock<RunningParts>,
     pub(crate) serving_state: watch::Sender<ServingState>,
@@ -138,6 +140,7 @@ impl NodeContext {
             discards: Mutex::default(),
             queue_metrics: Mutex::default(),
             tube_series: Mutex::default(),
+            tube_shares: Mutex::default(),
             running: OnceLock::new(),
             serving_state: watch::Sender::new(ServingState::Closed { reason: "starting" }),
             is_listening: AtomicBool::new(true),

@@ -30,7 +30,7 @@ use trellis_types::{ConnectionId, Epoch, JobId, NodeId, SessionId, Timestamp, Tu
 use crate::tasks::unused_tubes::{UnusedTubes, find_unused_tubes, serve_idle_references};
 use crate::{
     CloseReason, Counters, DataPlaneObserver, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
-    ServingState, WallClock,
+    ServingState, ShareExhausted, TubeKind, WallClock,
     context::{NodeContext, RunningParts},
     leader::LeaderEvent,
     session::Phase,
@@ -301,6 +301,28 @@ impl DataPlane {
     /// [`Self::with_machine`] closure that found the job.
     pub fn pin_body(&self, job: JobId, bytes: u32) -> PinnedBody {
         self.0.bodies.pin_body(job, bytes)
+    }
+
+    /// See [`BodyStore::has_backlog`].
+    pub fn has_storage_backlog(&self) -> bool {
+        self.0.bodies.has_backlog()
+    }
+
+    /// Counts a tube or queue that does not exist yet against the share of `client`, which has
+    /// the names that `is_own` selects.
+    pub fn claim_tube(
+        &self,
+        client: &str,
+        tube: (TubeKind, &TubeName),
+        is_own: impl Fn(&TubeName) -> bool,
+    ) -> Result<(), ShareExhausted> {
+        self.with_machine(|machine| {
+            self.0
+                .tube_shares
+                .lock()
+                .claim(machine, client, tube, is_own)
+        })
+        .unwrap_or(Ok(()))
     }
 
     /// Returns this node's clock reading, for responses to hellos and vote requests.

@@ -28,6 +28,7 @@ use crate::{
     context::Context,
     history::{report::amended_exit, resend::copy_of, search::parse_period},
     local::LocalQueues,
+    pool::Work,
 };
 
 /// The most copies that are sent at once, and the most bytes of their bodies.
@@ -47,7 +48,7 @@ pub(crate) async fn retry(
             .add_finished(history, Timestamp(0))
             .map(|()| successors)
     };
-    let successors = read_queue_history(local, queue, read).await?;
+    let successors = read_queue_history(local, queue, Work::Scan, read).await?;
 
     let (mut resolved, mut to_send) = (Vec::new(), Vec::new());
     for job in &jobs {
@@ -172,7 +173,7 @@ async fn select(
         };
         Ok((jobs, progress))
     };
-    read_queue_history(local, queue, read).await
+    read_queue_history(local, queue, Work::Scan, read).await
 }
 
 fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
@@ -200,6 +201,7 @@ impl<'a> Sends<'a> {
         queue: &TubeName,
         jobs: &[&'a FailedJob],
     ) -> Result<(), Problem> {
+        local.wait_for_storage().await?;
         let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
         let read = move |history: &QueueHistory<'_>| {
             let exits = ids
@@ -210,7 +212,7 @@ impl<'a> Sends<'a> {
         let mut sends = Vec::new();
         for (job, exit) in jobs
             .iter()
-            .zip(read_queue_history(local, queue, read).await?)
+            .zip(read_queue_history(local, queue, Work::Scan, read).await?)
         {
             self.expired += u64::from(exit.is_none());
             if let Some((stored, None)) = exit

@@ -10,7 +10,7 @@ use trellis_node::RecordId;
 use trellis_queue::managed::{ExitReason, Resolution};
 
 use super::scan::QueueHistory;
-use crate::{history::report::report_in, messages::render::READ_BYTES_MAX};
+use crate::{history::report::report_in, messages::scan::READ_BYTES_MAX};
 
 /// Failed jobs are noticeable from this number and percentage on. Fewer must be at least half.
 const FAILED_MIN: u64 = 3;

@@ -3,21 +3,24 @@
 use trellis_api::{Problem, Request, causes::Causes, routes};
 
 use super::scan::{QueueHistory, read_queue_history};
-use crate::{context::Context, messages::causes::CauseCounts};
+use crate::{context::Context, messages::causes::CauseCounts, pool::Work};
 
 pub(crate) async fn list(
     cx: &Context<'_>,
     request: Request<routes::ListFailureCauses>,
 ) -> Result<Causes, Problem> {
-    let read = |history: &QueueHistory<'_>| {
+    let mut cache = cx.local.scan_cache().lock(&request.path).await;
+    let read = move |history: &QueueHistory<'_>| {
         let mut counts = CauseCounts::default();
-        let is_complete =
-            history.visit_counted(&mut |job| counts.add(job.id, job.error, job.name))?;
+        let is_complete = history.update_list(&mut cache.failed_jobs)?;
+        for job in &cache.failed_jobs.jobs {
+            counts.add(job.id, job.error.clone(), job.name.clone());
+        }
         let has_uncounted = history
             .segments
             .iter()
             .any(|(_, segment)| segment.failed_jobs.is_none());
         Ok(counts.finish(!is_complete || has_uncounted))
     };
-    read_queue_history(cx.local, &request.path, read).await
+    read_queue_history(cx.local, &request.path, Work::Scan, read).await
 }

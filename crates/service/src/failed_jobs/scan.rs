@@ -10,15 +10,22 @@ use trellis_types::{JobId, Timestamp, TubeName};
 use crate::{
     calendar::Calendar,
     history::{
+        cache::{FailedJobList, FailureCounts, ListedFailure},
         render::message_view,
         report::{amend_from_history, amended_exit, checked_exit},
     },
     local::{LocalQueues, StateView},
-    messages::render::{READ_BYTES_MAX, SEEK_COST_BYTES},
+    messages::scan::{READ_BYTES_MAX, SEEK_COST_BYTES},
+    pool::Work,
 };
 
 /// The most jobs in a page. Each page costs a scan for later jobs, so pages are large.
 const PAGE_JOBS_MAX: usize = 2_000;
+
+/// A list of this many failed jobs is not read again for [`LONG_LIST_AGE_MS`] merely because more
+/// have failed.
+const LONG_LIST_JOBS: usize = 1_000;
+const LONG_LIST_AGE_MS: u64 = 30_000;
 
 /// A failed job without its body.
 pub(crate) struct FailedJob {
@@ -56,6 +63,7 @@ pub(super) struct Cursor {
 pub(crate) struct QueueHistory<'a> {
     queue: &'a TubeName,
     calendar: Calendar,
+    counts: FailureCounts,
     pub(crate) reader: &'a MessageHistory,
     pub(crate) segments: Vec<(u64, HistorySegment)>,
     /// `None` if the queue keeps no history.
@@ -63,10 +71,11 @@ pub(crate) struct QueueHistory<'a> {
     pub(crate) now: Timestamp,
 }
 
-/// Runs `read` on a thread that may block, after a linearizable read of the queue's segments.
+/// Runs `read` in the pool, after a linearizable read of the queue's segments.
 pub(crate) async fn read_queue_history<R: Send + 'static>(
     local: &LocalQueues,
     queue: &TubeName,
+    work: Work,
     read: impl FnOnce(&QueueHistory<'_>) -> io::Result<R> + Send + 'static,
 ) -> Result<R, Problem> {
     let name = queue.clone();
@@ -74,15 +83,34 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
         let machine = replica.machine;
         machine.tube_id(&name)?;
         let since = machine.history(&name).map(|history| history.complete_since);
-        Some((machine.history_segments(&name), since, replica.now, name))
+        let managed = machine
+            .queue(&name, replica.now)
+            .and_then(|queue| queue.managed);
+        let counts = managed.map_or_else(FailureCounts::default, |managed| FailureCounts {
+            version: managed.version,
+            given_up: managed.totals.given_up,
+            gone: managed
+                .totals
+                .given_up
+                .wrapping_sub(machine.failed_jobs(&name, Timestamp(0))),
+            reports: managed.reported,
+        });
+        Some((
+            machine.history_segments(&name),
+            counts,
+            since,
+            replica.now,
+            name,
+        ))
     };
-    let found = local.read_history(read_state, move |state, reader| {
-        let Some((segments, complete_since, now, queue)) = state else {
+    let found = local.read_history(work, read_state, move |state, reader| {
+        let Some((segments, counts, complete_since, now, queue)) = state else {
             return Ok(None);
         };
         read(&QueueHistory {
             queue: &queue,
             calendar: Calendar::at(now),
+            counts,
             reader,
             segments,
             complete_since,
@@ -171,6 +199,42 @@ impl QueueHistory<'_> {
             }
         }
         Ok((jobs, None))
+    }
+
+    /// Updates a list of the jobs that the queue counts as failed. Returns whether it has them all.
+    pub(crate) fn update_list(&self, list: &mut FailedJobList) -> io::Result<bool> {
+        if let Some((counts, at)) = list.made {
+            let has_only_grown =
+                (counts.version, counts.gone) == (self.counts.version, self.counts.gone);
+            let is_costly = list.jobs.len() >= LONG_LIST_JOBS || !list.is_complete;
+            if counts == self.counts {
+                return Ok(list.is_complete);
+            } else if has_only_grown && is_costly && self.now < at.after_ms(LONG_LIST_AGE_MS) {
+                return Ok(false);
+            }
+        }
+        let mut jobs = Vec::new();
+        let is_complete =
+            self.visit_counted(&mut |FailedJob {
+                                         id,
+                                         at,
+                                         name,
+                                         error,
+                                         ..
+                                     }| {
+                jobs.push(ListedFailure {
+                    id,
+                    at,
+                    name,
+                    error,
+                });
+            })?;
+        *list = FailedJobList {
+            jobs,
+            is_complete,
+            made: Some((self.counts, self.now)),
+        };
+        Ok(is_complete)
     }
 
     /// Visits the jobs that the queue counts as failed, newest first. Returns false if it stopped

@@ -12,7 +12,7 @@ use super::scan::{FailedJob, QueueHistory};
 use crate::{
     local::{LocalQueues, StateView},
     messages::{
-        render::{BODIES_PER_READ, read_content},
+        scan::{BODIES_PER_READ, examine_bodies},
         search::EXAMINED_MAX,
     },
 };
@@ -110,11 +110,16 @@ impl Successors {
                 (replica.with_bodies(views), last)
             };
             let messages;
-            (messages, next) = local.read_after(at, read).await?;
-            for (view, body) in messages {
+            (messages, next) = local.read_page_after(at, read).await?;
+            for (view, _) in &messages {
                 self.add_labels(&view.labels);
-                if !self.latest.is_empty() && body.bytes() as usize <= job::BODY_BYTES_MAX {
-                    self.add_body(view.job, &read_content(body).await?.0);
+            }
+            if !self.latest.is_empty() {
+                let ids = examine_bodies(local, messages, job::BODY_BYTES_MAX, |view, content| {
+                    Some((view.job, job::framework_id_of(content?.body)?))
+                });
+                for (job, id) in ids.await? {
+                    self.add_framework_id(job, &id);
                 }
             }
         }
@@ -193,8 +198,14 @@ impl Successors {
 
     fn add_body(&mut self, job: JobId, body: &[u8]) {
         if !self.latest.is_empty()
-            && let Some(latest) = job::framework_id_of(body).and_then(|id| self.latest.get_mut(&id))
+            && let Some(id) = job::framework_id_of(body)
         {
+            self.add_framework_id(job, &id);
+        }
+    }
+
+    fn add_framework_id(&mut self, job: JobId, id: &str) {
+        if let Some(latest) = self.latest.get_mut(id) {
             *latest = job.max(*latest);
         }
     }

@@ -6,27 +6,32 @@ use std::{
     io,
 };
 
+use tokio::time::Instant;
 use trellis_api::{
     Problem, Request,
     fields::message_id,
-    job::{NO_NAME, name_of},
+    job::NO_NAME,
     messages::MessageState,
     names::{JobError, JobName, JobNames},
     routes,
+    search::Filter,
 };
-use trellis_node::{MessageHistory, RecordId, StoredRecord};
-use trellis_queue::managed::{AttemptOutcome, HistorySegment};
+use trellis_queue::managed::AttemptOutcome;
 use trellis_types::{JobId, Timestamp, TubeName};
 
-use super::report::report_in;
+use super::{
+    cache::{KnownNames, ListedFailure},
+    summary::{Allowance, RecordSummary, SegmentSummary},
+};
 use crate::{
     context::Context,
-    failed_jobs::scan::{FailedJob, QueueHistory, read_queue_history},
-    local::{LocalQueues, StateView},
+    failed_jobs::scan::{QueueHistory, read_queue_history},
+    local::LocalQueues,
     messages::{
-        render::{BODIES_PER_READ, READ_BYTES_MAX, read_cost, read_name},
-        search::{EXAMINED_MAX, SearchPosition, search},
+        scan::{BODIES_PER_READ, READ_BYTES_MAX, Scan, with_names},
+        search::EXAMINED_MAX,
     },
+    pool::Work,
 };
 
 /// Failures matter most, so their states are scanned before the limit on bytes can be reached.
@@ -62,21 +67,35 @@ pub(crate) async fn list(
     cx: &Context<'_>,
     request: Request<routes::ListNames>,
 ) -> Result<JobNames, Problem> {
-    let (queue, mut tally) = (request.path, Tally::default());
-    tally.add_messages(cx.local, &queue).await?;
+    let (queue, requested_at) = (request.path, Instant::now());
+    let mut cache = cx.local.scan_cache().lock(&queue).await;
+    // A scan that began after this request has seen every write that was acknowledged before it.
+    if let Some((started_at, names)) = &cache.latest
+        && *started_at > requested_at
+    {
+        return Ok(names.clone());
+    }
+    let (started_at, mut tally) = (Instant::now(), Tally::default());
+    tally
+        .add_messages(cx.local, &queue, &mut cache.names)
+        .await?;
     let read = move |history: &QueueHistory<'_>| {
-        let cut_at = tally.add_history(history.reader, &history.segments)?;
-        tally.is_cut |= !history.visit_counted(&mut |job| tally.add_failed_job(job))?;
+        let cut_at = tally.add_history(history, &mut cache.segments)?;
+        tally.is_cut |= !history.update_list(&mut cache.failed_jobs)?;
+        for job in &cache.failed_jobs.jobs {
+            tally.add_failed_job(job);
+        }
         let since = cut_at.or(history.complete_since);
-        Ok(tally.finish(since.map(|since| history.now.seconds_since(since))))
+        let names = tally.finish(since.map(|since| history.now.seconds_since(since)));
+        cache.latest = Some((started_at, names.clone()));
+        Ok(names)
     };
-    read_queue_history(cx.local, &queue, read).await
+    read_queue_history(cx.local, &queue, Work::Scan, read).await
 }
 
 impl Tally {
-    fn group_of(&mut self, job: JobId, name: Option<String>) -> &mut Group {
-        let name = name.unwrap_or_else(|| NO_NAME.to_owned());
-        let index = *self.by_name.entry(name).or_insert_with(|| {
+    fn group_of(&mut self, job: JobId, name: &str) -> &mut Group {
+        let index = *self.by_name.entry(name.to_owned()).or_insert_with(|| {
             self.groups.push(Group::default());
             self.groups.len() - 1
         });
@@ -84,28 +103,28 @@ impl Tally {
         &mut self.groups[index]
     }
 
-    fn add_failed_job(&mut self, job: FailedJob) {
-        let group = self.group_of(job.id, job.name);
+    fn add_failed_job(&mut self, job: &ListedFailure) {
+        let group = self.group_of(job.id, job.name.as_deref().unwrap_or(NO_NAME));
         group.counts.failed_jobs += 1;
-        group.add_error(job.id, job.error, job.at);
+        group.add_error(job.id, job.error.clone(), job.at);
     }
 
-    async fn add_messages(&mut self, local: &LocalQueues, queue: &TubeName) -> Result<(), Problem> {
+    async fn add_messages(
+        &mut self,
+        local: &LocalQueues,
+        queue: &TubeName,
+        known: &mut KnownNames,
+    ) -> Result<(), Problem> {
+        known.start_scan();
         let mut bytes = 0;
         for state in STATES {
-            let (mut next, mut examined) = (Some(SearchPosition::default()), 0);
-            while let Some(position) = next {
-                let name = queue.clone();
-                let read = move |replica: &StateView<'_>| {
-                    let bounds = (BODIES_PER_READ, EXAMINED_MAX);
-                    let mut found = search(replica, &name, state, position, bounds, |_| true)?;
-                    let messages = replica.with_bodies(std::mem::take(&mut found.messages));
-                    Some((messages, found))
-                };
-                let (messages, found) = local.read_queue(queue, read).await?;
-                for (view, body) in messages {
-                    bytes += read_cost(&view);
-                    let group = self.group_of(view.job, read_name(body).await?);
+            let mut scan = Scan::start(local, queue, state).await?;
+            loop {
+                let page = scan
+                    .next_page(&Filter::default(), (BODIES_PER_READ, EXAMINED_MAX))
+                    .await?;
+                for (view, name) in with_names(local, page, known).await? {
+                    let group = self.group_of(view.job, &name);
                     group.add_error(view.job, view.error, Timestamp(0));
                     *match state {
                         MessageState::Ready => &mut group.counts.ready,
@@ -114,57 +133,69 @@ impl Tally {
                         MessageState::Dead => &mut group.counts.dead,
                     } += 1;
                 }
-                examined += found.examined;
-                next = (found.next).filter(|_| examined < EXAMINED_MAX && bytes < READ_BYTES_MAX);
-                self.is_cut |= next != found.next;
+                let has_room = scan.examined < EXAMINED_MAX && bytes + scan.bytes < READ_BYTES_MAX;
+                if scan.next.is_none() || !has_room {
+                    break;
+                }
             }
+            bytes += scan.bytes;
+            self.is_cut |= scan.next.is_some();
         }
         Ok(())
     }
 
-    /// Returns the time of the oldest record that it has read, if it stopped at a limit.
+    /// Returns the time of the oldest record that it has counted, if it stopped at a limit.
     fn add_history(
         &mut self,
-        reader: &MessageHistory,
-        segments: &[(u64, HistorySegment)],
+        history: &QueueHistory<'_>,
+        summaries: &mut BTreeMap<u64, SegmentSummary>,
     ) -> io::Result<Option<Timestamp>> {
-        let (mut records, mut bytes, mut oldest) = (0, 0, Timestamp(u64::MAX));
-        for (number, _) in segments.iter().rev() {
-            let mut has_room = true;
-            reader.scan(*number, None, RecordId::FIRST, &mut |stored| {
-                (records, bytes) = (records + 1, bytes + stored.body.len());
-                oldest = oldest.min(stored.record.at);
-                self.add_record(stored);
-                has_room = records < RECORDS_MAX && bytes < READ_BYTES_MAX;
-                has_room
-            })?;
-            if !has_room {
+        let mut allowance = Allowance {
+            records: RECORDS_MAX,
+            bytes: READ_BYTES_MAX,
+        };
+        let (mut oldest, mut oldest_segment) = (Timestamp(u64::MAX), u64::MAX);
+        for &(number, segment) in history.segments.iter().rev() {
+            let summary = summaries.entry(number).or_default();
+            summary.update(history.reader, (number, segment), &mut allowance)?;
+            for record in &summary.records {
+                oldest = oldest.min(record.at);
+                self.add_record(record);
+            }
+            oldest_segment = number;
+            if allowance.is_used_up() {
                 self.is_cut = true;
-                return Ok(Some(oldest));
+                break;
             }
         }
-        Ok(None)
+        summaries.retain(|number, _| *number >= oldest_segment);
+        Ok(allowance.is_used_up().then_some(oldest))
     }
 
-    fn add_record(&mut self, StoredRecord { record, body, .. }: StoredRecord) {
-        use AttemptOutcome::{Buried, Disconnected, Done, Failed, Postponed, Rejected, TimedOut};
+    fn add_record(&mut self, record: &RecordSummary) {
+        use AttemptOutcome::{
+            Buried, Disconnected, Done, Failed, Postponed, Rejected, Reported, TimedOut,
+        };
 
-        let job = record.job;
-        if let Some(report) = report_in(&record) {
-            let error = self.reports.entry((job, report.number));
-            error.or_insert_with(|| report.error.clone());
+        let (job, details) = (record.job, &record.details);
+        if let Some((number, Reported)) = details.attempt {
+            self.reports
+                .entry((job, number))
+                .or_insert_with(|| details.error.clone());
         }
-        if record.exit.is_some() && !self.by_job.contains_key(&job) {
-            self.group_of(job, name_of(&body));
+        if let Some(name) = &details.name
+            && !self.by_job.contains_key(&job)
+        {
+            self.group_of(job, name);
         }
-        let attempt = record.attempt.filter(|attempt| !attempt.outcome.is_event());
-        let Some((attempt, index)) = attempt.zip(self.by_job.get(&job)) else {
+        let attempt = details.attempt.filter(|(_, outcome)| !outcome.is_event());
+        let Some(((number, outcome), index)) = attempt.zip(self.by_job.get(&job)) else {
             return;
         };
         let group = &mut self.groups[*index];
-        let reported = self.reports.remove(&(job, attempt.number));
-        let error = reported.unwrap_or(attempt.error);
-        match attempt.outcome {
+        let reported = self.reports.remove(&(job, number));
+        let error = reported.unwrap_or_else(|| details.error.clone());
+        match outcome {
             Done if error.is_empty() => group.counts.done += 1,
             Done | Failed | TimedOut | Disconnected => group.counts.failed += 1,
             Rejected | Buried => {
@@ -178,8 +209,8 @@ impl Tally {
             _ => return,
         }
         group.add_error(job, error, record.at);
-        if attempt.started.0 > 0 {
-            group.run_ms.push(record.at.ms_since(attempt.started));
+        if details.has_run_time {
+            group.run_ms.push(record.run_ms.into());
         }
     }
 

@@ -23,6 +23,7 @@ use crate::{
     idempotency::request_id,
     local::StateView,
     messages::send::{check_labels, respond},
+    pool::Work,
 };
 
 pub(crate) async fn resend(
@@ -54,7 +55,10 @@ pub(crate) async fn resend(
         Ok((segments, coverage)) => Ok(Ok((amended_exit(reader, &segments, job)?, coverage))),
         Err(problem) => Ok(Err(problem)),
     };
-    let (stored, coverage) = cx.local.read_history(read_state, read).await??;
+    let (stored, coverage) = cx
+        .local
+        .read_history(Work::Lookup, read_state, read)
+        .await??;
     let Some((stored, resolution)) = stored else {
         let detail = format!("{id} is not in the history of {queue}: {coverage}");
         return Err(Problem::new(Code::NotKept, detail));

@@ -26,9 +26,11 @@ use crate::{
     local::{LocalQueues, StateView},
     messages::{
         self,
-        render::{READ_BYTES_MAX, SEEK_COST_BYTES, summarize},
+        render::summarize,
+        scan::{READ_BYTES_MAX, SEEK_COST_BYTES, bodies_per_read, read_cost},
         search::{EXAMINED_MAX, SearchPosition, search as search_state},
     },
+    pool::Work,
 };
 
 const STATES: [MessageState; 4] = [
@@ -154,7 +156,8 @@ pub(crate) async fn search(
                 for_history.add_finished(&mut page, reader, &segments, (segment, from), now)?;
                 Ok(page)
             };
-            page = cx.local.read_history(read_state, read).await?;
+            let work = search.query.id.map_or(Work::Scan, |_| Work::Lookup);
+            page = cx.local.read_history(work, read_state, read).await?;
         }
     }
     // The coverage is read last, so that it reflects segments that were deleted during the search.
@@ -219,19 +222,21 @@ impl Search {
         state: usize,
         position: SearchPosition,
     ) -> Result<(), Problem> {
-        let (search, limit) = (self.clone(), page.limit - page.messages.len());
+        let (search, list) = (self.clone(), &self.query.list);
+        let limit =
+            bodies_per_read(&self.local, &list.filter)?.min(page.limit - page.messages.len());
         let read =
             move |replica: &StateView<'_>| search.candidates(replica, state, position, limit);
-        let found = self.local.read_after(self.started, read).await?;
+        let found = match self.query.id {
+            Some(_) => self.local.read_local(read)?,
+            None => self.local.read_page_after(self.started, read).await?,
+        };
         let found = found.ok_or_else(|| Problem::no_queue(self.queue.as_str()))?;
         page.examined += found.examined;
         page.next = Some(found.next);
-        let list = &self.query.list;
-        for (message, body) in found.messages {
-            page.bytes += body.stored_bytes() as usize + SEEK_COST_BYTES;
-            if let Some(message) = summarize(message, body, &list.filter, list.encoding).await? {
-                page.add(message);
-            }
+        page.bytes += read_cost(&found.messages);
+        for message in summarize(&self.local, found.messages, &list.filter, list.encoding).await? {
+            page.add(message);
         }
         Ok(())
     }

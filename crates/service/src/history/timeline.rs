@@ -24,7 +24,8 @@ use crate::{
     auth::{access::Caller, permissions::Permission},
     context::{Context, Reply},
     local::StateView,
-    messages::{self, render::read_content},
+    messages::{self, render::with_details},
+    pool::Work,
 };
 
 /// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
@@ -52,7 +53,7 @@ pub(crate) async fn show(
         let records = read_records(reader, job, std::mem::take(&mut state.segments))?;
         Ok((state, records))
     };
-    let (state, records) = cx.local.read_history(read_live, read).await?;
+    let (state, records) = cx.local.read_history(Work::Lookup, read_live, read).await?;
     if !state.was_assigned {
         return Err(never_assigned(&id));
     }
@@ -72,17 +73,21 @@ pub(crate) async fn show(
     let queue = Some(queue.to_owned());
     let message = match state.live {
         Some((view, body)) => {
-            let mut message = messages::render::message(&view, state.max_retries, now);
-            let (body, trailer) = read_content(body).await?;
-            message.set_details(&body, &trailer, encoding);
-            Some(message)
+            let message = messages::render::message(&view, state.max_retries, now);
+            Some(with_details(cx.local, message, body, encoding).await?)
         }
         None => {
-            let set_body = |message: &mut Message, body: &[u8], trailer: &[u8]| {
-                message.set_details(body, trailer, encoding)
-            };
-            last_exit
-                .and_then(|(queue, entry)| render::message(queue, entry, resolution, set_body, now))
+            let last_exit = last_exit.cloned();
+            let slot = cx.local.slot(Work::Lookup).await?;
+            slot.run(move |_slot| {
+                let set_body = |message: &mut Message, body: &[u8], trailer: &[u8]| {
+                    message.set_details(body, trailer, encoding)
+                };
+                Ok(last_exit.and_then(|(queue, entry)| {
+                    render::message(&queue, &entry, resolution, set_body, now)
+                }))
+            })
+            .await?
         }
     };
     let message = message.map(|message| Message { queue, ..message });

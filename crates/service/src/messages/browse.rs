@@ -3,21 +3,22 @@
 use trellis_api::{
     Code, Problem, Request,
     fields::parse_id,
-    messages::{Encoding, Message, MessageState, Messages},
+    messages::{Message, MessageState, Messages},
     routes,
-    search::{Filter, MessageQuery, PAGE_SIZE_MAX},
+    search::{MessageQuery, PAGE_SIZE_MAX},
 };
 use trellis_node::PinnedBody;
 use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
 use super::{
-    render::{self, READ_BYTES_MAX, read_content, read_cost},
-    search::{EXAMINED_MAX, SearchPage, SearchPosition, search},
+    render,
+    scan::{READ_BYTES_MAX, Scan, bodies_per_read},
+    search::EXAMINED_MAX,
 };
 use crate::{
     context::{Context, Reply},
-    local::{LocalQueues, StateView},
+    local::LocalQueues,
 };
 
 pub(crate) async fn list(
@@ -42,107 +43,49 @@ async fn list_page(
     query: MessageQuery,
 ) -> Result<Messages, Problem> {
     let cursor = query.cursor.as_deref().map(str::parse).transpose()?;
-    let mut position = cursor.unwrap_or_default();
-    let limit = query.limit.unwrap_or(PAGE_SIZE_MAX);
-    let (mut messages, mut examined, mut bytes) = (Vec::new(), 0, 0);
-    let started = local
-        .read_queue(&queue, |replica| Some(replica.now))
-        .await?;
-    let candidates_max = match query.filter.text {
-        Some(_) => render::searched_bodies_max(local.node()?),
-        None => limit,
-    };
+    let (filter, limit) = (&query.filter, query.limit.unwrap_or(PAGE_SIZE_MAX));
+    let mut scan = Scan::start(local, &queue, state).await?;
+    scan.next = cursor.or(scan.next);
+    let mut messages = Vec::new();
     loop {
-        let (name, filter) = (queue.clone(), query.filter.clone());
-        let bounds = (
-            candidates_max.min(limit - messages.len()),
-            EXAMINED_MAX - examined,
-        );
-        let read = local.read_after(started, move |replica| {
-            let matches = |view: &MessageView| filter.matches(view, replica.now);
-            let found = search(replica, &name, state, position, bounds, matches)?;
-            Some(Page::new(
-                replica,
-                &name,
-                found,
-                state == MessageState::Dead,
-            ))
-        });
-        let page = read
-            .await?
-            .ok_or_else(|| Problem::no_queue(queue.as_str()))?;
-        let next = page.next;
-        examined += page.examined;
-        bytes += page
-            .messages
-            .iter()
-            .map(|(view, _)| read_cost(view))
-            .sum::<usize>();
-        messages.extend(page.render(&query.filter, query.encoding).await?);
+        let wanted = bodies_per_read(local, filter)?.min(limit - messages.len());
+        let page = scan
+            .next_page(filter, (wanted, EXAMINED_MAX - scan.examined))
+            .await?;
+        let listed = render_listed(local, &queue, page, Some(state), scan.now)?;
+        messages.extend(render::summarize(local, listed, filter, query.encoding).await?);
         // Only a filter on bodies leaves room after the first read.
-        let has_room = messages.len() < limit && examined < EXAMINED_MAX && bytes < READ_BYTES_MAX;
-        match next {
-            Some(next) if has_room && query.filter.needs_body() => position = next,
-            _ => {
-                let next = next.map(|next| next.to_string());
-                return Ok(Messages {
-                    messages,
-                    next,
-                    examined,
-                });
-            }
+        let has_room =
+            messages.len() < limit && scan.examined < EXAMINED_MAX && scan.bytes < READ_BYTES_MAX;
+        if scan.next.is_none() || !has_room || !filter.needs_body() {
+            return Ok(Messages {
+                messages,
+                next: scan.next.map(|next| next.to_string()),
+                examined: scan.examined,
+            });
         }
     }
 }
 
-/// Messages whose bodies have not been loaded yet.
-pub(crate) struct Page {
-    messages: Vec<(MessageView, PinnedBody)>,
-    next: Option<SearchPosition>,
-    examined: usize,
-    max_retries: Option<u32>,
-    is_dead: bool,
+/// Renders messages without loading their bodies. If dead ones were asked for, they are shown as
+/// dead even if they are ready in the dead-letter queue.
+pub(super) fn render_listed(
+    local: &LocalQueues,
+    queue: &TubeName,
+    page: Vec<(MessageView, PinnedBody)>,
+    state: Option<MessageState>,
     now: Timestamp,
-}
-
-impl Page {
-    /// With `is_dead`, the messages are shown as dead even if they are ready in the dead-letter
-    /// queue.
-    pub(crate) fn new(
-        replica: &StateView<'_>,
-        queue: &TubeName,
-        found: SearchPage,
-        is_dead: bool,
-    ) -> Self {
-        let view = replica.machine.queue(queue, replica.now);
-        Self {
-            messages: replica.with_bodies(found.messages),
-            next: found.next,
-            examined: found.examined,
-            max_retries: view
-                .and_then(|view| view.managed)
-                .and_then(|managed| managed.policy.max_retries),
-            is_dead,
-            now: replica.now,
+) -> Result<Vec<(Message, PinnedBody)>, Problem> {
+    let max_retries =
+        local.read_local(|replica| replica.machine.settings(queue)?.0.policy.max_retries)?;
+    let messages = page.into_iter().map(|(view, body)| {
+        let mut message = render::message(&view, max_retries, now);
+        if state == Some(MessageState::Dead) {
+            message.state = state;
         }
-    }
-
-    /// Omits the messages whose bodies do not match `filter`.
-    pub(crate) async fn render(
-        self,
-        filter: &Filter,
-        encoding: Encoding,
-    ) -> Result<Vec<Message>, Problem> {
-        let mut messages = Vec::with_capacity(self.messages.len());
-        for (view, body) in self.messages {
-            let mut message = render::message(&view, self.max_retries, self.now);
-            if self.is_dead {
-                message.state = Some(MessageState::Dead);
-            }
-            messages.extend(render::summarize(message, body, filter, encoding).await?);
-        }
-        Ok(messages)
-    }
+        (message, body)
+    });
+    Ok(messages.collect())
 }
 
 pub(crate) async fn show(
@@ -180,7 +123,6 @@ pub(crate) async fn show(
     if view.queue != queue {
         message.state = Some(MessageState::Dead);
     }
-    let (body, trailer) = read_content(body).await?;
-    message.set_details(&body, &trailer, query.encoding);
+    let message = render::with_details(cx.local, message, body, query.encoding).await?;
     Ok(Reply::from(message).with_permit(permit))
 }

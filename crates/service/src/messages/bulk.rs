@@ -19,6 +19,7 @@ use super::selections::Selection;
 use crate::{
     context::Context,
     local::{LocalQueues, StateView},
+    pool::Work,
     routing::placement::check_same_group,
 };
 
@@ -31,12 +32,9 @@ const CHANGED_PER_STEP_MAX: u64 = 1_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most messages that one read collects.
 const PAGE_MESSAGES: usize = 1_000;
-/// If messages remain, an action pauses for as long as its command took, up to this limit, so that
+/// After a large command, an action pauses for as long as that took, up to this limit, so that
 /// other clients make progress.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Each node copies the body of a deleted message to the history, after it has applied the command.
-/// The shortest pause of such a deletion keeps it from outrunning their disks.
-const HISTORY_PAUSE_MIN: Duration = Duration::from_millis(75);
 
 pub(crate) async fn act(
     cx: &Context<'_>,
@@ -143,6 +141,11 @@ async fn execute(
     cutoff: Cutoff,
     action: &BulkOperation,
 ) -> Result<u64, Problem> {
+    let _slot = local.slot(Work::Bulk).await?;
+    if jobs.len() > 1 {
+        local.wait_for_storage().await?;
+    }
+    let (start, is_large) = (Instant::now(), jobs.len() > limits::BULK_MESSAGES_MAX);
     let command = BulkCommand {
         tube: queue.clone(),
         jobs,
@@ -150,9 +153,11 @@ async fn execute(
         cutoff,
         action: action.clone(),
     };
-    local
-        .execute(command)
-        .await
+    let result = local.execute(command).await;
+    if is_large {
+        sleep(start.elapsed().min(PAUSE_MAX)).await;
+    }
+    result
         .map(u64::from)
         .map_err(|problem| blame_target_queue(problem, action))
 }
@@ -241,7 +246,6 @@ pub async fn act_on_selection(
     if !is_delete && original.is_at_start() && selection.remaining() > 0 {
         check_targets(local, original, action).await?;
     }
-    let start = Instant::now();
     let done = execute(
         local,
         selection.queue(),
@@ -252,18 +256,6 @@ pub async fn act_on_selection(
     )
     .await?;
     selection.record_changed(done);
-    if selection.remaining() > 0 {
-        let has_history = local.read_local(|replica| {
-            let queue = replica.machine.queue(selection.queue(), replica.now);
-            let managed = queue.and_then(|queue| queue.managed);
-            managed.is_some_and(|managed| managed.policy.history.is_some())
-        });
-        let pause_min = match has_history {
-            Ok(true) if is_delete => HISTORY_PAUSE_MIN,
-            _ => Duration::ZERO,
-        };
-        sleep(start.elapsed().clamp(pause_min, PAUSE_MAX)).await;
-    }
     Ok(done)
 }
 

@@ -10,12 +10,13 @@ use trellis_api::{
     job::NO_NAME,
     messages::MessageState,
     routes,
+    search::Filter,
 };
 use trellis_types::JobId;
 
 use super::{
-    render::{BODIES_PER_READ, read_name},
-    search::{EXAMINED_MAX, SearchPosition, search},
+    scan::{BODIES_PER_READ, Scan, with_names},
+    search::EXAMINED_MAX,
 };
 use crate::context::Context;
 
@@ -32,26 +33,31 @@ pub(crate) async fn list(
         path: queue, query, ..
     } = request;
     let state = query.state.unwrap_or(MessageState::Dead);
-    let (mut counts, mut next) = (CauseCounts::default(), Some(SearchPosition::default()));
     let deadline = Instant::now() + COUNT_TIMEOUT;
-    while let Some(position) = next.filter(|_| Instant::now() < deadline) {
-        let name = queue.clone();
-        let read = cx.local.read_queue(&queue, move |replica| {
-            let bounds = (BODIES_PER_READ, EXAMINED_MAX);
-            let found = search(replica, &name, state, position, bounds, |_| true)?;
-            Some((replica.with_bodies(found.messages), found.next))
-        });
-        let messages;
-        (messages, next) = read.await?;
-        for (message, body) in messages {
-            let name = match message.error.trim() {
-                "" => Some(read_name(body).await?.unwrap_or_else(|| NO_NAME.to_owned())),
-                _ => None,
-            };
-            counts.add(message.job, message.error, name);
+    let mut scan = Scan::start(cx.local, &queue, state).await?;
+    let mut counts = CauseCounts::default();
+    let mut cache = cx.local.scan_cache().lock(&queue).await;
+    cache.names_without_error.start_scan();
+    loop {
+        let page = scan
+            .next_page(&Filter::default(), (BODIES_PER_READ, EXAMINED_MAX))
+            .await?;
+        // A name stands in for a missing error.
+        let (without_error, with_error): (Vec<_>, Vec<_>) = page
+            .into_iter()
+            .partition(|(message, _)| message.error.trim().is_empty());
+        for (message, _) in with_error {
+            counts.add(message.job, message.error, None);
+        }
+        for (message, name) in
+            with_names(cx.local, without_error, &mut cache.names_without_error).await?
+        {
+            counts.add(message.job, message.error, Some(name.to_string()));
+        }
+        if scan.next.is_none() || Instant::now() >= deadline {
+            return Ok(counts.finish(scan.next.is_some()));
         }
     }
-    Ok(counts.finish(next.is_some()))
 }
 
 /// Counts messages by cause, in bounded memory. Once there are [`CAUSES_COUNTED_MAX`] causes, a

@@ -10,6 +10,7 @@ pub(crate) mod leases;
 pub(crate) mod pull;
 pub(crate) mod put;
 pub(crate) mod render;
+pub(crate) mod scan;
 pub(crate) mod search;
 pub(crate) mod selections;
 pub(crate) mod send;

@@ -11,7 +11,7 @@ use trellis_queue::Command;
 use trellis_types::{Priority, Seconds};
 
 use super::send::decode_body;
-use crate::context::Context;
+use crate::{context::Context, queues::share::claim_tube};
 
 pub(crate) async fn put(
     cx: &Context<'_>,
@@ -27,6 +27,7 @@ pub(crate) async fn put(
         let detail = format!("the body has {found} bytes; body_bytes_max is {max}");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body_base64"));
     }
+    claim_tube(cx.local, cx.caller, &tube)?;
     let put = Command::Put {
         tube,
         priority: Priority(job.priority.unwrap_or(1_024)),

@@ -4,66 +4,58 @@ use bytes::Bytes;
 use trellis_api::{
     Problem,
     fields::{LeaseId, message_id},
-    job,
     messages::{Died, Encoding, Holder, Message},
     search::Filter,
 };
-use trellis_node::{Node, PinnedBody, load_body};
+use trellis_node::{PinnedBody, load_body};
 use trellis_queue::managed::{MessageView, Phase};
 use trellis_types::{SessionId, Timestamp};
 
-use crate::calendar::Calendar;
+use super::scan::{examine_bodies, loaded_bytes_max};
+use crate::{calendar::Calendar, local::LocalQueues, pool::Work};
 
-/// The most bodies that one read of the state machine pins in order to examine them.
-pub(crate) const BODIES_PER_READ: usize = 256;
-/// A request that examines bodies ends once their [`read_cost`] reaches this.
-pub(crate) const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The fixed cost of one disk read.
-pub(crate) const SEEK_COST_BYTES: usize = 4 * 1024;
-
-pub(crate) fn read_cost(message: &MessageView) -> usize {
-    message.body_bytes as usize + SEEK_COST_BYTES
-}
-
-/// Returns the name in a body. A body that is too large to have one is not read.
-pub(crate) async fn read_name(body: PinnedBody) -> Result<Option<String>, Problem> {
-    if body.bytes() as usize > job::BODY_BYTES_MAX {
-        return Ok(None);
-    }
-    Ok(job::name_of(&read_content(body).await?.0))
-}
-
-/// Returns whether a body meets a selection's conditions on it.
-pub(crate) async fn body_matches(body: PinnedBody, filter: &Filter) -> Result<bool, Problem> {
-    if filter.text.is_none() && body.bytes() as usize > job::BODY_BYTES_MAX {
-        return Ok(filter.matches_body_exactly(&[]));
-    }
-    Ok(filter.matches_body_exactly(&read_content(body).await?.0))
-}
-
-/// Returns how many bodies of the largest size one read may pin, to search them for a text.
-pub(crate) fn searched_bodies_max(node: &Node) -> usize {
-    let body_bytes_max = node.data_plane().settings().body_bytes_max as usize;
-    (READ_BYTES_MAX / body_bytes_max.max(1)).clamp(1, BODIES_PER_READ)
-}
-
-/// Adds what a list shows of the body. Returns `None` if the body does not match `filter`.
+/// Adds what a list shows of each body, and omits the messages whose bodies do not match `filter`.
 pub(crate) async fn summarize(
-    mut message: Message,
-    body: PinnedBody,
+    local: &LocalQueues,
+    messages: Vec<(Message, PinnedBody)>,
     filter: &Filter,
     encoding: Encoding,
-) -> Result<Option<Message>, Problem> {
-    if filter.text.is_none() && body.bytes() as usize > job::BODY_BYTES_MAX {
-        // An empty body has no name either.
-        return Ok(filter.matches_body(&[]).then_some(message));
-    }
+) -> Result<Vec<Message>, Problem> {
+    let filter = filter.clone();
+    examine_bodies(
+        local,
+        messages,
+        loaded_bytes_max(&filter),
+        move |mut message, content| {
+            filter
+                .matches_body(content.unwrap_or_default().body)
+                .then(|| {
+                    if let Some(content) = content {
+                        message.set_summary(content.body, content.trailer, encoding);
+                    }
+                    message
+                })
+        },
+    )
+    .await
+}
+
+/// Adds the whole body, for which the caller has reserved memory, with its name and arguments.
+pub(crate) async fn with_details(
+    local: &LocalQueues,
+    mut message: Message,
+    body: PinnedBody,
+    encoding: Encoding,
+) -> Result<Message, Problem> {
     let (body, trailer) = read_content(body).await?;
-    if !filter.matches_body(&body) {
-        return Ok(None);
-    }
-    message.set_summary(&body, &trailer, encoding);
-    Ok(Some(message))
+    local
+        .slot(Work::Lookup)
+        .await?
+        .run(move |_slot| {
+            message.set_details(&body, &trailer, encoding);
+            Ok(message)
+        })
+        .await
 }
 
 /// Renders a message without its body.

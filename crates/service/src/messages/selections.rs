@@ -25,8 +25,9 @@ use trellis_queue::managed::{Cutoff, MessageView, Phase};
 use trellis_types::{Timestamp, TubeName};
 
 use super::{
-    browse::Page,
-    render::{body_matches, searched_bodies_max},
+    browse::render_listed,
+    render::summarize,
+    scan::{bodies_per_read, examine_bodies, loaded_bytes_max},
     search::{EXAMINED_MAX, SearchPage, SearchPosition, search, search_keyed},
 };
 use crate::{
@@ -74,24 +75,19 @@ pub(crate) async fn select(
         sample.extend(found);
     }
     selection.is_counted = is_complete && selection.filters_errors();
-    let is_dead = body.state == Some(MessageState::Dead);
     let result = cx.local.read_linearizable(move |replica| {
         // The sample comes from earlier reads, so some of its messages may be gone. Reading the
         // body of such a message would be mistaken for a damaged store and quarantine this node.
         sample.retain(|view| replica.machine.message(view.job).is_some());
-        let found = SearchPage {
-            messages: sample,
-            next: None,
-            examined: 0,
-        };
-        (Page::new(replica, &queue, found, is_dead), replica.now)
+        (replica.with_bodies(sample), replica.now)
     });
-    let (sample, now) = result.await?;
+    let (sampled, now) = result.await?;
+    let sample = render_listed(cx.local, &queue, sampled, body.state, now)?;
     Ok(bulk::Selection {
         selection: selection.to_token(),
         count: selection.count,
         at_least: (!is_complete).then_some(true),
-        sample: sample.render(&Filter::default(), Encoding::Auto).await?,
+        sample: summarize(cx.local, sample, &Filter::default(), Encoding::Auto).await?,
         expires_at: Calendar::at(now).format(selection.expires_at()),
     })
 }
@@ -396,8 +392,7 @@ impl Selection {
         let mut search = (0, SearchPosition::default());
         while search.0 < STATES.len() {
             let selection = self.clone();
-            let read =
-                local.read_linearizable(move |replica| selection.find_unselected(replica, search));
+            let read = local.read_page(move |replica| selection.find_unselected(replica, search));
             match read.await? {
                 Some(next) => search = next,
                 None => return Ok(false),
@@ -483,11 +478,11 @@ impl Selection {
         };
         let (selection, needs_body) = (self.clone(), self.filter.needs_body());
         let (limit, candidates_max) = if needs_body {
-            (limit.min(searched_bodies_max(local.node()?)), usize::MAX)
+            (limit.min(bodies_per_read(local, &self.filter)?), usize::MAX)
         } else {
             (limit, keep)
         };
-        let reading = local.read_linearizable(move |replica| {
+        let reading = local.read_page(move |replica| {
             let (queue, bounds) = (&selection.queue, (limit, EXAMINED_MAX));
             let count = Cell::new(0);
             let wanted = |view: &MessageView| {
@@ -539,12 +534,21 @@ impl Selection {
         if !needs_body {
             return Ok(Some((messages, count)));
         }
-        let mut matching = Vec::new();
-        for (view, body) in messages.into_iter().zip(bodies) {
-            if body_matches(body, &self.filter).await? {
-                matching.push(view);
-            }
-        }
+        let (candidates, filter) = (
+            messages.into_iter().zip(bodies).collect(),
+            self.filter.clone(),
+        );
+        let mut matching = examine_bodies(
+            local,
+            candidates,
+            loaded_bytes_max(&filter),
+            move |view, content| {
+                filter
+                    .matches_body_exactly(content.unwrap_or_default().body)
+                    .then_some(view)
+            },
+        )
+        .await?;
         let count = matching.len();
         matching.truncate(keep);
         Ok(Some((matching, count)))

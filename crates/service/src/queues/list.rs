@@ -1,6 +1,6 @@
 //! Listing the queues of all groups.
 
-use crate::{QueueFilter, QueueOrder, QueuePage, list_page};
+use crate::{QueueFilter, QueueOrder, QueuePage, list_page, pool::Work};
 use trellis_api::{
     Problem, Request,
     fields::check_range,
@@ -37,7 +37,7 @@ pub(crate) async fn list(
         cx.local.catch_up().await?;
         let unused = node.data_plane().unused_tubes(None).await;
         let (node, push, caller) = (node.clone(), cx.local.push()?.clone(), cx.caller.clone());
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = cx.local.slot(Work::Page).await?.run(move |_slot| {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
             let retain_needing_attention = |queues: &mut Vec<QueueSummary>| {
                 queues.retain(|queue| {
@@ -68,9 +68,9 @@ pub(crate) async fn list(
             let series = query
                 .range
                 .map(|range| series::of_all_queues(&node, range, may_read));
-            (page, series)
+            Ok((page, series))
         });
-        reading.await.map_err(|_| Problem::unexpected())
+        reading.await
     };
     let (local_page, (found, silent_groups)) =
         tokio::join!(local_page, cx.query_other_groups::<Queues>(GROUP_TIMEOUT));

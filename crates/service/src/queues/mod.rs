@@ -8,4 +8,5 @@ pub(crate) mod page;
 pub(crate) mod preview;
 pub(crate) mod render;
 pub(crate) mod settings;
+pub(crate) mod share;
 pub(crate) mod status;

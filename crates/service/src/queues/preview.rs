@@ -19,7 +19,7 @@ use super::{
     consumer,
     settings::{check_dead_letter_queue, check_fifo, check_level},
 };
-use crate::{context::Context, messages::render::read_content};
+use crate::{context::Context, messages::scan::examine_bodies};
 
 /// A preview also counts the messages that would expire within this time. That exposes a retention
 /// given in the wrong unit, even if no message is old enough yet.
@@ -161,25 +161,24 @@ async fn sample(
     queue: &TubeName,
     rule: &BodyRule,
 ) -> Result<Vec<BodySample>, Problem> {
-    let newest = cx.local.read_local(|replica| {
-        let tube = replica.machine.tube_id(queue).into_iter();
-        let newest =
-            tube.flat_map(|tube| replica.machine.newest_messages(tube, SAMPLE_EXAMINED_MAX));
-        replica.with_bodies(newest.take(SAMPLES_MAX).collect())
-    })?;
-    let mut samples = Vec::new();
-    for (message, body) in newest {
-        let _permit = cx
-            .local
-            .reserve_memory(queue.as_str(), message.body_bytes as usize)
-            .await?;
-        let found = rule.read(&read_content(body).await?.0);
-        samples.push(BodySample {
+    let (queue, rule) = (queue.clone(), rule.clone());
+    let newest = cx
+        .local
+        .read_page(move |replica| {
+            let tube = replica.machine.tube_id(&queue).into_iter();
+            let newest =
+                tube.flat_map(|tube| replica.machine.newest_messages(tube, SAMPLE_EXAMINED_MAX));
+            replica.with_bodies(newest.take(SAMPLES_MAX).collect())
+        })
+        .await?;
+    examine_bodies(cx.local, newest, usize::MAX, move |message, content| {
+        let found = rule.read(content?.body);
+        Some(BodySample {
             id: message_id(message.job),
             key: found.key,
             labels: found.labels.into_iter().collect(),
             dedup_hash: found.dedup.map(|dedup| format!("{:016x}", dedup.hash[0])),
-        });
-    }
-    Ok(samples)
+        })
+    })
+    .await
 }

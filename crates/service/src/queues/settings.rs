@@ -15,6 +15,7 @@ use trellis_types::{Seconds, Timestamp, TubeName, limits};
 use super::{
     change::{self, Omitted},
     render,
+    share::claim_queue,
 };
 use crate::{
     auth::access::Caller,
@@ -155,6 +156,7 @@ async fn change(
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
         check_fifo(name, managed, &policy)?;
         check_level(local, &policy)?;
+        claim_queue(local, caller, name)?;
         Ok((policy, annotations))
     });
     changed.await?;

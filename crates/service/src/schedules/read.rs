@@ -48,7 +48,7 @@ async fn list_local(
     limit: usize,
 ) -> Result<Schedules, Problem> {
     let now = local.push()?.unix_time();
-    let found = local.read_linearizable(move |replica| {
+    let found = local.read_page(move |replica| {
         let all = replica.machine.documents(DocumentKind::Schedule);
         let mut names: Vec<_> = all
             .map(|document| (&document.name, &document.value))

@@ -3,6 +3,7 @@
 use trellis_api::{
     Problem, Request,
     fields::check_range,
+    job,
     messages::{InFlight, Message},
     routes,
     tokens::Access,
@@ -14,7 +15,7 @@ use crate::{
     auth::{access::Caller, permissions::Permission},
     context::Context,
     local::LocalQueues,
-    messages::render,
+    messages::{render, scan::examine_bodies},
     routing::fan_out::GROUP_TIMEOUT,
 };
 
@@ -61,7 +62,7 @@ async fn list_local(
         && examined < EXAMINED_MAX
     {
         let caller = caller.clone();
-        let result = local.read_linearizable(move |replica| {
+        let result = local.read_page(move |replica| {
             let mut reserved = replica.machine.reserved_jobs(from);
             let mut found = Vec::new();
             let mut examined = 0;
@@ -91,14 +92,15 @@ async fn list_local(
         });
         (replica.with_bodies(still_in_flight.collect()), replica.now)
     });
-    let ((found, now), mut messages) = (messages.await?, Vec::new());
-    for (view, body) in found {
-        messages.push(Message {
-            name: render::read_name(body).await?,
+    let (found, now) = messages.await?;
+    let messages = examine_bodies(local, found, job::BODY_BYTES_MAX, move |view, content| {
+        Some(Message {
+            name: content.and_then(|content| job::name_of(content.body)),
             queue: Some(view.queue.to_string()),
             ..render::message(&view, None, now)
-        });
-    }
+        })
+    })
+    .await?;
     Ok(InFlight {
         messages,
         more: next.is_some(),

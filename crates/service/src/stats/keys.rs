@@ -36,7 +36,7 @@ pub(crate) async fn list(
     let started = cx.local.catch_up().await?;
     while let Some(after) = next.take_if(|_| left > 0) {
         let (name, count) = (queue.clone(), left.min(KEYS_PER_READ));
-        let read = cx.local.read_after(started, move |replica| {
+        let read = cx.local.read_page_after(started, move |replica| {
             replica.machine.keys(&name, &after, count + 1)
         });
         let mut found = (read.await?).ok_or_else(|| Problem::no_queue(queue.as_str()))?;

@@ -82,7 +82,7 @@ async fn local_usage(
         let caller = caller.clone();
         // The sums are computed inside the read, because returning the daily totals of all its
         // queues would take 25 MB.
-        let result = local.read_linearizable(move |replica| {
+        let result = local.read_page(move |replica| {
             let queues = replica.machine.queues().skip(offset).take(QUEUES_PER_READ);
             let mut tubes = queues.map(|(name, _)| name).peekable();
             tubes.peek()?;

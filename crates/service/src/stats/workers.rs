@@ -116,7 +116,7 @@ async fn list_local(
     let (mut next_job, mut next_session) = (Some(JobId(0)), Some(SessionId::default()));
     let mut now = Timestamp::default();
     for _ in 0..EXAMINED_MAX / EXAMINED_PER_READ {
-        let read = cx.local.read_linearizable(move |replica| {
+        let read = cx.local.read_page(move |replica| {
             let machine = replica.machine;
             let mut reserved = next_job
                 .into_iter()

@@ -28,8 +28,13 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn start() -> Self {
+        Self::with_jobs_max(trellis_types::limits::JOBS_MAX_DEFAULT)
+    }
+
+    pub(crate) fn with_jobs_max(jobs_max: u64) -> Self {
         // Tests wait for provisional leases to end and for calls to a lost group to fail.
         let mut cluster = Cluster::with_timers(&[NODE], Timers::Production);
+        cluster.jobs_max = jobs_max;
         cluster.start(NODE);
         cluster.wait_ready(&[NODE]);
         let node = cluster.node(NODE);
@@ -50,6 +55,10 @@ impl Group {
         );
         node.groups().set_peer_api(Arc::new(service.clone()));
         Self { service, cluster }
+    }
+
+    pub(crate) fn storage(&self) -> &trellis_harness::nodes::DataDir {
+        self.cluster.dir(NODE)
     }
 
     /// Groups 0 and 1. Group 1 owns the queues whose names start with `far`.

@@ -5,6 +5,7 @@ mod errors;
 mod failed_jobs;
 mod fixture;
 mod idempotency;
+mod isolation;
 mod keys;
 mod leases;
 mod names;

@@ -52,7 +52,7 @@ pub(crate) enum List {
 
 pub(crate) async fn queues(cx: &Context<'_>, request: ListQueues) -> Result<List> {
     let page = Page::new(request.next_token, request.max_results)?;
-    let local_names = cx.local.read_linearizable(|replica| {
+    let local_names = cx.local.read_page(|replica| {
         let queues = replica
             .machine
             .queues()

@@ -5,8 +5,8 @@
 //! thread, whatever the number of cores. The log, the state store and RocksDB have their own
 //! threads.
 //!
-//! Work that can run in parallel gets a second runtime if there are spare cores: the HTTP API, SQS,
-//! Adf, webhooks and beanstalkd connections with TLS.
+//! Work that can run in parallel gets a second runtime: the HTTP API, SQS, Adf, webhooks and
+//! beanstalkd connections with TLS.
 
 use std::{env, io, num::NonZero, panic::resume_unwind, sync::Arc, thread};
 
@@ -41,8 +41,8 @@ impl Runtimes {
         })
     }
 
-    /// Returns the runtime for work that can run in parallel. Without spare cores, that is the one
-    /// of consensus.
+    /// Returns the runtime for work that can run in parallel. With 0 threads, that is the one of
+    /// consensus.
     pub(super) fn requests(&self) -> Handle {
         let runtime = self.requests.as_ref().unwrap_or(&self.consensus);
         runtime.handle().clone()
@@ -79,13 +79,9 @@ fn build(name: &str, threads: usize) -> io::Result<Runtime> {
         .build()
 }
 
-/// Two cores are fully used by consensus, the log and the state store. Larger machines give half to
-/// requests.
+/// Even the smallest machine has one, so that no request can delay a heartbeat.
 fn request_threads(cores: usize) -> usize {
-    match cores {
-        0..=2 => 0,
-        _ => cores / 2,
-    }
+    (cores / 2).max(1)
 }
 
 /// Makes `api` run on `runtime`. Requests from other groups arrive on peer connections, and would
@@ -136,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_machines_with_spare_cores_get_a_second_runtime() {
-        assert_eq!([1, 2, 3, 4, 64].map(request_threads), [0, 0, 1, 2, 32]);
+    fn every_machine_gets_a_second_runtime() {
+        assert_eq!([1, 2, 3, 4, 64].map(request_threads), [1, 1, 1, 2, 32]);
     }
 }

@@ -250,6 +250,12 @@ impl LeaderTask {
                 // applied.
                 return None;
             }
+            // Mass expiries and the deletion of a queue are timers too.
+            if self.context.bodies.has_backlog()
+                && time::since(self.tick_proposed_at) < TIMER_LAG_MAX
+            {
+                return Some(TICK_THROTTLE_MAX);
+            }
             delay = delay.max(
                 self.tick_throttled_until
                     .saturating_duration_since(time::now()),

@@ -1,0 +1,56 @@
+//! Looks up a few fields of a JSON object that may have thousands.
+
+use std::{borrow::Cow, fmt};
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+/// A JSON object whose values are not parsed yet. Building a map would cost more than the lookups.
+pub(super) struct Object<'a>(Vec<(FieldName<'a>, &'a RawValue)>);
+
+#[derive(Deserialize)]
+struct FieldName<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl<'a> Object<'a> {
+    pub(super) fn parse(json: &'a [u8]) -> Option<Self> {
+        let mut parser = serde_json::Deserializer::from_slice(json);
+        let object = parser.deserialize_map(ObjectVisitor).ok()?;
+        parser.end().ok().map(|()| object)
+    }
+
+    /// If a name is repeated, the last value counts.
+    pub(super) fn get(&self, field: &str) -> Option<&'a RawValue> {
+        let (_, value) = self.0.iter().rfind(|(name, _)| name.0 == field)?;
+        Some(value)
+    }
+
+    pub(super) fn object(&self, field: &str) -> Option<Self> {
+        Self::parse(self.get(field)?.get().as_bytes())
+    }
+
+    pub(super) fn text(&self, field: &str) -> Option<String> {
+        let text: String = serde_json::from_str(self.get(field)?.get()).ok()?;
+        (!text.is_empty()).then_some(text)
+    }
+}
+
+struct ObjectVisitor;
+
+impl<'a> Visitor<'a> for ObjectVisitor {
+    type Value = Object<'a>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Object<'a>, A::Error> {
+        let mut fields = Vec::new();
+        while let Some(field) = map.next_entry()? {
+            fields.push(field);
+        }
+        Ok(Object(fields))
+    }
+}

@@ -1,0 +1,199 @@
+//! What the counts by name and by cause remember of each queue, so that open dashboards read each
+//! body once. Bodies and history records never change.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    ops::{Deref, DerefMut},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::Instant,
+};
+use trellis_api::names::JobNames;
+use trellis_types::{JobId, Timestamp, TubeName};
+
+use super::summary::SegmentSummary;
+use crate::budget::{Budget, Capacity, Permit};
+
+/// A queue that nobody has asked about for this long is forgotten.
+const UNUSED_MAX: Duration = Duration::from_secs(120);
+/// Further queues are scanned without a cache.
+const QUEUES_MAX: usize = 256;
+/// The most jobs whose names one scan remembers.
+const NAMES_MAX: usize = 50_000;
+
+pub(crate) struct ScanCache {
+    /// Each queue's cache, and when it was last used.
+    queues: parking_lot::Mutex<BTreeMap<TubeName, (SharedCache, Instant)>>,
+    memory: Arc<Budget>,
+    queue_bytes_max: usize,
+}
+
+type SharedCache = Arc<Mutex<QueueCache>>;
+
+#[derive(Default)]
+pub(crate) struct QueueCache {
+    pub(super) names: KnownNames,
+    pub(crate) names_without_error: KnownNames,
+    pub(super) segments: BTreeMap<u64, SegmentSummary>,
+    pub(crate) failed_jobs: FailedJobList,
+    /// The latest counts by name, and when their scan began.
+    pub(super) latest: Option<(Instant, JobNames)>,
+    memory: Permit,
+}
+
+/// Exclusive access to a queue's cache. On drop, the cache is emptied unless it fits the budget.
+pub(crate) struct CacheGuard {
+    cache: OwnedMutexGuard<QueueCache>,
+    queue: TubeName,
+    memory: Arc<Budget>,
+    bytes_max: usize,
+}
+
+/// The names of the jobs that this scan and the previous one have met.
+#[derive(Default)]
+pub(crate) struct KnownNames {
+    current: HashMap<JobId, Arc<str>>,
+    previous: HashMap<JobId, Arc<str>>,
+    distinct: HashSet<Arc<str>>,
+}
+
+/// The newest unresolved failed jobs of a queue.
+#[derive(Default)]
+pub(crate) struct FailedJobList {
+    pub(crate) jobs: Vec<ListedFailure>,
+    pub(crate) is_complete: bool,
+    /// The state of the queue in which the list was made, and the cluster time then.
+    pub(crate) made: Option<(FailureCounts, Timestamp)>,
+}
+
+pub(crate) struct ListedFailure {
+    pub(crate) id: JobId,
+    pub(crate) at: Timestamp,
+    pub(crate) name: Option<String>,
+    pub(crate) error: String,
+}
+
+/// Any change to a queue's failed jobs changes one of these.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct FailureCounts {
+    /// Distinguishes the queue from an earlier one with its name.
+    pub(crate) version: u64,
+    pub(crate) given_up: u64,
+    /// How many of those have been resolved or have left history.
+    pub(crate) gone: u64,
+    pub(crate) reports: u64,
+}
+
+impl ScanCache {
+    pub(crate) fn new(capacity: Capacity) -> Self {
+        let queue_bytes_max = 2 * capacity.share_bytes;
+        Self {
+            queues: parking_lot::Mutex::default(),
+            memory: Arc::new(Budget::new(queue_bytes_max)),
+            queue_bytes_max,
+        }
+    }
+
+    /// Waits for the other scans of this queue, whose reads the caller then need not repeat.
+    pub(crate) async fn lock(&self, queue: &TubeName) -> CacheGuard {
+        CacheGuard {
+            cache: self.get(queue).lock_owned().await,
+            queue: queue.clone(),
+            memory: Arc::clone(&self.memory),
+            bytes_max: self.queue_bytes_max,
+        }
+    }
+
+    fn get(&self, queue: &TubeName) -> SharedCache {
+        let (mut queues, now) = (self.queues.lock(), Instant::now());
+        queues.retain(|_, (_, used_at)| now < *used_at + UNUSED_MAX);
+        let cache = queues
+            .remove(queue)
+            .map(|(cache, _)| cache)
+            .unwrap_or_default();
+        if queues.len() < QUEUES_MAX {
+            queues.insert(queue.clone(), (Arc::clone(&cache), now));
+        }
+        cache
+    }
+}
+
+impl QueueCache {
+    fn memory_bytes(&self) -> usize {
+        let failures = self.failed_jobs.jobs.iter().map(|job| {
+            size_of_val(job) + job.name.as_ref().map_or(0, String::len) + job.error.len()
+        });
+        self.segments
+            .values()
+            .map(SegmentSummary::memory_bytes)
+            .chain(failures)
+            .chain([&self.names, &self.names_without_error].map(KnownNames::memory_bytes))
+            .sum()
+    }
+}
+
+impl Deref for CacheGuard {
+    type Target = QueueCache;
+
+    fn deref(&self) -> &QueueCache {
+        &self.cache
+    }
+}
+
+impl DerefMut for CacheGuard {
+    fn deref_mut(&mut self) -> &mut QueueCache {
+        &mut self.cache
+    }
+}
+
+impl Drop for CacheGuard {
+    fn drop(&mut self) {
+        let (bytes, cache) = (self.cache.memory_bytes(), &mut *self.cache);
+        cache.memory = Permit::default();
+        match self.memory.try_reserve(self.queue.as_str(), bytes) {
+            Some(permit) if bytes <= self.bytes_max => cache.memory = permit,
+            _ => {
+                *cache = QueueCache {
+                    latest: cache.latest.take(),
+                    ..QueueCache::default()
+                }
+            }
+        }
+    }
+}
+
+impl KnownNames {
+    /// Forgets the jobs that the last scan did not meet.
+    pub(crate) fn start_scan(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+        self.distinct.retain(|name| Arc::strong_count(name) > 1);
+    }
+
+    pub(crate) fn get(&mut self, job: JobId) -> Option<Arc<str>> {
+        let name = self.previous.remove(&job)?;
+        Some(self.insert(job, &name))
+    }
+
+    pub(crate) fn insert(&mut self, job: JobId, name: &str) -> Arc<str> {
+        let shared = self
+            .distinct
+            .get(name)
+            .cloned()
+            .unwrap_or_else(|| name.into());
+        if self.current.len() < NAMES_MAX {
+            self.distinct.insert(Arc::clone(&shared));
+            self.current.insert(job, Arc::clone(&shared));
+        }
+        shared
+    }
+
+    fn memory_bytes(&self) -> usize {
+        let entries = self.current.capacity() + self.previous.capacity() + self.distinct.capacity();
+        entries * size_of::<(JobId, Arc<str>)>()
+            + self.distinct.iter().map(|name| name.len()).sum::<usize>()
+    }
+}

@@ -1,0 +1,168 @@
+//! The scan of messages and their bodies that lists, searches, counts and selections share.
+
+use std::{io, sync::Arc};
+
+use trellis_api::{Problem, job, messages::MessageState, search::Filter};
+use trellis_node::PinnedBody;
+use trellis_queue::managed::MessageView;
+use trellis_types::{Timestamp, TubeName};
+
+use super::search::{SearchPosition, search};
+use crate::{history::cache::KnownNames, local::LocalQueues, pool::Work};
+
+/// The most bodies that one read of the state machine pins in order to examine them.
+pub(crate) const BODIES_PER_READ: usize = 256;
+/// A request that examines bodies ends once their sizes and seeks reach this.
+pub(crate) const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The fixed cost of one disk read.
+pub(crate) const SEEK_COST_BYTES: usize = 4 * 1024;
+
+/// A pass over the messages of a queue that are in one state.
+pub(crate) struct Scan<'a> {
+    local: &'a LocalQueues,
+    queue: &'a TubeName,
+    state: MessageState,
+    /// The cluster time of the latest read.
+    pub(crate) now: Timestamp,
+    /// `None` at the end.
+    pub(crate) next: Option<SearchPosition>,
+    pub(crate) examined: usize,
+    /// What the bodies that were returned count toward [`READ_BYTES_MAX`].
+    pub(crate) bytes: usize,
+}
+
+impl<'a> Scan<'a> {
+    /// Catches up with the leader. Fails if the queue or tube does not exist.
+    pub(crate) async fn start(
+        local: &'a LocalQueues,
+        queue: &'a TubeName,
+        state: MessageState,
+    ) -> Result<Self, Problem> {
+        Ok(Self {
+            now: local.read_queue(queue, |replica| Some(replica.now)).await?,
+            local,
+            queue,
+            state,
+            next: Some(SearchPosition::default()),
+            examined: 0,
+            bytes: 0,
+        })
+    }
+
+    /// Returns the next messages that meet the conditions that need no body. `bounds` are the most
+    /// messages to return and to examine.
+    pub(crate) async fn next_page(
+        &mut self,
+        filter: &Filter,
+        bounds: (usize, usize),
+    ) -> Result<Vec<(MessageView, PinnedBody)>, Problem> {
+        let Some(position) = self.next else {
+            return Ok(Vec::new());
+        };
+        let (queue, state, filter) = (self.queue.clone(), self.state, filter.clone());
+        let read = self.local.read_page_after(self.now, move |replica| {
+            let matches = |view: &MessageView| filter.matches(view, replica.now);
+            let found = search(replica, &queue, state, position, bounds, matches)?;
+            Some((
+                replica.with_bodies(found.messages),
+                found.next,
+                found.examined,
+                replica.now,
+            ))
+        });
+        let (messages, next, examined, now) = read
+            .await?
+            .ok_or_else(|| Problem::no_queue(self.queue.as_str()))?;
+        (self.next, self.now) = (next, now);
+        self.examined += examined;
+        self.bytes += read_cost(&messages);
+        Ok(messages)
+    }
+}
+
+/// Returns what reading these bodies counts toward [`READ_BYTES_MAX`].
+pub(crate) fn read_cost<T>(items: &[(T, PinnedBody)]) -> usize {
+    items
+        .iter()
+        .map(|(_, body)| body.stored_bytes() as usize + SEEK_COST_BYTES)
+        .sum()
+}
+
+/// Returns the size above which a body is not loaded for `filter`. Only a search for a text needs
+/// the bodies that are too large to have a name.
+pub(crate) fn loaded_bytes_max(filter: &Filter) -> usize {
+    match filter.text {
+        Some(_) => usize::MAX,
+        None => job::BODY_BYTES_MAX,
+    }
+}
+
+/// Returns how many bodies one read may pin for `filter`, if they all have the largest size.
+pub(crate) fn bodies_per_read(local: &LocalQueues, filter: &Filter) -> Result<usize, Problem> {
+    let largest = local.node()?.data_plane().settings().body_bytes_max as usize;
+    Ok((READ_BYTES_MAX / largest.clamp(1, loaded_bytes_max(filter))).clamp(1, BODIES_PER_READ))
+}
+
+/// A loaded body, and the SQS metadata that is stored after it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Content<'a> {
+    pub(crate) body: &'a [u8],
+    pub(crate) trailer: &'a [u8],
+}
+
+/// Loads one body at a time in the pool, and collects what `examine` returns for it. A body above
+/// `bytes_max` is not loaded, and has no content.
+pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
+    local: &LocalQueues,
+    items: Vec<(T, PinnedBody)>,
+    bytes_max: usize,
+    examine: impl Fn(T, Option<Content<'_>>) -> Option<R> + Send + 'static,
+) -> Result<Vec<R>, Problem> {
+    let work = match &items[..] {
+        [] => return Ok(Vec::new()),
+        [(_, body)] if body.bytes() as usize <= job::BODY_BYTES_MAX => Work::Lookup,
+        _ => Work::Scan,
+    };
+    local
+        .slot(work)
+        .await?
+        .run(move |slot| {
+            let mut results = Vec::new();
+            for (item, body) in items {
+                let length = body.bytes() as usize;
+                if length > bytes_max {
+                    results.extend(examine(item, None));
+                    continue;
+                }
+                slot.take_turn()?;
+                let _memory = slot.reserve_memory(body.stored_bytes())?;
+                let stored = body.without_trailer(0).read()?;
+                let (body, trailer) = stored.split_at(length.min(stored.len()));
+                results.extend(examine(item, Some(Content { body, trailer })));
+            }
+            io::Result::Ok(results)
+        })
+        .await
+}
+
+/// Pairs each message with its name. Only the bodies that `known` lacks are read.
+pub(crate) async fn with_names(
+    local: &LocalQueues,
+    messages: Vec<(MessageView, PinnedBody)>,
+    known: &mut KnownNames,
+) -> Result<Vec<(MessageView, Arc<str>)>, Problem> {
+    let (mut named, mut unknown) = (Vec::new(), Vec::new());
+    for (index, (view, body)) in messages.into_iter().enumerate() {
+        let name = known.get(view.job);
+        unknown.extend(name.is_none().then_some((index, body)));
+        named.push((view, name.unwrap_or_default()));
+    }
+    let names = examine_bodies(local, unknown, job::BODY_BYTES_MAX, |index, content| {
+        Some((index, job::name_of(content.unwrap_or_default().body)))
+    });
+    for (index, name) in names.await? {
+        let (view, slot) = &mut named[index];
+        *slot = known.insert(view.job, name.as_deref().unwrap_or(job::NO_NAME));
+    }
+    Ok(named)
+}

@@ -1,0 +1,48 @@
+//! Limits the tubes and queues of a client whose permissions cover only some names.
+
+use trellis_api::{Code, Problem, tokens::Access};
+use trellis_node::TubeKind;
+use trellis_types::TubeName;
+
+use crate::{
+    auth::{access::Caller, permissions::Permission},
+    local::LocalQueues,
+};
+
+/// Refuses to create a tube beyond the caller's share, with the code of a put at any other limit.
+pub(crate) fn claim_tube(
+    local: &LocalQueues,
+    caller: &Caller,
+    name: &TubeName,
+) -> Result<(), Problem> {
+    claim(local, caller, (TubeKind::Tube, name), Code::QueueFull)
+}
+
+/// Refuses to create a queue beyond the caller's share.
+pub fn claim_queue(local: &LocalQueues, caller: &Caller, name: &TubeName) -> Result<(), Problem> {
+    claim(local, caller, (TubeKind::Queue, name), Code::MemoryFull)?;
+    claim(local, caller, (TubeKind::Tube, name), Code::MemoryFull)
+}
+
+fn claim(
+    local: &LocalQueues,
+    caller: &Caller,
+    tube: (TubeKind, &TubeName),
+    code: Code,
+) -> Result<(), Problem> {
+    let access = match tube.0 {
+        TubeKind::Tube => Access::Produce,
+        TubeKind::Queue => Access::Admin,
+    };
+    let may_create = |name: &str| caller.may(Permission::Queue(access, name));
+    if may_create("*") {
+        return Ok(());
+    }
+    local
+        .node()?
+        .data_plane()
+        .claim_tube(&caller.budget_owner(), tube, |name| {
+            may_create(name.as_str())
+        })
+        .map_err(|error| Problem::new(code, error.to_string()))
+}
