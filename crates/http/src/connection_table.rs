@@ -44,6 +44,8 @@ struct Places {
 struct Entry {
     activity: Activity,
     since: Instant,
+    /// Whether a response is waiting for the client to read.
+    is_sending: bool,
     /// The client of the latest request that had one.
     client: Option<String>,
     eviction: CancellationToken,
@@ -99,8 +101,9 @@ impl ConnectionTable {
 impl Places {
     fn insert(&mut self, eviction: &CancellationToken) -> Option<u64> {
         let (now, overflow_max) = (Instant::now(), (self.regular_max / 8).max(16));
-        let is_idle =
-            |entry: &Entry| entry.activity < Activity::Request && now >= entry.since + IDLE_MIN;
+        let is_idle = |entry: &Entry| {
+            entry.activity < Activity::Request && !entry.is_sending && now >= entry.since + IDLE_MIN
+        };
         let is_overdue =
             |entry: &Entry| is_idle(entry) || now >= entry.since + OVERFLOW_REQUEST_MAX;
         let entries = if self.regular.len() < self.regular_max
@@ -116,6 +119,7 @@ impl Places {
         let entry = Entry {
             activity: Activity::Silent,
             since: now,
+            is_sending: false,
             client: None,
             eviction: eviction.clone(),
         };
@@ -168,10 +172,17 @@ impl Place {
         }
     }
 
-    /// Records who uses the connection, which may make it a regular one.
-    pub(crate) fn set_client(&self, client: String) {
+    pub(crate) fn set_sending(&self, is_sending: bool) {
+        if let Some(entry) = self.table.places.lock().get_mut(self.id) {
+            (entry.is_sending, entry.since) = (is_sending, Instant::now());
+        }
+    }
+
+    /// Records who uses the connection. Only an identified client can displace another.
+    pub(crate) fn set_client(&self, client: String, is_identified: bool) {
         let mut places = self.table.places.lock();
-        if places.overflow.contains_key(&self.id)
+        if is_identified
+            && places.overflow.contains_key(&self.id)
             && places.make_room_for(&client)
             && let Some(entry) = places.overflow.remove(&self.id)
         {
@@ -214,7 +225,7 @@ mod tests {
         for activity in activities {
             let place = table.admit().await;
             place.set_activity(*activity);
-            place.set_client(client.to_owned());
+            place.set_client(client.to_owned(), true);
             places.push(place);
         }
         places

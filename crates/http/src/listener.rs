@@ -88,6 +88,11 @@ impl Connection {
         }
     }
 
+    /// Whether the connection exceeds the port's limit, so that its request must not wait.
+    pub(crate) fn is_overflow(&self) -> bool {
+        self.place.as_ref().is_some_and(|place| place.is_overflow())
+    }
+
     pub(crate) fn is_tls(&self) -> bool {
         self.is_tls.load(Ordering::Relaxed)
     }

@@ -33,7 +33,8 @@ pub(crate) struct HttpStream {
     is_upgrading: Arc<AtomicBool>,
     linger_timer: Option<Pin<Box<Sleep>>>,
     /// Counts this connection toward the port's limit.
-    _place: Arc<Place>,
+    place: Arc<Place>,
+    is_write_pending: bool,
     eviction: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
@@ -48,7 +49,8 @@ impl HttpStream {
             is_upgrading,
             linger_timer: None,
             eviction: Box::pin(place.evicted()),
-            _place: place,
+            place,
+            is_write_pending: false,
         }
     }
 
@@ -102,6 +104,10 @@ impl AsyncWrite for HttpStream {
             return Poll::Ready(written);
         }
         let written = Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
+        if written.is_pending() != self.is_write_pending {
+            self.is_write_pending = written.is_pending();
+            self.place.set_sending(self.is_write_pending);
+        }
         self.unless_evicted(cx, written)
     }
 

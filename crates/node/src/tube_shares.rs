@@ -4,12 +4,13 @@
 //! through other nodes within [`COUNT_LIFETIME`].
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::Entry},
     time::{Duration, Instant},
 };
 
-use trellis_consensus::time;
-use trellis_queue::Machine;
+use tokio::sync::Mutex;
+use trellis_consensus::{Consensus, time};
+use trellis_queue::TubeCursor;
 use trellis_types::{TubeName, limits};
 
 /// Counting reads every name, so a count is reused for this long.
@@ -34,18 +35,18 @@ pub struct ShareExhausted {
 
 /// The recent counts of each client, with the time at which they were taken.
 #[derive(Default)]
-pub(crate) struct TubeShares(BTreeMap<(String, TubeKind), (u64, Instant)>);
+pub(crate) struct TubeShares(Mutex<BTreeMap<(String, TubeKind), (u64, Instant)>>);
 
 impl TubeShares {
     /// See [`crate::DataPlane::claim_tube`].
-    pub(crate) fn claim(
-        &mut self,
-        machine: &Machine,
+    pub(crate) async fn claim(
+        &self,
+        consensus: &Consensus,
         client: &str,
         (kind, name): (TubeKind, &TubeName),
         is_own: impl Fn(&TubeName) -> bool,
     ) -> Result<(), ShareExhausted> {
-        let (exists, total, share, noun) = match kind {
+        let (exists, total, share, noun) = consensus.with_machine(|machine| match kind {
             TubeKind::Tube => (
                 machine.tube_id(name).is_some(),
                 machine.server().tubes,
@@ -58,23 +59,43 @@ impl TubeShares {
                 limits::QUEUES_MAX / limits::QUEUE_SHARES,
                 "queues",
             ),
-        };
+        });
         if exists || total < share {
             return Ok(());
         }
-        self.0
-            .retain(|_, (_, at)| time::since(*at) < COUNT_LIFETIME);
-        let (count, _) = self.0.entry((client.to_owned(), kind)).or_insert_with(|| {
-            let count = match kind {
-                TubeKind::Tube => machine.tubes().filter(|name| is_own(name)).count(),
-                TubeKind::Queue => machine.queues().filter(|(name, _)| is_own(name)).count(),
-            };
-            (count as u64, time::now())
-        });
+        let mut counts = self.0.lock().await;
+        counts.retain(|_, (_, at)| time::since(*at) < COUNT_LIFETIME);
+        let (count, _) = match counts.entry((client.to_owned(), kind)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert((count_own(consensus, kind, is_own).await, time::now()))
+            }
+        };
         if *count >= share {
             return Err(ShareExhausted { share, noun });
         }
         *count += 1;
         Ok(())
     }
+}
+
+/// Reads the names in pages, because `apply` waits for each read.
+async fn count_own(
+    consensus: &Consensus,
+    kind: TubeKind,
+    is_own: impl Fn(&TubeName) -> bool,
+) -> u64 {
+    let (mut count, mut next) = (0, Some(TubeCursor::default()));
+    while let Some(start) = next {
+        next = consensus.with_machine(|machine| {
+            let (names, next) = machine.tube_page(start, limits::TUBES_PER_READ);
+            let is_counted = |name: &&TubeName| {
+                is_own(name) && (kind == TubeKind::Tube || machine.is_queue(name))
+            };
+            count += names.into_iter().filter(is_counted).count() as u64;
+            next
+        });
+        tokio::task::yield_now().await;
+    }
+    count
 }

@@ -160,7 +160,7 @@ features! {
     /// A queue counts its failed jobs and postponements. Its history keeps whole errors, and how
     /// each failed job was resolved (ADR 0032).
     FailedJobs = 6,
-    /// A queue that retries as a plain tube does reserves memory for a failure only when one occurs.
+    /// A queue that retries as a plain tube does reserves memory for a failure when one occurs.
     DeferredFailureMemory = 6,
     /// The store may copy a body into its history record later (ADR 0033). `apply` is unchanged.
     DeferredCopies = 6,

@@ -142,13 +142,14 @@ impl LocalQueues {
         &self.shared.scan_cache
     }
 
-    /// Delays bulk work while this node's storage is behind.
-    pub(crate) async fn wait_for_storage(&self) -> Result<(), Problem> {
+    /// Waits until this node's storage has caught up, and it is this client's turn for bulk work.
+    pub(crate) async fn bulk_slot(&self) -> Result<Slot, Problem> {
         let (data_plane, start) = (self.node()?.data_plane(), Instant::now());
+        let slot = self.slot(Work::Bulk).await?;
         while data_plane.has_storage_backlog() && start.elapsed() < STORAGE_WAIT_MAX {
             sleep(STORAGE_POLL_INTERVAL).await;
         }
-        Ok(())
+        Ok(slot)
     }
 
     pub(crate) fn price_per_million(&self) -> Option<f64> {

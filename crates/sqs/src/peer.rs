@@ -28,6 +28,7 @@ impl PeerApi for PeerService {
         }
         let (local, encrypted_volumes) = (self.service.local().clone(), self.encrypted_volumes);
         Box::pin(serve_forwarded(request, move |caller, raw| async move {
+            let local = local.for_client(&caller);
             match Context::from_forwarded(&local, &caller, &raw, encrypted_volumes) {
                 Some(cx) => execute(&cx, &raw.body).await,
                 None => Problem::no_route(raw.path()).into(),

@@ -28,6 +28,9 @@ use crate::{
 /// The default number of unwritten windows at which `apply` must wait.
 const WINDOWS_MAX: usize = 1_000;
 
+/// This many unwritten windows count as a backlog.
+const BACKLOG_WINDOWS: usize = 32;
+
 /// A [`StateStore`] in memory. Each entry's changes form one window, which becomes durable once the
 /// log is synced up to that entry. Clones share the store.
 #[derive(Clone, Default)]
@@ -454,7 +457,7 @@ impl StateStore for MemoryState {
 
 impl BodyStore for MemoryState {
     fn has_backlog(&self) -> bool {
-        self.0.inner.lock().windows_held
+        self.0.inner.lock().windows.len() >= BACKLOG_WINDOWS
     }
 
     fn history(&self, _: &Machine) -> Box<dyn HistorySource> {

@@ -129,7 +129,7 @@ pub(super) async fn run_queue_action(
     caller: &Caller,
     request: &Request,
 ) -> ActionResult {
-    let queue = &request.queue;
+    let (local, queue) = (&local.for_client(caller), &request.queue);
     let audit = |action: &str| AuditEntry::new(caller, format_args!("Adf {action} {queue}"));
     let result = match request.action {
         Action::Count => count(local, queue).await.map(Success::Count),

@@ -5,17 +5,17 @@ use std::{
     net::{SocketAddr, TcpListener},
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use axum::{
     Router,
-    extract::{Request, State},
+    extract::{ConnectInfo, Request, State},
     middleware::{self, Next},
     response::Response,
     routing::{delete, get, post},
 };
-use tokio::sync::Semaphore;
-use trellis_service::AccessControl;
+use trellis_service::{AccessControl, Budget, Overload};
 use trellis_tls::ServerTls;
 
 use super::{
@@ -23,7 +23,7 @@ use super::{
     actions, backup, groups, probes, queues, scrape,
     state::AdminState,
 };
-use crate::listener::{Tls, serve};
+use crate::listener::{Connection, Tls, serve};
 
 /// A bound port that serves nothing until [`AdminPort::start`].
 #[derive(Debug)]
@@ -41,6 +41,7 @@ const CONNECTIONS_MAX: usize = 256;
 /// The maximum number of concurrent tube listings. Each takes a thread, and memory for up to
 /// several thousand tubes at a time.
 const LISTINGS_MAX: usize = 4;
+const LISTING_WAIT: Duration = Duration::from_secs(60);
 
 impl AdminPort {
     /// Binds the address. `[::]` means all IPv6 addresses and, unless `net.ipv6.bindv6only` is set,
@@ -92,17 +93,29 @@ impl AdminPort {
     }
 }
 
+/// Lets listings take turns. None waits on an overflow connection, because probes need those.
 async fn limit_concurrency(
-    State(permits): State<Arc<Semaphore>>,
+    State(listings): State<Arc<Budget>>,
+    ConnectInfo(connection): ConnectInfo<Connection>,
     request: Request,
     next: Next,
 ) -> Response {
-    let _permit = permits.acquire().await;
-    next.run(request).await
+    let client = connection.endpoints.client().to_string();
+    let wait = if connection.is_overflow() {
+        Duration::ZERO
+    } else {
+        LISTING_WAIT
+    };
+    match listings.reserve(&client, 1, wait).await {
+        Some(_permit) => next.run(request).await,
+        None => {
+            trellis_api::RawResponse::from(Overload::HistoryReads.refuse(&client)).map(Into::into)
+        }
+    }
 }
 
 fn routes(state: AdminState, access: AccessControl) -> Router {
-    let listings = Arc::new(Semaphore::new(LISTINGS_MAX));
+    let listings = Arc::new(Budget::new(LISTINGS_MAX / 2));
     // These routes need no token, because probes, scrapers and load balancers have none.
     let public = Router::new()
         .route("/livez", get(probes::livez))

@@ -82,21 +82,15 @@ impl Admission {
         // instead, which makes the dashboard prompt for a token.
         if caller.is_identified() {
             self.check_browser(&caller, headers)?;
-            if let Some(place) = &client.place {
-                place.set_client(caller.budget_owner());
-            }
         }
-        Ok(
-            if client
-                .place
-                .as_ref()
-                .is_some_and(|place| place.is_overflow())
-            {
-                caller.without_waiting()
-            } else {
-                caller
-            },
-        )
+        if let Some(place) = &client.place {
+            place.set_client(caller.budget_owner(), caller.is_identified());
+        }
+        Ok(if client.is_overflow() {
+            caller.without_waiting()
+        } else {
+            caller
+        })
     }
 
     /// Refuses cross-site requests and DNS rebinding, which would let a web page use its visitor's

@@ -42,10 +42,16 @@ pub(super) fn is_read(request: &RawRequest) -> bool {
 /// Whether a read concerns one message or one queue. Such reads have a budget of their own, so that
 /// they do not wait behind scans.
 pub(super) fn is_lookup(request: &RawRequest) -> bool {
-    use OperationId::{ShowMessage, ShowQueue, ShowStats, ShowTimeline};
+    use OperationId::{SearchMessages, ShowMessage, ShowQueue, ShowStats, ShowTimeline};
 
-    routes::find(request)
-        .is_some_and(|(id, ..)| matches!(id, ShowMessage | ShowQueue | ShowStats | ShowTimeline))
+    match routes::find(request) {
+        Some((ShowMessage | ShowQueue | ShowStats | ShowTimeline, ..)) => true,
+        Some((SearchMessages, ..)) => request
+            .target
+            .split(['?', '&'])
+            .any(|parameter| parameter.starts_with("id=")),
+        _ => false,
+    }
 }
 
 impl ReadBudget {

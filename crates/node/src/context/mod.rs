@@ -41,6 +41,7 @@ use crate::{
     leader::LeaderHandle,
     session::{Effects, PendingRead, Phase, ReadQuery, SessionTable},
     totals::TotalsTable,
+    tube_shares::TubeShares,
 };
 
 /// The state that the tasks and sessions of the data plane share.
@@ -72,8 +73,7 @@ pub(crate) struct NodeContext {
     pub(crate) queue_metrics: Mutex<QueueMetrics>,
     /// It may be locked while the state machine is.
     pub(crate) tube_series: Mutex<crate::tube_series::TubeSeries>,
-    /// It may be locked while the state machine is.
-    pub(crate) tube_shares: Mutex<crate::tube_shares::TubeShares>,
+    pub(crate) tube_shares: TubeShares,
     /// Empty until `DataPlane::start`.
     pub(crate) running: OnceLock<RunningParts>,
     pub(crate) serving_state: watch::Sender<ServingState>,
@@ -140,7 +140,7 @@ impl NodeContext {
             discards: Mutex::default(),
             queue_metrics: Mutex::default(),
             tube_series: Mutex::default(),
-            tube_shares: Mutex::default(),
+            tube_shares: TubeShares::default(),
             running: OnceLock::new(),
             serving_state: watch::Sender::new(ServingState::Closed { reason: "starting" }),
             is_listening: AtomicBool::new(true),

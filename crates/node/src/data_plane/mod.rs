@@ -310,19 +310,21 @@ impl DataPlane {
 
     /// Counts a tube or queue that does not exist yet against the share of `client`, which has
     /// the names that `is_own` selects.
-    pub fn claim_tube(
+    pub async fn claim_tube(
         &self,
         client: &str,
         tube: (TubeKind, &TubeName),
         is_own: impl Fn(&TubeName) -> bool,
     ) -> Result<(), ShareExhausted> {
-        self.with_machine(|machine| {
-            self.0
-                .tube_shares
-                .lock()
-                .claim(machine, client, tube, is_own)
-        })
-        .unwrap_or(Ok(()))
+        match self.0.consensus() {
+            Some(consensus) => {
+                self.0
+                    .tube_shares
+                    .claim(consensus, client, tube, is_own)
+                    .await
+            }
+            None => Ok(()),
+        }
     }
 
     /// Returns this node's clock reading, for responses to hellos and vote requests.

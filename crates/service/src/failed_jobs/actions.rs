@@ -154,6 +154,10 @@ async fn select(
             "specify ids, a filter or a period, or select every failed job with \"all\": true",
         ));
     }
+    let work = match &ids {
+        Some(ids) if ids.len() == 1 => Work::Lookup,
+        _ => Work::Scan,
+    };
     let cursor: Option<Cursor> = selection.cursor.as_deref().map(str::parse).transpose()?;
     let read = move |history: &QueueHistory<'_>| {
         let cursor = cursor.unwrap_or_else(|| history.start());
@@ -173,7 +177,7 @@ async fn select(
         };
         Ok((jobs, progress))
     };
-    read_queue_history(local, queue, Work::Scan, read).await
+    read_queue_history(local, queue, work, read).await
 }
 
 fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
@@ -201,7 +205,7 @@ impl<'a> Sends<'a> {
         queue: &TubeName,
         jobs: &[&'a FailedJob],
     ) -> Result<(), Problem> {
-        local.wait_for_storage().await?;
+        let _slot = local.bulk_slot().await?;
         let ids: Vec<_> = jobs.iter().map(|job| job.id).collect();
         let read = move |history: &QueueHistory<'_>| {
             let exits = ids

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
-    time::Instant,
+    time::{Instant, timeout},
 };
 use trellis_api::names::JobNames;
 use trellis_types::{JobId, Timestamp, TubeName};
@@ -20,6 +20,8 @@ use crate::budget::{Budget, Capacity, Permit};
 
 /// A queue that nobody has asked about for this long is forgotten.
 const UNUSED_MAX: Duration = Duration::from_secs(120);
+/// After this time, a scan runs without the cache, whose holder may be waiting for its own turn.
+const LOCK_WAIT: Duration = Duration::from_secs(8);
 /// Further queues are scanned without a cache.
 const QUEUES_MAX: usize = 256;
 /// The most jobs whose names one scan remembers.
@@ -101,7 +103,10 @@ impl ScanCache {
     /// Waits for the other scans of this queue, whose reads the caller then need not repeat.
     pub(crate) async fn lock(&self, queue: &TubeName) -> CacheGuard {
         CacheGuard {
-            cache: self.get(queue).lock_owned().await,
+            cache: match timeout(LOCK_WAIT, self.get(queue).lock_owned()).await {
+                Ok(cache) => cache,
+                Err(_) => SharedCache::default().lock_owned().await,
+            },
             queue: queue.clone(),
             memory: Arc::clone(&self.memory),
             bytes_max: self.queue_bytes_max,

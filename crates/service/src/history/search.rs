@@ -156,8 +156,11 @@ pub(crate) async fn search(
                 for_history.add_finished(&mut page, reader, &segments, (segment, from), now)?;
                 Ok(page)
             };
-            let work = search.query.id.map_or(Work::Scan, |_| Work::Lookup);
-            page = cx.local.read_history(work, read_state, read).await?;
+
+            page = cx
+                .local
+                .read_history(search.work(), read_state, read)
+                .await?;
         }
     }
     // The coverage is read last, so that it reflects segments that were deleted during the search.
@@ -202,6 +205,10 @@ pub(crate) fn parse_period(
 }
 
 impl Search {
+    fn work(&self) -> Work {
+        self.query.id.map_or(Work::Scan, |_| Work::Lookup)
+    }
+
     /// Checks the conditions that need no body. `at` is when the message finished or, if it is
     /// live, was sent.
     fn matches(&self, view: &MessageView, at: Timestamp, now: Timestamp) -> bool {
@@ -235,7 +242,15 @@ impl Search {
         page.examined += found.examined;
         page.next = Some(found.next);
         page.bytes += read_cost(&found.messages);
-        for message in summarize(&self.local, found.messages, &list.filter, list.encoding).await? {
+        for message in summarize(
+            &self.local,
+            self.work(),
+            found.messages,
+            &list.filter,
+            list.encoding,
+        )
+        .await?
+        {
             page.add(message);
         }
         Ok(())

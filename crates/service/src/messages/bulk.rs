@@ -19,7 +19,6 @@ use super::selections::Selection;
 use crate::{
     context::Context,
     local::{LocalQueues, StateView},
-    pool::Work,
     routing::placement::check_same_group,
 };
 
@@ -141,10 +140,10 @@ async fn execute(
     cutoff: Cutoff,
     action: &BulkOperation,
 ) -> Result<u64, Problem> {
-    let _slot = local.slot(Work::Bulk).await?;
-    if jobs.len() > 1 {
-        local.wait_for_storage().await?;
-    }
+    let _slot = match jobs.len() {
+        0 | 1 => None,
+        _ => Some(local.bulk_slot().await?),
+    };
     let (start, is_large) = (Instant::now(), jobs.len() > limits::BULK_MESSAGES_MAX);
     let command = BulkCommand {
         tube: queue.clone(),

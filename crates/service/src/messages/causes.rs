@@ -33,11 +33,11 @@ pub(crate) async fn list(
         path: queue, query, ..
     } = request;
     let state = query.state.unwrap_or(MessageState::Dead);
-    let deadline = Instant::now() + COUNT_TIMEOUT;
     let mut scan = Scan::start(cx.local, &queue, state).await?;
     let mut counts = CauseCounts::default();
     let mut cache = cx.local.scan_cache().lock(&queue).await;
     cache.names_without_error.start_scan();
+    let deadline = Instant::now() + COUNT_TIMEOUT;
     loop {
         let page = scan
             .next_page(&Filter::default(), (BODIES_PER_READ, EXAMINED_MAX))

@@ -62,7 +62,7 @@ pub(crate) async fn import(
     if messages.is_empty() {
         return respond(cx.local, &queue, &[]);
     }
-    cx.local.wait_for_storage().await?;
+    let _slot = cx.local.bulk_slot().await?;
     let send = managed::SendCommand {
         tube: queue.clone(),
         idempotency_key,

@@ -27,7 +27,7 @@ pub(crate) async fn put(
         let detail = format!("the body has {found} bytes; body_bytes_max is {max}");
         return Err(Problem::new(Code::TooLarge, detail).with_field("body_base64"));
     }
-    claim_tube(cx.local, cx.caller, &tube)?;
+    claim_tube(cx.local, cx.caller, &tube).await?;
     let put = Command::Put {
         tube,
         priority: Priority(job.priority.unwrap_or(1_024)),

@@ -17,6 +17,7 @@ use crate::{calendar::Calendar, local::LocalQueues, pool::Work};
 /// Adds what a list shows of each body, and omits the messages whose bodies do not match `filter`.
 pub(crate) async fn summarize(
     local: &LocalQueues,
+    work: Work,
     messages: Vec<(Message, PinnedBody)>,
     filter: &Filter,
     encoding: Encoding,
@@ -24,6 +25,7 @@ pub(crate) async fn summarize(
     let filter = filter.clone();
     examine_bodies(
         local,
+        work,
         messages,
         loaded_bytes_max(&filter),
         move |mut message, content| {

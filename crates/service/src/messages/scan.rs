@@ -114,15 +114,14 @@ pub(crate) struct Content<'a> {
 /// `bytes_max` is not loaded, and has no content.
 pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
     local: &LocalQueues,
+    work: Work,
     items: Vec<(T, PinnedBody)>,
     bytes_max: usize,
     examine: impl Fn(T, Option<Content<'_>>) -> Option<R> + Send + 'static,
 ) -> Result<Vec<R>, Problem> {
-    let work = match &items[..] {
-        [] => return Ok(Vec::new()),
-        [(_, body)] if body.bytes() as usize <= job::BODY_BYTES_MAX => Work::Lookup,
-        _ => Work::Scan,
-    };
+    if items.is_empty() {
+        return Ok(Vec::new());
+    }
     local
         .slot(work)
         .await?
@@ -157,9 +156,13 @@ pub(crate) async fn with_names(
         unknown.extend(name.is_none().then_some((index, body)));
         named.push((view, name.unwrap_or_default()));
     }
-    let names = examine_bodies(local, unknown, job::BODY_BYTES_MAX, |index, content| {
-        Some((index, job::name_of(content.unwrap_or_default().body)))
-    });
+    let names = examine_bodies(
+        local,
+        Work::Scan,
+        unknown,
+        job::BODY_BYTES_MAX,
+        |index, content| Some((index, job::name_of(content.unwrap_or_default().body))),
+    );
     for (index, name) in names.await? {
         let (view, slot) = &mut named[index];
         *slot = known.insert(view.job, name.as_deref().unwrap_or(job::NO_NAME));

@@ -19,7 +19,7 @@ use super::{
     consumer,
     settings::{check_dead_letter_queue, check_fifo, check_level},
 };
-use crate::{context::Context, messages::scan::examine_bodies};
+use crate::{context::Context, messages::scan::examine_bodies, pool::Work};
 
 /// A preview also counts the messages that would expire within this time. That exposes a retention
 /// given in the wrong unit, even if no message is old enough yet.
@@ -124,15 +124,16 @@ pub(crate) async fn preview(
     }
     let mut next = Some(WaitingCursor::FIRST);
     while let Some((start, retention)) = next.zip(retention) {
-        next = cx.local.read_local(|replica| {
+        let name = name.clone();
+        let read = cx.local.read_page_after(now, move |replica| {
             let mut messages = replica.machine.expiry_times(&name, retention, start);
             for (_, at) in messages.by_ref().take(MESSAGES_PER_READ) {
                 preview.discards += u64::from(at <= now);
                 preview.discards_soon += u64::from(now < at && at <= soon);
             }
-            messages.next().map(|(position, _)| position)
-        })?;
-        tokio::task::yield_now().await;
+            (preview, messages.next().map(|(position, _)| position))
+        });
+        (preview, next) = read.await?;
     }
     Ok(preview)
 }
@@ -171,14 +172,20 @@ async fn sample(
             replica.with_bodies(newest.take(SAMPLES_MAX).collect())
         })
         .await?;
-    examine_bodies(cx.local, newest, usize::MAX, move |message, content| {
-        let found = rule.read(content?.body);
-        Some(BodySample {
-            id: message_id(message.job),
-            key: found.key,
-            labels: found.labels.into_iter().collect(),
-            dedup_hash: found.dedup.map(|dedup| format!("{:016x}", dedup.hash[0])),
-        })
-    })
+    examine_bodies(
+        cx.local,
+        Work::Scan,
+        newest,
+        usize::MAX,
+        move |message, content| {
+            let found = rule.read(content?.body);
+            Some(BodySample {
+                id: message_id(message.job),
+                key: found.key,
+                labels: found.labels.into_iter().collect(),
+                dedup_hash: found.dedup.map(|dedup| format!("{:016x}", dedup.hash[0])),
+            })
+        },
+    )
     .await
 }

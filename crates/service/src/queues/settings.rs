@@ -9,7 +9,7 @@ use trellis_api::{
     sqs::has_fifo_name,
 };
 use trellis_push::Annotations;
-use trellis_queue::managed::{ManagedView, Policy, QueueError, QueueView, SetQueue};
+use trellis_queue::managed::{ManagedView, Policy, QueueView, SetQueue};
 use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
@@ -66,6 +66,7 @@ pub(crate) async fn put(
     let replace = |managed: Option<&ManagedView>| {
         change::apply(cx.local, &name, managed, &body, Omitted::Reset)
     };
+    claim_queue(cx.local, cx.caller, &name).await?;
     change(cx.local, cx.caller, &name, precondition, replace).await
 }
 
@@ -156,7 +157,6 @@ async fn change(
         check_dead_letter_queue(local, caller, name, managed, &policy)?;
         check_fifo(name, managed, &policy)?;
         check_level(local, &policy)?;
-        claim_queue(local, caller, name)?;
         Ok((policy, annotations))
     });
     changed.await?;
@@ -217,7 +217,11 @@ pub async fn update_queue<E: From<Problem>>(
             result => return result.map(drop).map_err(E::from),
         }
     }
-    Err(Problem::from(QueueError::Conflict(0)).into())
+    Err(Problem::new(
+        Code::Conflict,
+        "other requests keep changing the queue: try again",
+    )
+    .into())
 }
 
 pub(crate) async fn pause(

@@ -10,21 +10,25 @@ use crate::{
 };
 
 /// Refuses to create a tube beyond the caller's share, with the code of a put at any other limit.
-pub(crate) fn claim_tube(
+pub(crate) async fn claim_tube(
     local: &LocalQueues,
     caller: &Caller,
     name: &TubeName,
 ) -> Result<(), Problem> {
-    claim(local, caller, (TubeKind::Tube, name), Code::QueueFull)
+    claim(local, caller, (TubeKind::Tube, name), Code::QueueFull).await
 }
 
 /// Refuses to create a queue beyond the caller's share.
-pub fn claim_queue(local: &LocalQueues, caller: &Caller, name: &TubeName) -> Result<(), Problem> {
-    claim(local, caller, (TubeKind::Queue, name), Code::MemoryFull)?;
-    claim(local, caller, (TubeKind::Tube, name), Code::MemoryFull)
+pub async fn claim_queue(
+    local: &LocalQueues,
+    caller: &Caller,
+    name: &TubeName,
+) -> Result<(), Problem> {
+    claim(local, caller, (TubeKind::Queue, name), Code::MemoryFull).await?;
+    claim(local, caller, (TubeKind::Tube, name), Code::MemoryFull).await
 }
 
-fn claim(
+async fn claim(
     local: &LocalQueues,
     caller: &Caller,
     tube: (TubeKind, &TubeName),
@@ -44,5 +48,6 @@ fn claim(
         .claim_tube(&caller.budget_owner(), tube, |name| {
             may_create(name.as_str())
         })
+        .await
         .map_err(|error| Problem::new(code, error.to_string()))
 }

@@ -63,19 +63,19 @@ async fn list_local(
     });
     let found = found.await?;
     let more = found.len() > limit;
-    let schedules = found.iter().take(limit).filter_map(|(name, value)| {
-        Some(render::schedule(
-            local,
-            name,
-            &StoredSchedule::read(value)?,
-            now,
-        ))
-    });
+    let mut schedules = Vec::new();
+    for (name, value) in found.iter().take(limit) {
+        schedules.extend(
+            StoredSchedule::read(value).map(|stored| render::schedule(local, name, &stored, now)),
+        );
+        // A schedule contains a whole message, so a page takes long to parse.
+        tokio::task::yield_now().await;
+    }
     let last = found
         .get(limit.saturating_sub(1))
         .map(|(name, _)| name.clone());
     Ok(Schedules {
-        schedules: schedules.collect(),
+        schedules,
         next: last.filter(|_| more),
         silent_groups: Vec::new(),
     })

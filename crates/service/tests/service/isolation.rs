@@ -62,6 +62,16 @@ fn counts_by_name_follow_each_change_and_do_not_read_history_again() {
 fn a_bulk_action_waits_for_storage_but_not_for_ever() {
     let group = queue_with_jobs(2);
     group.storage().state.hold_windows(true);
+    let data_plane = group.service.local().node().expect("a node").data_plane();
+    group.wait("storage has a backlog", || {
+        group
+            .call(PutJob::request(
+                name("other"),
+                body(json!({"body_base64": ""})),
+            ))
+            .expect("a job");
+        data_plane.has_storage_backlog()
+    });
     let (start, action) = (
         Instant::now(),
         json!({"action": "delete", "ids": ["msg_1", "msg_2"]}),

@@ -143,7 +143,7 @@ async fn create_new(
     attributes::apply(cx, &mut draft, &request.attributes)?;
     draft.add_tags(&request.tags)?;
     redrive::check_target(cx, None, &draft.settings)?;
-    trellis_service::claim_queue(cx.local, cx.caller, name)?;
+    trellis_service::claim_queue(cx.local, cx.caller, name).await?;
     let now = lookup::wall_ms(cx.local)? / 1_000;
     (draft.settings.sqs.created, draft.settings.sqs.modified) = (now, now);
     let (policy, annotations) = draft.into_stored();

@@ -265,10 +265,11 @@ impl StateContext {
         !should_stop()
     }
 
-    /// Requests a flush if the copier has made one due.
-    pub(super) fn on_bodies_copied(&self, bytes: usize) {
+    /// Requests a flush if copies into history have made one due.
+    pub(super) fn on_bodies_copied(&self, bytes: u64) {
+        self.metrics.bytes.inc_by(bytes);
         let mut queue = self.queue.lock();
-        queue.unflushed_bytes += bytes as u64;
+        queue.unflushed_bytes += bytes;
         if queue.unflushed_bytes >= self.options.flush_bytes {
             queue.flush_requested = true;
             self.queue_changed.notify_all();

@@ -10,6 +10,7 @@
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     io,
+    ops::Range,
     sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
 };
@@ -49,12 +50,12 @@ pub(super) struct DeferredCopies {
 }
 
 /// The copier passes over the markers in the order of their IDs, as the bodies lie on the disk.
-#[derive(Default)]
+/// Each pass has an end, so that newer markers cannot keep it from returning to lower IDs.
 struct Progress {
-    /// The lowest ID that the current pass has not reached.
-    next: u64,
-    /// The lowest ID whose marker has changed since this pass began.
-    next_pass: Option<u64>,
+    /// The IDs that the current pass has not finished.
+    pass: Range<u64>,
+    /// Covers the markers that have changed since this pass began.
+    next_pass: Option<Range<u64>>,
 }
 
 /// A marker whose records are ready to be written.
@@ -65,9 +66,16 @@ struct PreparedCopy {
 
 impl DeferredCopies {
     pub(super) fn open(db: &DB) -> io::Result<Self> {
+        let last = markers(db, 0..u64::MAX, IteratorMode::End)?
+            .next()
+            .transpose()?
+            .map(|(job, _)| job);
         Ok(Self {
-            progress: Mutex::default(),
-            is_pending: markers_from(db, 0)?.next().transpose()?.is_some().into(),
+            progress: Mutex::new(Progress {
+                pass: 0..last.map_or(1, |job| job.0 + 1),
+                next_pass: None,
+            }),
+            is_pending: last.is_some().into(),
             #[cfg(test)]
             is_paused: AtomicBool::default(),
         })
@@ -115,8 +123,9 @@ impl DeferredCopies {
             batch.put_cf(meta, copy_key(*job), marker.encode_to_vec());
         }
         rocks::write_without_wal(db, batch)?;
-        if let Some(lowest) = markers.keys().next() {
-            progress.next_pass = Some(lowest.0.min(progress.next_pass.unwrap_or(u64::MAX)));
+        for &JobId(id) in markers.keys() {
+            let next = progress.next_pass.get_or_insert(id..id);
+            *next = next.start.min(id)..next.end.max(id + 1);
             self.is_pending.store(true, Ordering::SeqCst);
         }
         Ok(())
@@ -128,9 +137,9 @@ impl DeferredCopies {
         if self.is_paused.load(Ordering::SeqCst) {
             return Ok(0);
         }
-        let (start, started_at) = (self.progress.lock().next, Instant::now());
+        let (pass, started_at) = (self.progress.lock().pass.clone(), Instant::now());
         let (mut copies, mut bytes) = (Vec::new(), 0);
-        for item in markers_from(db, start)? {
+        for item in markers(db, pass, IteratorMode::Start)? {
             let (job, marker) = item?;
             let mut records = Vec::new();
             for location in marker.records {
@@ -150,12 +159,11 @@ impl DeferredCopies {
         let mut progress = self.progress.lock();
         match copies.last() {
             // The last marker may have more records.
-            Some(last) => progress.next = last.job.0,
-            None => {
-                self.is_pending
-                    .store(progress.next_pass.is_some(), Ordering::SeqCst);
-                progress.next = progress.next_pass.take().unwrap_or(u64::MAX);
-            }
+            Some(last) => progress.pass.start = last.job.0,
+            None => match progress.next_pass.take() {
+                Some(pass) => progress.pass = pass,
+                None => self.is_pending.store(false, Ordering::SeqCst),
+            },
         }
         let mut batch = WriteBatch::default();
         for copy in copies {
@@ -226,13 +234,14 @@ fn record_key(job: JobId, RecordLocation { segment, position }: RecordLocation) 
     history::key(segment, None, RecordId { job, position })
 }
 
-fn markers_from(
+fn markers(
     db: &DB,
-    first: u64,
+    ids: Range<u64>,
+    mode: IteratorMode<'static>,
 ) -> io::Result<impl Iterator<Item = io::Result<(JobId, DeferredCopy)>>> {
     let mut options = ReadOptions::default();
-    options.set_iterate_range(copy_key(JobId(first))..copy_key(JobId(u64::MAX)));
-    let rows = db.iterator_cf_opt(&rocks::family(db, META_CF)?, options, IteratorMode::Start);
+    options.set_iterate_range(copy_key(JobId(ids.start))..copy_key(JobId(ids.end)));
+    let rows = db.iterator_cf_opt(&rocks::family(db, META_CF)?, options, mode);
     Ok(rows.map(|row| {
         let (key, value) = row.map_err(rocks::io_error)?;
         Ok((

@@ -168,9 +168,9 @@ impl DirtySet {
                     record.body = self.body(job).or_else(|| cached_body(job));
                 }
                 if record.needs_read() && !self.may_defer_copies {
-                    self.bytes += BODY_READ_COST_BYTES;
+                    self.bytes += BODY_READ_COST_BYTES + record.body_bytes();
                 }
-                self.bytes += record.bytes(self.may_defer_copies);
+                self.bytes += record.bytes();
                 self.records.push(record);
             }
         }
@@ -350,11 +350,7 @@ impl DirtySet {
         }
         window.bodies.sort_unstable_by_key(|(job, _)| *job);
         let bodies: usize = window.bodies.iter().map(|(_, body)| body.len()).sum();
-        let records: usize = window
-            .records
-            .iter()
-            .map(|record| record.bytes(self.may_defer_copies))
-            .sum();
+        let records: usize = window.records.iter().map(PendingRecord::bytes).sum();
         window.bytes = window.encoded_rows.len() + bodies + records + window.operation_count() * 32;
         self.last_closed = Some(applied);
         self.dirty_since = None;

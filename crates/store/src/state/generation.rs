@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,6 +53,8 @@ pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) history_options: Options,
     pub(super) copies: DeferredCopies,
+    /// The bytes of bodies that were copied into history, and that no flush request has counted.
+    pub(super) copied_bytes: AtomicU64,
     /// See [`StateOptions::body_read_time`].
     pub(super) body_read_time: Duration,
     /// Held shared during a flush, and exclusively while a family is created. RocksDB chooses the
@@ -123,6 +125,7 @@ impl Generation {
         let db = DB::open_cf_descriptors(&db_options, path, families).map_err(rocks::open_error)?;
         let generation = Self {
             copies: DeferredCopies::open(&db)?,
+            copied_bytes: AtomicU64::new(0),
             body_read_time: options.body_read_time,
             db,
             history_options,

@@ -8,7 +8,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 use std::time::{Duration, Instant};
 
 use rocksdb::{ReadOptions, WriteBatch};
@@ -69,6 +69,8 @@ impl Generation {
                 let started_at = Instant::now();
                 body = required_body(job, self.body(job)?)?;
                 read_time += started_at.elapsed();
+                self.copied_bytes
+                    .fetch_add(body.len() as u64, Ordering::Relaxed);
             }
             history::encode(stored, body, |key, value| {
                 let is_index_entry = value.is_empty();

@@ -96,13 +96,8 @@ impl PendingRecord {
         self.body.is_none() && self.body_bytes() > 0
     }
 
-    /// Returns an estimate of the bytes that the writer must store with the record's window.
-    pub(super) fn bytes(&self, may_defer_copy: bool) -> usize {
-        const RECORD_BYTES: usize = 128;
-        if may_defer_copy && self.needs_read() {
-            RECORD_BYTES
-        } else {
-            RECORD_BYTES + self.body_bytes()
-        }
+    /// Returns an estimate of the record's size, without a body that must still be read.
+    pub(super) fn bytes(&self) -> usize {
+        self.body.as_ref().map_or(0, Bytes::len) + 128
     }
 }

@@ -112,6 +112,7 @@ fn write_windows(thread: &ThreadContext) {
             .metrics
             .window_seconds
             .observe(started_at.elapsed().as_secs_f64());
+        context.on_bodies_copied(thread.generation.copied_bytes.swap(0, Ordering::Relaxed));
         context.on_window_written(&window);
     }
 }
@@ -133,7 +134,7 @@ fn copy_bodies(thread: &ThreadContext) {
     while context.wait_for_deferred_copies(generation, || thread.should_stop()) {
         let started_at = Instant::now();
         match generation.copies.copy_some(&generation.db) {
-            Ok(bytes) => context.on_bodies_copied(bytes),
+            Ok(bytes) => context.on_bodies_copied(bytes as u64),
             Err(error) => {
                 context
                     .failure

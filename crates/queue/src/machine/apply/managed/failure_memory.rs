@@ -112,10 +112,11 @@ impl Machine {
         !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
     }
 
-    /// Returns whether a job can store a reported error. A report gets more headroom than a
-    /// release, because without it a failed job would count as done.
-    pub(super) fn has_memory_for_report(&self, job: JobId) -> bool {
-        let purpose = if self.has(Feature::DeferredFailureMemory) {
+    /// Returns whether a job can store a reported error. The report that precedes its deletion gets
+    /// more headroom, because without it a failed job would count as done.
+    pub(super) fn has_memory_for_report(&self, job: JobId, will_retry: bool) -> bool {
+        let is_final = !will_retry && self.reservations.contains_key(&job);
+        let purpose = if is_final && self.has(Feature::DeferredFailureMemory) {
             MemoryPurpose::Delivery
         } else {
             MemoryPurpose::Statistics

@@ -32,7 +32,7 @@ impl Machine {
             // A delivery from the dead-letter queue is not the caller's.
             (0, Some(tube), Some(job)) if job.reserves > 0 && (tube == queue || !is_in_flight) => {
                 let attempt = job.reserves;
-                if self.has_memory_for_report(id) {
+                if self.has_memory_for_report(id, will_retry) {
                     let attributes = self.attributes_mut(id);
                     error.clone_into(&mut attributes.error);
                     attributes.reported_attempt = attempt;
