@@ -92,7 +92,9 @@ Benchmarks (BENCH="..." passes further arguments)
   bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
   bench-scale      Measure with many tubes, connections and jobs, and time every administrative operation on a backlog
-                   (ONLY="ready storms admin-jobs admin-keyed" JOBS=10000000 GONE=5000000 MINUTES=10)
+                   (ONLY="ready storms admin-jobs admin-keyed" JOBS=10000000 GONE=5000000 MINUTES=10). These parts need root:
+                   ONLY=commands (ENTRIES=http:ListNames,sqs:PurgeQueue FACTOR=10 SECONDS=2) and
+                   ONLY="scattered-clear scattered-expire scattered-work" (SCATTERED=300000 WATCH=1800)
   bench-history    Measure lookups, memory and throughput with message history; 10 minutes, needs root (BASELINE=binary)
   bench-partial    Measure writes while a node is slow or half broken; 10 minutes, needs root (ONLY="narrow-leader mtu-follower")
   bench-sqs        Compare the SQS protocol with ElasticMQ and the HTTP API; 5 minutes, needs Java 17 and Maven
@@ -265,6 +267,8 @@ bench-scale:
 	@$(INSTALL) build
 	@$(BENCH_BINARIES) "$$CARGO_TARGET_DIR/release/trellis-bench" scale --trellis "$$CARGO_TARGET_DIR/release/trellis" \
 		$(if $(ONLY),--only "$(ONLY)") $(if $(JOBS),--jobs $(JOBS)) $(if $(GONE),--gone $(GONE)) \
+		$(if $(ENTRIES),--entries "$(ENTRIES)") $(if $(FACTOR),--jobs-factor $(FACTOR)) $(if $(call asked,SECONDS),--entry-seconds $(SECONDS)) \
+		$(if $(SCATTERED),--scattered $(SCATTERED)) $(if $(WATCH),--watch-seconds $(WATCH)) \
 		$(if $(MINUTES),--minutes $(MINUTES)) $(BENCH)
 
 bench-partial:

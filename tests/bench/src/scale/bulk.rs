@@ -31,8 +31,12 @@ pub(super) fn open_tube(target: &str, tube: &TubeName) -> anyhow::Result<Client>
 
 /// Builds a put with a delay of `delay` seconds.
 pub(super) fn put(delay: u32, body: &Bytes) -> Request {
+    put_with_priority(1024, delay, body)
+}
+
+pub(super) fn put_with_priority(priority: u32, delay: u32, body: &Bytes) -> Request {
     Request::Put {
-        priority: Priority(1024),
+        priority: Priority(priority),
         delay: Seconds(delay),
         ttr: Seconds(600),
         body: body.clone(),
@@ -133,7 +137,7 @@ pub(super) fn for_each_target<T: Send>(
 }
 
 /// Returns the size of part number `index` when `count` is divided into `parts` nearly equal parts.
-fn share(count: u64, parts: usize, index: usize) -> u64 {
+pub(super) fn share(count: u64, parts: usize, index: usize) -> u64 {
     let (parts, index) = (parts as u64, index as u64);
     count / parts + u64::from(index < count % parts)
 }

@@ -15,8 +15,8 @@ use crate::servers::read_metric;
 
 /// The pause between a client's cycles. It keeps the load light, and limits the resolution.
 const CYCLE_INTERVAL: Duration = Duration::from_millis(10);
-/// How long the clients continue after the operation, which followers may apply later.
-const AFTERMATH: Duration = Duration::from_secs(1);
+/// How long the clients usually continue after the operation, which followers may apply later.
+pub(super) const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// What other clients experienced during an operation.
 #[derive(Debug, Default)]
@@ -30,8 +30,10 @@ pub(super) struct Disruption {
 }
 
 /// Runs `operation` while a client of each node puts, reserves and deletes jobs in its own tube.
+/// They continue for `aftermath` after it.
 pub(super) fn observe<T>(
     nodes: &[String],
+    aftermath: Duration,
     operation: impl FnOnce() -> T,
 ) -> anyhow::Result<(T, Disruption)> {
     let first_term = highest_term(nodes)?;
@@ -47,7 +49,7 @@ pub(super) fn observe<T>(
             })
         });
         let result = operation();
-        std::thread::sleep(AFTERMATH);
+        std::thread::sleep(aftermath);
         is_over.store(true, Ordering::Relaxed);
         (result, clients.join())
     });

@@ -10,10 +10,10 @@ use anyhow::{Context, ensure};
 
 use crate::measurement::{RunResult, cpu_seconds, rss_bytes};
 use crate::plan::{Load, Mix, Plan};
-use crate::servers::{ADMIN_PORT_OFFSET, Launcher, Server, api_address, find_leader};
+use crate::servers::{ADMIN_PORT_OFFSET, Cgroup, Launcher, Server, api_address, find_leader};
 use crate::{drive, servers};
 
-/// A `trellis local` cluster that can be stopped and restarted with the same data and ports.
+/// A local cluster that can be stopped and restarted with the same data and ports.
 pub(super) struct Cluster {
     program: PathBuf,
     nodes: u16,
@@ -21,6 +21,8 @@ pub(super) struct Cluster {
     settings: Vec<String>,
     base_port: u16,
     server: Option<Server>,
+    /// One for each node, or none. They are dropped after `server`, when they are empty.
+    pub(super) cgroups: Vec<Cgroup>,
 }
 
 impl Cluster {
@@ -30,6 +32,17 @@ impl Cluster {
         nodes: u16,
         launcher: Launcher,
         settings: &[&str],
+    ) -> anyhow::Result<Self> {
+        Self::start_in_cgroups(program, nodes, launcher, settings, Vec::new())
+    }
+
+    /// Like [`Self::start`], with each node in one of `cgroups`, if there are any.
+    pub(super) fn start_in_cgroups(
+        program: &Path,
+        nodes: u16,
+        launcher: Launcher,
+        settings: &[&str],
+        cgroups: Vec<Cgroup>,
     ) -> anyhow::Result<Self> {
         let mut cluster = Self {
             program: program.to_owned(),
@@ -41,6 +54,7 @@ impl Cluster {
                 .collect(),
             base_port: servers::free_ports(nodes * 10)?,
             server: None,
+            cgroups,
         };
         cluster.start_nodes()?;
         Ok(cluster)
@@ -50,13 +64,12 @@ impl Cluster {
     /// accepted a put.
     pub(super) fn start_nodes(&mut self) -> anyhow::Result<Duration> {
         let start = Instant::now();
-        let server = Server::trellis_at(
-            &self.program,
-            self.nodes,
-            self.base_port,
-            &self.settings,
-            &self.launcher,
-        )?;
+        let (program, settings, launcher) = (&self.program, &self.settings, &self.launcher);
+        let server = if self.cgroups.is_empty() {
+            Server::trellis_at(program, self.nodes, self.base_port, settings, launcher)?
+        } else {
+            Server::trellis_in_cgroups(program, &self.cgroups, self.base_port, settings, launcher)?
+        };
         self.server = Some(server);
         Ok(start.elapsed())
     }
@@ -104,6 +117,19 @@ impl Cluster {
     pub(super) fn restore(&self, backup: &str) -> anyhow::Result<()> {
         let (program, launcher) = (&self.program, &self.launcher);
         servers::restore_first_node(program, self.nodes, self.base_port, backup, launcher)
+    }
+
+    /// Fails unless every node has loaded the library that slows its disk down.
+    pub(super) fn check_slow_disk(&self) -> anyhow::Result<()> {
+        let server = self.server.as_ref().context("the cluster is not running")?;
+        server.check_slow_syncs()
+    }
+
+    /// Returns the directory with the stored state of node `index`.
+    pub(super) fn state_dir(&self, index: u16) -> PathBuf {
+        self.launcher
+            .dir
+            .join(format!("cluster/node-{index}/state"))
     }
 
     fn pids(&self) -> Vec<u32> {

@@ -36,6 +36,22 @@ pub(crate) struct ScaleArgs {
     /// Duration of the `churn` experiment in minutes. Its target assumes 10.
     #[arg(long, default_value_t = 2.0)]
     pub(super) minutes: f64,
+    /// Entries of the `commands` experiment, separated by commas, such as
+    /// `http:ListNames,sqs:PurgeQueue,beanstalk:Kick`. The default is all of them.
+    #[arg(long, value_delimiter = ',')]
+    pub(super) entries: Vec<String>,
+    /// Seconds for which the `commands` experiment repeats each entry.
+    #[arg(long, default_value_t = 2.0)]
+    pub(super) entry_seconds: f64,
+    /// Multiplies the jobs of the `commands` experiment.
+    #[arg(long, default_value_t = 1.0)]
+    pub(super) jobs_factor: f64,
+    /// Number of jobs in the `scattered-*` experiments.
+    #[arg(long, default_value_t = 300_000)]
+    pub(super) scattered: u64,
+    /// Seconds after which a `scattered-*` experiment ends, even if jobs remain.
+    #[arg(long, default_value_t = 1_800)]
+    pub(super) watch_seconds: u64,
     /// Directory for the servers' data. It should be on the disk that you want to measure, not in
     /// memory.
     #[arg(long, default_value = "data/bench")]

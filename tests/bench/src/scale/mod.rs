@@ -9,10 +9,15 @@ mod backlog;
 mod bulk;
 mod bystanders;
 mod cluster;
+mod commands;
 mod connections;
+mod constrained;
 mod context;
 mod operator;
+mod payload;
 mod progress;
+mod queues;
+mod scattered;
 mod storms;
 mod traffic;
 mod verdict;
@@ -59,13 +64,33 @@ const EXPERIMENTS: &[(&str, Experiment, DurationEstimate)] = &[
         15.0 + args.gone as f64 / 20e3
     }),
     ("transfer", storms::leadership_transfer, |_| 45.0),
+    (
+        "commands",
+        commands::every_command,
+        commands::estimate_seconds,
+    ),
+    (
+        "scattered-clear",
+        scattered::clear,
+        scattered::estimate_seconds,
+    ),
+    (
+        "scattered-expire",
+        scattered::expire,
+        scattered::estimate_seconds,
+    ),
+    (
+        "scattered-work",
+        scattered::work_off,
+        scattered::estimate_seconds,
+    ),
 ];
 /// An estimate of a job's disk usage on all nodes together, in a large backlog. It covers the log,
 /// the stored state, and a snapshot that retains files which compaction has replaced.
 const DISK_BYTES_PER_JOB: f64 = 1_600.0;
 
 /// Runs the selected experiments and prints their results. Returns false if an experiment or one of
-/// its operations failed. A missed target is only printed.
+/// its operations failed. A missed target is only printed, except those of [`constrained`].
 pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
     let requested: Vec<&str> = args
         .only
@@ -92,10 +117,14 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
         .filter(|(name, ..)| requested.is_empty() || requested.contains(name))
         .collect();
     let seconds: f64 = selected.iter().map(|(_, _, seconds)| seconds(args)).sum();
+    let disk_bytes = selected
+        .iter()
+        .map(|(name, ..)| estimate_disk_bytes(name, args))
+        .fold(0.0, f64::max);
     eprintln!(
         "about {:.0} minutes on two idle cores; up to {:.0} GB of disk",
         (seconds / 60.0).ceil(),
-        (1.0 + args.jobs.max(2 * args.storm) as f64 * DISK_BYTES_PER_JOB / 1e9).ceil()
+        (1.0 + disk_bytes / 1e9).ceil()
     );
 
     let mut all_verdicts: Vec<Verdict> = Vec::new();
@@ -132,6 +161,14 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<bool> {
             .with_context(|| format!("can't write {}", path.display()))?;
     }
     Ok(all_verdicts.iter().all(|verdict| verdict.error.is_none()))
+}
+
+fn estimate_disk_bytes(experiment: &str, args: &ScaleArgs) -> f64 {
+    match experiment {
+        "commands" => 3e9 + 0.7e9 * args.jobs_factor,
+        name if name.starts_with("scattered") => 30e3 * args.scattered as f64,
+        _ => args.jobs.max(2 * args.storm) as f64 * DISK_BYTES_PER_JOB,
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit, because the usual default is too low for

@@ -45,7 +45,9 @@ impl Operator {
     ) {
         let cluster = &self.cluster;
         let observed = cluster.leader().and_then(|leader| {
-            bystanders::observe(&cluster.targets(), || timed(|| operation(cluster, &leader)))
+            bystanders::observe(&cluster.targets(), bystanders::AFTERMATH, || {
+                timed(|| operation(cluster, &leader))
+            })
         });
         match observed {
             Ok(((elapsed, result), disruption)) => {

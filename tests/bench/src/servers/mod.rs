@@ -5,6 +5,7 @@
 //! stops them. If the benchmark is interrupted or killed, the `WorkDir` cleans up instead.
 
 mod beanstalkd;
+mod cgroup;
 mod elasticmq;
 mod etcd;
 mod launcher;
@@ -14,7 +15,7 @@ mod nginx;
 mod rabbitmq;
 mod redis;
 mod relay;
-mod slow_sync;
+mod slow_disk;
 mod trellis;
 mod work_dir;
 
@@ -29,10 +30,12 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::drive::{self, Protocol};
 
+pub(crate) use cgroup::Cgroup;
 pub(crate) use launcher::Launcher;
 pub(crate) use metrics::{find_leader, read_metric};
 pub(crate) use nats::SyncPolicy as NatsSync;
 pub(crate) use relay::Relay;
+pub(crate) use slow_disk::DiskControl;
 pub(crate) use trellis::{ADMIN_PORT_OFFSET, api_address, restore_first_node};
 pub(crate) use work_dir::WorkDir;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::{Launcher, Relay, Server, free_ports};
+use super::{Cgroup, Launcher, Relay, Server, free_ports};
 use crate::drive::Protocol;
 
 /// In `trellis local`, a node's peer port is its beanstalkd port plus this offset.
@@ -121,6 +121,31 @@ impl Server {
             server.spawn(command)?;
         }
         server.relay = Some(relay);
+        server.wait_until_ready()
+    }
+
+    /// Like [`Self::trellis_at`], with one node in each of `cgroups`.
+    pub(crate) fn trellis_in_cgroups(
+        program: &Path,
+        cgroups: &[Cgroup],
+        base_port: u16,
+        settings: &[String],
+        launcher: &Launcher,
+    ) -> anyhow::Result<Self> {
+        let ports = client_ports(u16::try_from(cgroups.len())?, base_port);
+        let mut server = Self::new("trellis", launcher, Protocol::Beanstalk, &ports)?;
+        let dir = launcher.create_subdir("cluster")?;
+        for (node, cgroup) in cgroups.iter().enumerate() {
+            // A node reads its limit at startup, so it must be in the cgroup before it runs.
+            let mut command = launcher.command("sh");
+            command.args(["-c", r#"echo $$ >"$0/cgroup.procs" && exec "$@""#]);
+            command.arg(&cgroup.dir).arg(program);
+            command.args(["serve", "--data-dir"]);
+            command.arg(dir.join(format!("node-{node}")));
+            command.args(node_flags(node, ports[node], &peer_listeners(&ports)));
+            command.args(settings.iter().map(|setting| format!("--set={setting}")));
+            server.spawn(command)?;
+        }
         server.wait_until_ready()
     }
 

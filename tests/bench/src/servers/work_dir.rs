@@ -28,14 +28,18 @@ pub(super) const MARKER_VARIABLE: &str = "BENCH_SITE";
 ///
 /// After its input ends, it kills the marked processes and deletes the directory. It repeats both,
 /// up to 200 times, until nothing is left, because a server may have been about to start a process
-/// or create a file.
+/// or create a file. It also removes the cgroups to which the servers' directories link.
 const CLEANUP_SCRIPT: &str = r#"
 trap '' HUP INT TERM
 cat >/dev/null
+cgroups=$(readlink "$2"/*/cgroup-*)
 for _ in $(seq 200); do
     pids=$(grep -lzxF "$1=$2" /proc/[0-9]*/environ 2>/dev/null | tr -dc '0-9\n')
     [ -z "$pids" ] || kill -9 $pids 2>/dev/null
     rm -rf -- "$2" 2>/dev/null
+    for cgroup in $cgroups; do
+        [ ! -d "$cgroup" ] || rmdir "$cgroup" 2>/dev/null || { sleep 0.05; continue 2; }
+    done
     [ -n "$pids" ] || [ -e "$2" ] || exit 0
     sleep 0.05
 done

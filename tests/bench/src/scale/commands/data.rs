@@ -1,0 +1,288 @@
+//! The unfavorable data on which the entries run. `docs/internals/benchmarks.md` states its sizes.
+
+use anyhow::Context;
+use serde_json::{Value, json};
+use trellis_types::{JobId, Priority, TubeName};
+use trellis_wire::beanstalk::Request;
+
+use crate::api::{Api, BATCH_MESSAGES_MAX, in_parallel};
+use crate::parallel;
+use crate::scale::bulk::{consume_many, put_many, put_with_priority};
+use crate::scale::cluster::wait_until;
+use crate::scale::constrained::{ConstrainedCluster, REQUEST_TIMEOUT};
+use crate::scale::{payload, queues};
+use crate::servers::api_address;
+
+/// The clients that repeat an entry.
+pub(super) const CLIENTS: usize = 32;
+/// Empty queues for the lists. The shared queue is their dead-letter queue.
+pub(super) const IDLE_QUEUES: usize = 1_000;
+/// The number of schedules, and of tokens: a full page.
+const DOCUMENTS: usize = 100;
+const SHARED_QUEUE: &str = "shared";
+/// Starts the name of every queue that is deleted after its entry.
+const SCRATCH_PREFIX: &str = "scratch-";
+
+const READY_JOBS: u64 = 40_000;
+const DONE_JOBS: u64 = 30_000;
+const FAILED_JOBS: u64 = 1_000;
+const IN_FLIGHT_JOBS: u64 = 1_000;
+/// With the large jobs, as many as one bulk action changes atomically.
+const SCRATCH_JOBS: u64 = 10_000 - LARGE_JOBS;
+/// Together they exceed a node's body cache.
+const LARGE_JOBS: u64 = 400;
+const SMALL_BYTES: usize = 256;
+/// Longer than any run.
+const HOLD_SECONDS: u32 = 43_200;
+
+/// What an entry runs on. One that changes jobs or history must not use the shared queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Data {
+    /// The shared queue and its ready jobs.
+    Shared,
+    /// The shared queue and its failed jobs.
+    SharedHistory,
+    /// An empty queue for each client.
+    Empty,
+    /// One new queue with ready jobs.
+    Backlog,
+    /// One new queue with delayed jobs.
+    Delayed,
+    /// One new queue with failed jobs.
+    Failed,
+    /// A queue for each client with a part of a backlog, for commands that run once per queue.
+    SplitBacklog,
+}
+
+/// A queue, and the jobs in it that commands can name.
+#[derive(Clone)]
+pub(super) struct Subject {
+    pub(super) queue: TubeName,
+    pub(super) large_jobs: Vec<JobId>,
+}
+
+pub(super) struct DataSet {
+    factor: f64,
+    backlog: Subject,
+    history: Subject,
+}
+
+impl DataSet {
+    /// Creates the data that entries share. `factor` multiplies all numbers of jobs.
+    pub(super) fn create(nodes: &ConstrainedCluster, factor: f64) -> anyhow::Result<Self> {
+        let shared = Filler::create(&nodes.cluster.leader()?, SHARED_QUEUE, factor, 1)?;
+        shared.consume(&shared.put_small(DONE_JOBS, 0)?, Request::Delete)?;
+        let history = shared.add_failed_jobs()?;
+        let buried = shared.put_large(LARGE_JOBS / 4, 0)?;
+        shared.consume(&buried, |job| Request::Bury {
+            job,
+            priority: Priority(0),
+        })?;
+        shared.report_failures(&buried)?;
+        shared.put_large(LARGE_JOBS / 4, HOLD_SECONDS)?;
+        shared.add_jobs_in_flight()?;
+        let backlog = shared.add_backlog(READY_JOBS, 0)?;
+        add_listed_objects(&shared.api)?;
+        nodes.flush()?;
+        Ok(Self {
+            factor,
+            backlog,
+            history,
+        })
+    }
+
+    /// Returns one subject for all clients, or one for each.
+    pub(super) fn prepare(
+        &self,
+        nodes: &ConstrainedCluster,
+        data: Data,
+    ) -> anyhow::Result<Vec<Subject>> {
+        let fill = |parts, add: fn(&Filler) -> anyhow::Result<Subject>| {
+            let leader = nodes.cluster.leader()?;
+            parallel::map(0..parts, |index| {
+                let name = format!("{SCRATCH_PREFIX}{index}");
+                add(&Filler::create(&leader, &name, self.factor, parts)?)
+            })
+        };
+        let subjects = match data {
+            Data::Shared => return Ok(vec![self.backlog.clone()]),
+            Data::SharedHistory => return Ok(vec![self.history.clone()]),
+            Data::Empty => return fill(CLIENTS, |queue| Ok(queue.subject(Vec::new()))),
+            Data::Backlog => fill(1, |queue| queue.add_backlog(SCRATCH_JOBS, 0)),
+            Data::Delayed => fill(1, |queue| queue.add_backlog(SCRATCH_JOBS, HOLD_SECONDS)),
+            Data::Failed => fill(1, Filler::add_failed_jobs),
+            Data::SplitBacklog => fill(CLIENTS, |queue| queue.add_backlog(SCRATCH_JOBS, 0)),
+        }?;
+        nodes.flush()?;
+        Ok(subjects)
+    }
+}
+
+/// Deletes the queues of an entry, and waits so that the next one does not pay for that.
+pub(super) fn clean_up(nodes: &ConstrainedCluster, data: Data) -> anyhow::Result<()> {
+    if matches!(data, Data::Shared | Data::SharedHistory) {
+        return Ok(());
+    }
+    let api = nodes.api()?;
+    wait_until("deleting the entry's queues", REQUEST_TIMEOUT, || {
+        let page = api.call("GET", &format!("queues?prefix={SCRATCH_PREFIX}"), "")?;
+        let queues = page["queues"].as_array().context("no list of queues")?;
+        if queues.is_empty() {
+            return Ok(Ok(()));
+        }
+        // A queue that is already being deleted refuses this, so only the list decides.
+        let result = parallel::map(queues, |queue| {
+            let name = queue["name"].as_str().context("a queue has no name")?;
+            api.call("PUT", &format!("queues/{name}"), r#"{"history_s":null}"#)?;
+            api.sqs("DeleteQueue", &json!({"QueueUrl": name}))
+        });
+        Ok(Err(format!("{} queues; {:?}", queues.len(), result.err())))
+    })?;
+    // A snapshot releases the log and the files of the deleted jobs.
+    nodes.flush()
+}
+
+/// Returns the settings of a converted tube that gives each job its own key.
+pub(super) fn queue_settings() -> Value {
+    let mut settings = queues::converted_settings();
+    settings["from_body"] = json!({"key": ["/uuid"]});
+    settings
+}
+
+/// Returns a schedule with a body near the limit, whose next runs take long to find.
+pub(super) fn schedule(queue: &str) -> Value {
+    let body = payload::plain(32_000);
+    json!({"cron": "0 0 29 2 *", "zone": "Europe/Berlin", "queue": queue, "body": body})
+}
+
+/// Returns a report with its own error, and a trace near the limit.
+pub(super) fn failure_report() -> Value {
+    let error = format!("Exception{:x}: the job failed", payload::random());
+    json!({"error": error, "trace": "at Job->handle()\n".repeat(450)})
+}
+
+/// Returns a request for a token with many permissions.
+pub(super) fn token(name: &str) -> Value {
+    let rights: Vec<_> = (0..16).map(|team| format!("read:team-{team}-*")).collect();
+    json!({"name": name, "rights": rights})
+}
+
+fn add_listed_objects(api: &Api) -> anyhow::Result<()> {
+    let settings =
+        json!({"sqs": {}, "max_retries": 3, "dead_letter_queue": SHARED_QUEUE}).to_string();
+    in_parallel(IDLE_QUEUES, |index| {
+        let name = format!("idle-{index}");
+        api.call("PUT", &format!("queues/{name}"), &settings)?;
+        if index < DOCUMENTS {
+            api.call(
+                "PUT",
+                &format!("schedules/{name}"),
+                &schedule(&name).to_string(),
+            )?;
+            api.call("POST", "tokens", &token(&name).to_string())?;
+        }
+        Ok(())
+    })
+}
+
+/// Adds jobs to one queue.
+struct Filler {
+    api: Api,
+    targets: [String; 1],
+    queue: TubeName,
+    factor: f64,
+    /// The number of queues among which the jobs are divided.
+    parts: usize,
+}
+
+impl Filler {
+    fn create(node: &str, name: &str, factor: f64, parts: usize) -> anyhow::Result<Self> {
+        let api = Api::new(&api_address(node)?);
+        api.call(
+            "PUT",
+            &format!("queues/{name}"),
+            &queue_settings().to_string(),
+        )?;
+        Ok(Self {
+            api,
+            targets: [node.to_owned()],
+            queue: TubeName::parse(name.as_bytes())?,
+            factor,
+            parts,
+        })
+    }
+
+    fn subject(&self, large_jobs: Vec<JobId>) -> Subject {
+        Subject {
+            queue: self.queue.clone(),
+            large_jobs,
+        }
+    }
+
+    /// The large jobs are first by ID and by priority, where scans and deliveries begin.
+    fn add_backlog(&self, small_jobs: u64, delay: u32) -> anyhow::Result<Subject> {
+        let large_jobs = self.put_large(LARGE_JOBS, delay)?;
+        self.put_small(small_jobs, delay)?;
+        Ok(self.subject(large_jobs))
+    }
+
+    /// The large jobs fail last, because scans of history begin with the latest record.
+    fn add_failed_jobs(&self) -> anyhow::Result<Subject> {
+        self.fail(&self.put_small(FAILED_JOBS, 0)?)?;
+        let large_jobs = self.put_large(LARGE_JOBS, 0)?;
+        self.fail(&large_jobs)?;
+        Ok(self.subject(large_jobs))
+    }
+
+    fn add_jobs_in_flight(&self) -> anyhow::Result<()> {
+        for batch in self
+            .put_small(IN_FLIGHT_JOBS, 0)?
+            .chunks(BATCH_MESSAGES_MAX)
+        {
+            let pull = json!({"max": batch.len(), "timeout_s": HOLD_SECONDS});
+            self.api.call(
+                "POST",
+                &format!("queues/{}/pull", self.queue),
+                &pull.to_string(),
+            )?;
+        }
+        Ok(())
+    }
+
+    fn put_small(&self, count: u64, delay: u32) -> anyhow::Result<Vec<JobId>> {
+        self.put(count, || {
+            put_with_priority(u32::MAX, delay, &payload::plain(SMALL_BYTES).into())
+        })
+    }
+
+    fn put_large(&self, count: u64, delay: u32) -> anyhow::Result<Vec<JobId>> {
+        self.put(count, || {
+            put_with_priority(0, delay, &payload::large().into())
+        })
+    }
+
+    fn put(&self, count: u64, next_put: impl Fn() -> Request + Sync) -> anyhow::Result<Vec<JobId>> {
+        // Even with a small factor, each client needs its own job.
+        let count = ((count as f64 * self.factor) as usize).max(CLIENTS) / self.parts;
+        Ok(put_many(&self.targets, &self.queue, count as u64, next_put)?.concat())
+    }
+
+    /// `jobs` must be all ready jobs of the queue.
+    fn consume(&self, jobs: &[JobId], finish: fn(JobId) -> Request) -> anyhow::Result<()> {
+        consume_many(&self.targets, &self.queue, jobs.len() as u64, finish)
+    }
+
+    fn fail(&self, jobs: &[JobId]) -> anyhow::Result<()> {
+        self.consume(jobs, Request::Delete)?;
+        self.report_failures(jobs)
+    }
+
+    fn report_failures(&self, jobs: &[JobId]) -> anyhow::Result<()> {
+        in_parallel(jobs.len(), |index| {
+            let path = format!("queues/{}/messages/msg_{}/report", self.queue, jobs[index]);
+            self.api
+                .call("POST", &path, &failure_report().to_string())
+                .map(drop)
+        })
+    }
+}

@@ -1,0 +1,97 @@
+//! The load for one command, and the count of what it achieved.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+
+use super::caller::Caller;
+use super::data::Data;
+use crate::api::is_overload;
+use crate::parallel;
+
+/// The pause after a repetition without an effect, in which the nodes can use the CPU.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// One repetition: the command and the requests that it depends on.
+pub(super) type Step = fn(&mut Caller) -> anyhow::Result<()>;
+
+/// The error of a step that was accepted but found no jobs, usually because they are used up.
+#[derive(Debug)]
+pub(super) struct NoJobs;
+
+impl std::fmt::Display for NoJobs {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("no jobs")
+    }
+}
+
+pub(super) struct Entry {
+    pub(super) data: Data,
+    step: Step,
+}
+
+/// Creates an entry that repeats `step` on `data`.
+pub(super) fn on(data: Data, step: Step) -> Entry {
+    Entry { data, step }
+}
+
+#[derive(Default)]
+struct Tally {
+    done: u64,
+    without_jobs: u64,
+    throttled: u64,
+    errors: u64,
+    first_error: Option<anyhow::Error>,
+}
+
+impl Entry {
+    /// Lets each caller begin steps for `duration`, and describes the results. Fails if no step
+    /// succeeded, because a load of refusals proves nothing.
+    pub(super) fn repeat(
+        &self,
+        callers: Vec<Caller>,
+        duration: Duration,
+    ) -> anyhow::Result<String> {
+        let start = Instant::now();
+        let tallies = parallel::map(callers, |caller| Ok(self.run_caller(caller, duration)))?;
+        let sum = |count: fn(&Tally) -> u64| tallies.iter().map(count).sum::<u64>();
+        let done = sum(|tally| tally.done);
+        let mut text = format!("{done} done in {:.1} s", start.elapsed().as_secs_f64());
+        for (count, label) in [
+            (sum(|tally| tally.without_jobs), "found no jobs"),
+            (sum(|tally| tally.throttled), "throttled"),
+            (sum(|tally| tally.errors), "errors"),
+        ] {
+            if count > 0 {
+                text += &format!(", {count} {label}");
+            }
+        }
+        if let Some(error) = tallies.iter().find_map(|tally| tally.first_error.as_ref()) {
+            eprintln!("    first error of the next row: {error:#}");
+        }
+        ensure!(done > 0, "the entry did no work: {text}");
+        Ok(text)
+    }
+
+    fn run_caller(&self, mut caller: Caller, duration: Duration) -> Tally {
+        let (start, mut tally) = (Instant::now(), Tally::default());
+        while start.elapsed() < duration {
+            let result = (self.step)(&mut caller);
+            caller.round += 1;
+            match result {
+                Ok(()) => {
+                    tally.done += 1;
+                    continue;
+                }
+                Err(error) if error.is::<NoJobs>() => tally.without_jobs += 1,
+                Err(error) if is_overload(&error) => tally.throttled += 1,
+                Err(error) => {
+                    tally.errors += 1;
+                    tally.first_error.get_or_insert(error);
+                }
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+        tally
+    }
+}
