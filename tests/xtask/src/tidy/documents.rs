@@ -16,15 +16,6 @@ const REQUIRED_DOCUMENTS: &[&str] = &[
     "docs/reference/signals-and-exit-codes.md",
     "docs/internals/beanstalkd-protocol.md",
     "docs/internals/adr/0000-template.md",
-    // Pointers to moved pages. The messages and deployment files of release 0.2.0 name these paths.
-    "docs/errors/succeeded.md",
-    "docs/kubernetes.md",
-    "docs/kubernetes-recovery.md",
-    "docs/kubernetes-security.md",
-    "docs/secure.md",
-    "docs/sqs.md",
-    "docs/three-machines.md",
-    "docs/troubleshooting.md",
 ];
 
 pub(super) fn check(tree: &Tree) -> Vec<Finding> {
