@@ -87,7 +87,7 @@ spec:
   - name: admin
     port: 11302
     targetPort: admin
-    appProtocol: http
+    appProtocol: tcp
 ---
 apiVersion: v1
 kind: Service

@@ -261,9 +261,15 @@ class Platform(unittest.TestCase):
 
     def test_a_port_with_optional_tls_declares_no_protocol(self) -> None:
         required = {**SECURED, "tls": SECURED["tls"] | {"required": True}}
-        for values, expected in (({"api": {"enabled": True}}, ("http", "http")), (SECURED, (None, None)), (required, ("https", None))):
+        for values, expected in (({"api": {"enabled": True}}, ("http", "tcp")), (SECURED, (None, "tcp")), (required, ("https", "tcp"))):
             protocols = {port["name"]: port.get("appProtocol") for port in render(values)["Service/trellis-peers"]["spec"]["ports"]}
             self.assertEqual((protocols["api"], protocols["admin"]), expected)
+
+    def test_alerts_link_to_the_published_manual(self) -> None:
+        values = {"monitoring": {"rules": {"enabled": True, "manualUrl": "https://docs.example/trellis/"}}}
+        for group in render(values)["PrometheusRule/trellis"]["spec"]["groups"]:
+            for rule in group["rules"]:
+                self.assertRegex(rule["annotations"]["runbook_url"], r"^https://docs\.example/trellis/runbooks/\w+\.html$")
 
     def test_names_that_look_like_other_types_stay_strings(self) -> None:
         def with_name(name: str) -> str:

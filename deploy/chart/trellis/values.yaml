@@ -111,6 +111,7 @@ spread:
   zones: ScheduleAnyway
 
 # The longest time that a stopping pod waits for the other nodes to have a majority, and for workers to finish their jobs.
+# The timeout of Flux or `helm --wait` must cover the drains of all pods (docs/operations/kubernetes.md, "Upgrade").
 drainSeconds: 240
 
 # Only pods with this ordinal or higher get a new image or new settings: 2 makes one of three pods a canary.
@@ -164,7 +165,9 @@ monitoring:
   rules:
     enabled: false
     labels: {}
-    # The URL at which you publish the files of docs/runbooks. Without it, alerts give a path in the source tree.
+    # The URL of the manual's site (`make docs`). Alerts then link to their runbooks.
+    manualUrl: ""
+    # Alternatively, the URL of the Markdown files of docs/runbooks. Without either, alerts give a path in the source tree.
     runbookBaseUrl: ""
   # A ConfigMap that Grafana's sidecar finds by its label.
   dashboard: {enabled: false, labels: {grafana_dashboard: "1"}}

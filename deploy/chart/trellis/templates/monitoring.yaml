@@ -20,10 +20,12 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata: {{- include "trellis.metadata" (list $ $name .labels) | nindent 2 }}
 {{- $groups := append ($.Files.Get "files/rules.yaml" | fromYaml).groups (include "trellis.releaseRules" $ | fromYaml) }}
-{{- with $base := .runbookBaseUrl }}
+{{- if and .manualUrl .runbookBaseUrl }}{{ fail "set only one of monitoring.rules.manualUrl and runbookBaseUrl" }}{{ end }}
+{{- $suffix := empty .manualUrl | ternary ".md" ".html" }}
+{{- with $base := or .runbookBaseUrl (and .manualUrl (printf "%s/runbooks" (trimSuffix "/" .manualUrl))) }}
 {{- range $groups }}
 {{- range .rules }}
-{{- $_ := set .annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" $base) (base .annotations.runbook_url)) }}
+{{- $_ := set .annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" $base) (base .annotations.runbook_url | replace ".md" $suffix)) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -38,7 +38,8 @@ spec:
   {{- /* The proxy connects to pods directly. A mesh uses mutual TLS for that only on the ports of a headless Service. */}}
   {{- include "trellis.servicePorts" (list . $ports) | nindent 2 }}
     - {name: peer, port: 11301, targetPort: peer, appProtocol: tcp}
-    - {name: admin, port: 11302, targetPort: admin{{ include "trellis.httpProtocol" (get (include "trellis.settings" . | fromJson) "admin_tls") }}}
+    {{- /* The upgrade check addresses pods by IP. Istio routes an HTTP port by the Host header, and would not use mutual TLS for that. */}}
+    - {name: admin, port: 11302, targetPort: admin, appProtocol: tcp}
 ---
 # Routes clients to ready nodes.
 apiVersion: v1
