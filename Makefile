@@ -27,7 +27,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 driver = . tests/scripts/target.sh; $(CARGO) build --profile fast --package $(1) --bin $(1) || exit;
 BENCH_BINARIES = $(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench || exit;
 
-.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
+.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -36,6 +36,7 @@ Build and run
   build            Build optimized trellis and trellis-bench
   install          Build trellis and copy it to PREFIX/bin (PREFIX=$(PREFIX) DESTDIR=)
   package          Build the archive, Debian package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis)
+  docs             Build the manual as a site in OUT/manual, and check its links
   clean-data       Delete the data of "make run" (DATA_DIR=$(DATA_DIR))
 
 Develop
@@ -188,9 +189,13 @@ check-scripts:
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
 		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
 		tests/folders/level-*.sh tests/logs/record.sh
-	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/sqs; do \
+	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/site tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
+
+docs:
+	@$(INSTALL) docs
+	@. tests/scripts/cache.sh; python3 tests/site/build.py "$(OUT)/manual"
 
 reference:
 	@$(INSTALL) build

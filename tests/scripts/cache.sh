@@ -6,8 +6,8 @@ CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$BUILD_CACHE/target}
 export BUILD_CACHE CARGO_TARGET_DIR
 # rustup's own place, where a login shell would have put it on the path.
 [ ! -d "${CARGO_HOME:-$HOME/.cargo}/bin" ] || PATH=${CARGO_HOME:-$HOME/.cargo}/bin:$PATH
-# The Rust toolchain, cargo-nextest and actionlint that install.sh provides.
-PATH=$BUILD_CACHE/rust/bin:$BUILD_CACHE/actionlint/bin:$BUILD_CACHE/nextest/bin:$PATH
+# The Rust toolchain, cargo-nextest, actionlint and mdBook that install.sh provides.
+PATH=$BUILD_CACHE/rust/bin:$BUILD_CACHE/actionlint/bin:$BUILD_CACHE/nextest/bin:$BUILD_CACHE/mdbook/bin:$PATH
 # Debian gives only root the sbin directories. The servers that install.sh unpacks come last.
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin:$BUILD_CACHE/servers/bin
 export PATH

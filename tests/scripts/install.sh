@@ -16,6 +16,7 @@
 #   dashboard  Node.js and the npm packages that check the dashboard
 #   deploy     python, and the tools that check deploy/: promtool, HAProxy, dpkg-dev and Helm
 #   package    build, dpkg-dev and Helm
+#   docs       Python and mdBook
 #   scripts    actionlint and ShellCheck
 #   python     the Python packages of deploy, which include ruff and mypy
 #   memory     Python and the tools that `make memory-check` runs
@@ -39,6 +40,7 @@ cd "$(dirname "$0")/../.."
 . tests/scripts/packages.sh
 
 rust_wanted=1.95
+mdbook_wanted=0.5.2
 
 installed() { dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null | grep -qx installed; }
 
@@ -76,6 +78,7 @@ expand() {
             expand sqs
             ;;
         deploy) expand python ;;
+        docs) has_mdbook || has micromamba || expand build ;;
         rust | sqs | dashboard | scripts | python | memory | peers | managed) ;;
         *) die "unknown group '$1'; the groups are listed at the top of tests/scripts/install.sh" ;;
     esac
@@ -119,6 +122,7 @@ missing_packages() {
             ;;
         package) missing_tools dpkg-shlibdeps=dpkg-dev; has_helm || missing_go_for helm ;;
         scripts) missing_tools shellcheck=shellcheck; missing_go_for actionlint ;;
+        docs) missing_tools python3=python3 ;;
         python) missing_python ;;
         memory) missing_tools python3=python3 ip=iproute2 unshare=util-linux ;;
     esac
@@ -136,6 +140,7 @@ install_into_cache() {
         dashboard) install_dashboard ;;
         deploy) unpack promtool prometheus; unpack haproxy haproxy; install_helm ;;
         package) install_helm ;;
+        docs) install_mdbook ;;
         scripts) install_actionlint ;;
         # The schemas of Kubernetes' objects are a Python package.
         python) install_venv deploy deploy/tests/requirements.txt ;;
@@ -200,6 +205,19 @@ install_nextest() {
     # The runner mostly waits, and an unoptimized build compiles much faster. So does one that cannot update itself.
     env -u CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=0 cargo install --locked --debug --no-default-features --features default-no-update \
         --root "$place" "cargo-nextest@$version" >&2 || die "cannot install cargo-nextest $version"
+}
+
+has_mdbook() { is_at_least $mdbook_wanted "$(mdbook --version 2>/dev/null | sed 's/^mdbook v//')"; }
+
+# Debian 12 has no mdBook. conda-forge has a binary; without micromamba it is compiled.
+install_mdbook() {
+    place=$BUILD_CACHE/mdbook
+    has_mdbook && return 0
+    rm -rf "$place"
+    conda_install "$place" "mdbook=$mdbook_wanted" && return 0
+    say "install: cargo install mdbook $mdbook_wanted"
+    env -u CARGO_TARGET_DIR CARGO_PROFILE_DEV_DEBUG=0 cargo install --locked --debug --root "$place" "mdbook@$mdbook_wanted" >&2 ||
+        die "cannot install mdBook $mdbook_wanted"
 }
 
 install_dashboard() {
