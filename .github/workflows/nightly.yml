@@ -41,7 +41,7 @@ jobs:
           cache: ${{ matrix.cache }}
       # The results, and the histories and logs of failed runs.
       - if: ${{ !cancelled() }}
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: output-${{ matrix.target }}
           path: output
@@ -56,7 +56,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           pattern: output-*
           path: outputs
@@ -69,7 +69,7 @@ jobs:
         with:
           arguments: fault-report
           cache: report
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: fault-report
           path: dist/fault-report.md

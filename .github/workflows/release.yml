@@ -63,7 +63,7 @@ jobs:
       - run: make package
         env:
           IMAGE_REPOSITORY: ${{ needs.version.outputs.image }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.arch }}
           path: dist
@@ -87,7 +87,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: ${{ matrix.arch }}
           path: dist
@@ -109,7 +109,7 @@ jobs:
           docker cp trellis:/usr/share/doc/trellis doc
           test -s doc/LICENSE-MIT
           grep '^==== librocksdb-sys' doc/THIRD-PARTY-NOTICES
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.arch }}
           path: image.tar
@@ -123,13 +123,42 @@ jobs:
         with:
           persist-credentials: false
       - run: sh tests/scripts/install.sh rust && . tests/scripts/cache.sh && python3 deploy/sbom.py >sbom.json
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: sbom
           path: sbom.json
 
+  manual:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+      # The page for missing addresses needs the site's path to find its styles.
+      - run: MDBOOK_OUTPUT__HTML__SITE_URL="/${GITHUB_REPOSITORY#*/}/" make docs
+      - uses: actions/upload-pages-artifact@v5
+        with:
+          path: dist/manual
+
+  publish-manual:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      id-token: write
+      pages: write
+    environment:
+      name: github-pages
+      url: ${{ steps.pages.outputs.page_url }}
+    steps:
+      - id: pages
+        uses: actions/deploy-pages@v5
+
   publish:
-    needs: [version, test, test-arm64, package, image, sbom]
+    needs: [version, test, test-arm64, package, image, sbom, manual]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -144,7 +173,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: artifacts
       - name: Collect the packages

@@ -19,7 +19,7 @@ runs:
         key: ${{ inputs.cache }}-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'tests/scripts/*.sh', 'crates/store/build/*') }}
         restore-keys: ${{ inputs.cache }}-${{ runner.arch }}-
     # It provides binaries of RocksDB and the test runner, which would otherwise be compiled.
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
     # Root is needed for the tests that inject network and disk faults. Root has no Rust, so make installs the pinned version.
     - name: make ${{ inputs.arguments }}
       shell: bash
