@@ -25,6 +25,8 @@ pub(crate) struct NewJob<'a> {
     pub(crate) body: &'a Bytes,
     /// Whether it replaces a pending message, and therefore counts as a duplicate.
     pub(crate) is_replacement: bool,
+    /// False for an import, which was metered when it was first sent.
+    pub(crate) is_metered: bool,
 }
 
 impl Machine {
@@ -83,6 +85,7 @@ impl Machine {
                 reserves: 0,
                 body,
                 is_replacement: false,
+                is_metered: true,
             },
             out,
         );

@@ -5,7 +5,9 @@ use trellis_types::{
     limits::{self, JOB_MEMORY_BYTES},
 };
 
-use super::{counters::metered_operations, latest::Pending, memory::MemoryPurpose};
+use super::{
+    counters::metered_operations, latest::Pending, memory::MemoryPurpose, resolve::SendPlan,
+};
 use crate::{
     Feature, TubeId,
     machine::{
@@ -19,8 +21,21 @@ use crate::{
 };
 
 impl Machine {
+    /// The second step of a send, which checks the limits for what `plan` adds.
+    pub(super) fn admit(
+        &self,
+        tube: TubeId,
+        message: &Message,
+        plan: &SendPlan,
+    ) -> Result<(), QueueError> {
+        match plan.replaced {
+            Some(old) => self.check_replacement(tube, message, &plan.attributes, old),
+            None => self.check_message(tube, message, &plan.attributes, plan.trailer_bytes),
+        }
+    }
+
     /// Checks all limits for a new message with these attributes and this trailer.
-    pub(super) fn check_message(
+    fn check_message(
         &self,
         tube: TubeId,
         message: &Message,
@@ -57,7 +72,7 @@ impl Machine {
     }
 
     /// Like [`Self::check_message`], but only for what the message adds to the one it replaces.
-    pub(super) fn check_replacement(
+    fn check_replacement(
         &self,
         tube: TubeId,
         message: &Message,
