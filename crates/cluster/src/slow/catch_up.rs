@@ -17,9 +17,12 @@ const LONG_PERIOD: Duration = Duration::from_secs(30);
 /// A member has this long to start gaining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// A member that takes this many times as long to receive entries as the cluster took to commit
-/// them is behind a narrow link, which may be the leader's.
-const SLOWDOWN_MAX: u32 = 2;
+/// A member's delay shrinks if it receives entries this much faster than they were appended. All
+/// members behind one narrow link receive them at about the same pace.
+const PACE_PERCENT_MIN: u32 = 125;
+
+/// Sizes in the log are exact only to a MiB, so a smaller lead may be an error of rounding.
+const LEAD_BYTES_MIN: u64 = 3 * 512 * 1024;
 
 /// A gap of this length between two samples means that the member was absent.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
@@ -34,7 +37,7 @@ pub(crate) struct Sample {
     pub(crate) received: u64,
     /// Whether the member lacks an entry that was committed a while ago.
     pub(crate) is_behind: bool,
-    /// When the first entry that the member lacks was committed, if the leader still knows.
+    /// When the first entry that the member lacks was appended, if the leader still knows.
     pub(crate) missing_since: Option<Instant>,
     pub(crate) needs_snapshot: bool,
     /// Whether the leader is verifying that snapshot, which precedes the transfer.
@@ -132,19 +135,26 @@ impl CatchUp {
         self.latest.is_behind
             && (has_just_returned
                 || self.latest.has_hidden_progress()
-                || (self.has_gained(SHORT_PERIOD, bytes_after) && !self.receives_slowly()))
+                || (self.has_gained(SHORT_PERIOD, bytes_after)
+                    && self.has_own_bandwidth(bytes_after)))
     }
 
-    /// Whether the member receives the log far more slowly than it was committed. A narrow link of
-    /// the leader also holds back new entries, so such a member can still appear to gain.
-    fn receives_slowly(&self) -> bool {
+    /// Whether the member's progress shows that the leader's link is not the bottleneck. A narrow
+    /// link also holds back new entries, so a member behind it can appear to gain.
+    fn has_own_bandwidth(&self, bytes_after: BytesAfter<'_>) -> bool {
         let (start, end) = (self.first_within(SHORT_PERIOD), &self.latest);
-        match (start.missing_since, end.missing_since) {
-            (Some(from), Some(to)) if !start.needs_snapshot => {
-                end.at - start.at > to.saturating_duration_since(from) * SLOWDOWN_MAX
-            }
-            _ => false,
-        }
+        let (Some(from), Some(to), false) =
+            (start.missing_since, end.missing_since, start.needs_snapshot)
+        else {
+            return true;
+        };
+        let delay_shrinks =
+            to.saturating_duration_since(from) * 100 >= (end.at - start.at) * PACE_PERCENT_MIN;
+        // The delay grows even on a good link while the member receives a burst of writes.
+        let bytes = |from, to| bytes_after(from).saturating_sub(bytes_after(to));
+        let leads_by_far = bytes(start.received, end.received)
+            > 2 * bytes(start.appended, end.appended) + LEAD_BYTES_MIN;
+        delay_shrinks || leads_by_far
     }
 
     /// Whether the member is behind, and can be expected to catch up if the log is kept for it.
@@ -287,13 +297,18 @@ mod tests {
 
     #[test]
     fn a_member_does_not_gain_merely_because_writes_have_slowed_down() {
-        // Each 100 ms, it receives what the cluster once committed in this many.
-        for (committed_in_ms, expected) in [(15, false), (60, true), (500, true)] {
+        // Each 100 ms, it receives `entries` that the leader once appended in `appended_in_ms`.
+        for (entries, appended_in_ms, expected) in [
+            (20, 15, false),
+            (20, 100, false),
+            (20, 200, true),
+            (500, 15, true),
+        ] {
             let mut member = far_behind(false);
             run(&mut member, 5, |sample| {
-                sample.received += 20;
+                sample.received += entries;
                 *sample.missing_since.get_or_insert(sample.at) +=
-                    Duration::from_millis(committed_in_ms);
+                    Duration::from_millis(appended_in_ms);
             });
             assert_eq!(member.is_gaining(&bytes_after), expected);
             assert!(member.deserves_log(&bytes_after));

@@ -137,17 +137,19 @@ impl<'a> Measurements<'a> {
             return;
         };
         let needs_snapshot = metrics.purged.is_some_and(|purged| reply.received < purged);
-        let lag = self
-            .context
-            .log_history
-            .lock()
-            .commit_age(reply.received, reply.sent_at);
+        let (lag, delay) = {
+            let history = self.context.log_history.lock();
+            (
+                history.commit_age(reply.received, reply.sent_at),
+                history.appended_for(reply.received, reply.sent_at),
+            )
+        };
         let sample = Sample {
             at: now,
             appended: metrics.last_log.unwrap_or_default(),
             received: reply.received,
             is_behind: needs_snapshot || lag.is_none_or(|lag| lag > BEHIND_AFTER),
-            missing_since: lag.and_then(|lag| reply.sent_at.checked_sub(lag)),
+            missing_since: lag.and(reply.sent_at.checked_sub(delay)),
             needs_snapshot,
             is_verifying: needs_snapshot && self.consensus.is_verifying_snapshot(),
             snapshot: reply.snapshot,
