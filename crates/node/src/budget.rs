@@ -34,6 +34,10 @@ impl Budget {
         self.max
     }
 
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn has_capacity(&self) -> bool {
         self.used.load(Ordering::Relaxed) < self.max
     }

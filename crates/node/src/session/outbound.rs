@@ -11,6 +11,10 @@ use super::{
 };
 use crate::budget::Budget;
 
+/// This many unapplied commands, or bytes of them, keep the log busy.
+const CONGESTED_COMMANDS: usize = 4_096;
+const CONGESTED_BYTES: usize = 2 * 1024 * 1024;
+
 /// The state that sessions modify when they submit commands.
 pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
@@ -21,6 +25,21 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
+    /// Whether pipelined requests should wait in their sessions, because they would only delay the
+    /// next command of every other client.
+    ///
+    /// A far longer queue comes from many sessions. Their requests then go into batches, because
+    /// only those count toward the budget.
+    pub(crate) fn is_congested(&self) -> bool {
+        let bytes = self.budget.used();
+        if bytes >= CONGESTED_BYTES {
+            return bytes < 3 * CONGESTED_BYTES;
+        }
+        let unsent = self.batches.unsent.iter().map(|batch| batch.items.len());
+        let inflight = self.batches.inflight.iter().map(|batch| batch.items.len());
+        unsent.chain(inflight).sum::<usize>() >= CONGESTED_COMMANDS
+    }
+
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
             batches: BatchQueue::default(),

@@ -65,6 +65,10 @@ impl SessionState {
             _ => false,
         };
         let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
+        // The reply to an earlier request drives the session again.
+        if index > 0 && !timed_out && !self.closing && context.outbound.is_congested() {
+            return false;
+        }
         // While a reserve may block or a claim is pending, requests may join only its batch.
         if self.blocking_batch.is_some_and(|blocking_batch| {
             blocking_batch != context.outbound.batches.next_batch_id(bytes)

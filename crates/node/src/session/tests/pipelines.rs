@@ -16,6 +16,23 @@ fn pipelined_puts_share_a_batch_and_are_answered_in_order() {
 }
 
 #[test]
+fn deep_pipelines_put_a_bounded_number_of_commands_ahead_of_another_client() {
+    let mut fixture = SessionFixture::new();
+    let producers: Vec<_> = (0..8).map(|_| fixture.connect()).collect();
+    for producer in &producers {
+        fixture.send(producer, (0..1_000).map(|_| put("x")));
+    }
+    let other = fixture.connect();
+    fixture.send(&other, [put("x")]);
+    fixture.commit_all();
+    // The last three producers each get one command beyond the limit of 4,096.
+    assert_eq!(other.take_replies(), ["inserted 4100"]);
+    for producer in &producers {
+        assert_eq!(producer.take_replies().len(), 1_000);
+    }
+}
+
+#[test]
 fn commands_after_a_blocked_reserve_are_skipped_and_resubmitted() {
     let mut fixture = SessionFixture::new();
     let (ann, bob) = (fixture.connect(), fixture.connect());
