@@ -654,6 +654,23 @@ fn check_loss_of_a_group(cluster: &Cluster) {
     let shown = client.expect_ok("GET", "/cluster", Value::Null);
     assert_eq!(shown["groups"][1]["group"], 1, "{shown}");
     assert_latency_below(started_at.elapsed(), Duration::from_secs(8));
+    // A change reaches the other queues, and then fails.
+    for args in ["queues pause *", "queues retry b.* --yes", "outgoing pause"] {
+        let output = Command::new(trellis_binary().expect("the binary was built"))
+            .args(args.split(' '))
+            .env("TRELLIS_API", cluster.api_address(0).to_string())
+            .output()
+            .expect("the command starts");
+        let names_shard = String::from_utf8_lossy(&output.stderr).contains("queues of shard 1");
+        assert!(
+            output.status.code() == Some(75) && names_shard,
+            "{args}: {output:?}"
+        );
+    }
+    assert_eq!(
+        client.expect_ok("GET", "/queues/mail", Value::Null)["status"]["code"],
+        "paused"
+    );
 }
 
 /// Returns a list to which all groups contributed. A list omits a group that responds slowly, as on

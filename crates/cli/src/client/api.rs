@@ -1,8 +1,12 @@
 //! Typed requests to the API.
 
 use std::{
+    collections::BTreeSet,
     marker::PhantomData,
-    sync::mpsc::{self, RecvTimeoutError},
+    sync::{
+        MutexGuard, PoisonError,
+        mpsc::{self, RecvTimeoutError},
+    },
     thread,
     time::Duration,
 };
@@ -153,6 +157,28 @@ impl Client {
         })
     }
 
+    /// Fails if a shard was missing from any response. A command that changes many queues calls
+    /// this last, so that it changes those that it can reach.
+    pub(crate) fn require_all_shards(&self) -> Result<(), Failure> {
+        let shards: Vec<_> = self
+            .missed_groups()
+            .iter()
+            .map(|group| format!("shard {group}"))
+            .collect();
+        if shards.is_empty() {
+            return Ok(());
+        }
+        let shards = shards.join(" and ");
+        let reason = format!("the change has missed any queues of {shards}; run it again");
+        Err(Failure::new(Exit::Temporary, reason))
+    }
+
+    fn missed_groups(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
+        self.missed_groups
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn warn_if_partial(&self, text: &str) {
         #[derive(serde::Deserialize)]
         struct Partial {
@@ -162,7 +188,11 @@ impl Client {
             && let Ok(Partial { silent_groups }) = serde_json::from_str(text)
             && let Some(warning) = unreachable_groups_warning(&silent_groups)
         {
-            self.partial_warning.call_once(|| print_stderr(&warning));
+            let mut missed = self.missed_groups();
+            if missed.is_empty() {
+                print_stderr(&warning);
+            }
+            missed.extend(silent_groups);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Connections, timeouts and authentication.
 
-use std::{io::ErrorKind, sync::Once, time::Duration};
+use std::{collections::BTreeSet, io::ErrorKind, sync::Mutex, time::Duration};
 
 use trellis_api::{RawRequest, workers::WORKER_NAME};
-use trellis_types::limits;
+use trellis_types::{GroupId, limits};
 use ureq::{
     Agent, Body, Timeout,
     http::{Method, Request, Response, StatusCode, header, request::Builder},
@@ -29,8 +29,8 @@ pub struct Client {
     agent: Agent,
     token: Option<String>,
     worker_name: Option<String>,
-    /// Limits the warning about unreachable groups to one per command.
-    pub(super) partial_warning: Once,
+    /// The groups that were missing from any response so far.
+    pub(super) missed_groups: Mutex<BTreeSet<GroupId>>,
 }
 
 /// The port that a request is meant for.
@@ -118,7 +118,7 @@ impl Client {
             agent: config.build().into(),
             token: None,
             worker_name: None,
-            partial_warning: Once::new(),
+            missed_groups: Mutex::default(),
         }
     }
 

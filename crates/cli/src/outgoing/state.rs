@@ -7,24 +7,26 @@ use trellis_api::{
 };
 
 use super::args::OutgoingCommand;
-use crate::{args::CommonArgs, exit::Failure};
+use crate::{args::CommonArgs, client::Client, exit::Failure};
 
 /// Runs a subcommand of `trellis outgoing`.
 pub fn outgoing(command: OutgoingCommand) -> Result<(), Failure> {
     match command {
-        OutgoingCommand::Show { common } => run::<ShowOutgoing>(&common),
-        OutgoingCommand::Pause { common } => run::<PauseOutgoing>(&common),
-        OutgoingCommand::Resume { common } => run::<ResumeOutgoing>(&common),
+        OutgoingCommand::Show { common } => run::<ShowOutgoing>(&common).map(drop),
+        OutgoingCommand::Pause { common } => run::<PauseOutgoing>(&common)?.require_all_shards(),
+        OutgoingCommand::Resume { common } => run::<ResumeOutgoing>(&common)?.require_all_shards(),
     }
 }
 
 fn run<O: Operation<Path = (), Body = (), Response = Outgoing>>(
     common: &CommonArgs,
-) -> Result<(), Failure> {
-    let response = common.connect()?.call(&O::request((), ()))?;
+) -> Result<Client, Failure> {
+    let client = common.connect()?;
+    let response = client.call(&O::request((), ()))?;
     common.print(&response, |outgoing| {
         format!("{}\n", describe(outgoing.state))
-    })
+    })?;
+    Ok(client)
 }
 
 fn describe(state: OutgoingState) -> &'static str {

@@ -22,7 +22,7 @@ use super::{
     args::{FilterArgs, State, SubsetArgs},
     hints::{mention_failed_jobs, suggest_names},
     job_ids::locate,
-    patterns::{all_queues, read_each},
+    patterns::{all_queues, change_each, read_each},
     tables::message_table,
 };
 use crate::{
@@ -270,18 +270,23 @@ impl BulkAction<'_> {
             return Ok(());
         }
         let mut done = 0;
-        for (name, ids) in targets {
-            for ids in ids.chunks(BULK_MESSAGES_MAX) {
-                let request =
-                    ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
-                let progress = client
-                    .call(&request)
-                    .map_err(|error| partial_failure(error, done, total))?;
-                done += progress.parse()?.done;
-            }
-        }
+        change_each(
+            targets,
+            |(name, _)| name.as_str(),
+            |(name, ids)| {
+                for ids in ids.chunks(BULK_MESSAGES_MAX) {
+                    let request =
+                        ActOnMessages::request(name.clone(), self.body(Some(ids.to_vec()), None));
+                    let progress = client
+                        .call(&request)
+                        .map_err(|error| partial_failure(error, done, total))?;
+                    done += progress.parse()?.done;
+                }
+                Ok(())
+            },
+        )?;
         self.report(done, total, common);
-        Ok(())
+        client.require_all_shards()
     }
 
     /// The IDs of up to `limit` messages that the action applies to.
@@ -501,7 +506,7 @@ impl BulkAction<'_> {
         }
         if selections.is_empty() && !confirm.dry_run {
             self.report(0, 0, common);
-            return Ok(());
+            return client.require_all_shards();
         }
         let count = selections.iter().map(|(_, found)| found.count).sum();
         let is_partial = selections.iter().any(|(_, found)| found.at_least.is_some());
@@ -532,24 +537,29 @@ impl BulkAction<'_> {
             return Ok(());
         }
         let mut done = 0;
-        for (name, Selection { mut selection, .. }) in selections {
-            loop {
-                let body = self.body(None, Some(selection.clone()));
-                let progress = client.call(&ActOnMessages::request(name.clone(), body));
-                let progress = progress.map_err(|error| partial_failure(error, done, count))?;
-                let progress = progress.parse()?;
-                done += progress.done;
-                match progress.selection {
-                    Some(next) if progress.left > 0 && next != selection => selection = next,
-                    _ => break,
+        change_each(
+            &selections,
+            |(name, _)| name.as_str(),
+            |(name, found)| {
+                let mut selection = found.selection.clone();
+                loop {
+                    let body = self.body(None, Some(selection.clone()));
+                    let progress = client.call(&ActOnMessages::request(name.clone(), body));
+                    let progress = progress.map_err(|error| partial_failure(error, done, count))?;
+                    let progress = progress.parse()?;
+                    done += progress.done;
+                    match progress.selection {
+                        Some(next) if progress.left > 0 && next != selection => selection = next,
+                        _ => return Ok(()),
+                    }
+                    if io::stderr().is_terminal() {
+                        print_stderr(&format!("{done} of {count}\n"));
+                    }
                 }
-                if io::stderr().is_terminal() {
-                    print_stderr(&format!("{done} of {count}\n"));
-                }
-            }
-        }
+            },
+        )?;
         self.report(done, count, common);
-        Ok(())
+        client.require_all_shards()
     }
 
     fn report(self, done: u64, total: u64, common: &CommonArgs) {

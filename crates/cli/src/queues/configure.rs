@@ -13,7 +13,7 @@ use trellis_api::{
 
 use super::{
     from_body::format_samples,
-    patterns::all_queues,
+    patterns::{all_queues, change_each, no_match},
     settings::{SettingsArgs, retry_summary},
 };
 use crate::{
@@ -62,10 +62,7 @@ pub(crate) fn set(
         .collect();
     let action = match names.len() {
         0 => {
-            return Err(Failure::new(
-                Exit::Failed,
-                format!("no tube or queue name starts with {prefix:?}"),
-            ));
+            return Err(no_match(&client, prefix));
         }
         1 => format!("change the settings of {}", names[0]),
         n => format!(
@@ -100,10 +97,7 @@ pub(super) fn convert(
     };
     let tubes = all_queues(&client, prefix)?;
     if tubes.is_empty() {
-        return Err(Failure::new(
-            Exit::Failed,
-            format!("no tube or queue name starts with {prefix:?}"),
-        ));
+        return Err(no_match(&client, prefix));
     }
     let names: Vec<_> = tubes
         .into_iter()
@@ -111,6 +105,7 @@ pub(super) fn convert(
         .map(|tube| tube.name)
         .collect();
     if names.is_empty() {
+        client.require_all_shards()?;
         common.print_done(&format!(
             "every tube that matches {pattern} is already a queue"
         ));
@@ -231,38 +226,45 @@ impl<'a> Plan<'a> {
             return Ok(());
         }
         let mut unused = self.create_dead_letter_queue()?;
-        for (done, queue) in self.queues.iter().enumerate() {
-            let response = self
-                .write(queue)
-                .map_err(|error| self.on_write_failed(error, done, unused))?;
-            let created = unused.take();
-            if common.json {
-                response.print();
-                continue;
-            }
-            if let Some(name) = created {
-                print(&format!("{name}: created\n"));
-            }
-            let after = response.parse()?;
-            let summary = after
-                .settings
-                .as_ref()
-                .map(retry_summary)
-                .unwrap_or_default();
-            let (name, change) = (&queue.name, self.describe(queue, &all_settings(&after)));
-            print(&format!("{name}: {change}\n{name}: {summary}\n"));
-            let rule = after.settings.and_then(|settings| settings.from_body);
-            if self.changes.per_key.is_some()
-                && queue.before.is_null()
-                && after.ready + after.in_flight > 0
-                && rule.is_none()
-            {
-                notice(&format!(
-                    "{name}: beanstalkd jobs have no key without --key-from"
-                ));
-            }
-        }
-        Ok(())
+        let mut done = 0;
+        change_each(
+            &self.queues,
+            |queue| &queue.name,
+            |queue| {
+                let response = self
+                    .write(queue)
+                    .map_err(|error| self.on_write_failed(error, done, unused))?;
+                done += 1;
+                let created = unused.take();
+                if common.json {
+                    response.print();
+                    return Ok(());
+                }
+                if let Some(name) = created {
+                    print(&format!("{name}: created\n"));
+                }
+                let after = response.parse()?;
+                let summary = after
+                    .settings
+                    .as_ref()
+                    .map(retry_summary)
+                    .unwrap_or_default();
+                let (name, change) = (&queue.name, self.describe(queue, &all_settings(&after)));
+                print(&format!("{name}: {change}\n{name}: {summary}\n"));
+                let rule = after.settings.and_then(|settings| settings.from_body);
+                if self.changes.per_key.is_some()
+                    && queue.before.is_null()
+                    && after.ready + after.in_flight > 0
+                    && rule.is_none()
+                {
+                    notice(&format!(
+                        "{name}: beanstalkd jobs have no key without --key-from"
+                    ));
+                }
+                Ok(())
+            },
+        )?;
+        self.client.require_all_shards()
     }
 
     /// Prints the changes that would be made.

@@ -17,7 +17,7 @@ use super::{
     bulk::partial_failure,
     copies::Originals,
     hints::suggest_names,
-    patterns::read_each,
+    patterns::{change_each, read_each},
     search::{for_each_match, read_page},
     tally::Tally,
 };
@@ -223,10 +223,14 @@ impl<'a> Plan<'a> {
             confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
         }
         let mut progress = Progress::default();
-        for part in &self.parts {
-            self.run_part(part, force, &mut progress)
-                .map_err(|error| partial_failure(error, progress.tally.done, expected.done))?;
-        }
+        change_each(
+            &self.parts,
+            |part| part.queue.as_str(),
+            |part| {
+                self.run_part(part, force, &mut progress)
+                    .map_err(|error| partial_failure(error, progress.tally.done, expected.done))
+            },
+        )?;
         Ok(progress.tally)
     }
 

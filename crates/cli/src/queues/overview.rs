@@ -9,7 +9,7 @@ use trellis_api::{
 };
 
 use super::{
-    patterns::{all_queues, expand_pattern, print_each, read_pages},
+    patterns::{all_queues, change_each, expand_pattern, print_each, read_pages},
     settings::{format_settings, retry_summary},
 };
 use crate::{
@@ -189,19 +189,23 @@ pub(super) fn pause(pattern: &str, for_s: Option<u32>, args: &ApiArgs) -> Result
         Some(seconds) => format!("for {}", format_duration(seconds.into())),
         None => "until `trellis queues resume`".to_owned(),
     };
-    for queue in expand_pattern(&client, pattern)? {
-        client.call(&PauseQueue::request(queue_name(&queue)?, Pause { for_s }))?;
+    let queues = expand_pattern(&client, pattern)?;
+    change_each(&queues, String::as_str, |queue| {
+        client.call(&PauseQueue::request(queue_name(queue)?, Pause { for_s }))?;
         print(&format!("{queue} is paused {end}; only deliveries stop\n"));
-    }
-    Ok(())
+        Ok(())
+    })?;
+    client.require_all_shards()
 }
 
 /// Runs `trellis queues resume`.
 pub(super) fn resume(pattern: &str, args: &ApiArgs) -> Result<(), Failure> {
     let client = args.connect()?;
-    for queue in expand_pattern(&client, pattern)? {
-        client.call(&ResumeQueue::request(queue_name(&queue)?, ()))?;
+    let queues = expand_pattern(&client, pattern)?;
+    change_each(&queues, String::as_str, |queue| {
+        client.call(&ResumeQueue::request(queue_name(queue)?, ()))?;
         print(&format!("{queue} is resumed\n"));
-    }
-    Ok(())
+        Ok(())
+    })?;
+    client.require_all_shards()
 }

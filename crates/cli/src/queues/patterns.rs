@@ -55,10 +55,41 @@ pub(super) fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<Strin
     };
     let queues = all_queues(client, prefix)?;
     if queues.is_empty() {
-        let reason = format!("no tube or queue name starts with {prefix:?}");
-        return Err(Failure::new(Exit::Failed, reason));
+        return Err(no_match(client, prefix));
     }
     Ok(queues.into_iter().map(|queue| queue.name).collect())
+}
+
+/// The error for a pattern that matches nothing, unless that may be due to an unreachable shard.
+pub(super) fn no_match(client: &Client, prefix: &str) -> Failure {
+    let reason = format!("no tube or queue name starts with {prefix:?}");
+    client
+        .require_all_shards()
+        .err()
+        .unwrap_or_else(|| Failure::new(Exit::Failed, reason))
+}
+
+/// Calls `change` for each target. If that fails, and the targets belong to several queues, the
+/// error names the queues that are left.
+pub(super) fn change_each<T>(
+    targets: &[T],
+    queue_of: impl Fn(&T) -> &str,
+    mut change: impl FnMut(&T) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    for (index, target) in targets.iter().enumerate() {
+        change(target).map_err(|mut failure| {
+            if targets
+                .iter()
+                .any(|other| queue_of(other) != queue_of(target))
+            {
+                let mut left: Vec<_> = targets[index..].iter().map(&queue_of).collect();
+                left.dedup();
+                failure.message += &format!("; not finished: {}", left.join(", "));
+            }
+            failure
+        })?;
+    }
+    Ok(())
 }
 
 /// Returns the result of `read` for one queue, or for each that matches a pattern.
@@ -114,4 +145,24 @@ pub(super) fn print_each<T: DeserializeOwned>(
         false => text,
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_that_stops_names_the_queues_that_are_left() {
+        let error = |queues: &[&str]| {
+            let change = |queue: &&str| match *queue {
+                "b" => Err(Failure::new(Exit::Failed, "refused")),
+                _ => Ok(()),
+            };
+            change_each(queues, |queue| queue, change)
+                .expect_err("a failure")
+                .message
+        };
+        assert_eq!(error(&["a", "b", "b", "c"]), "refused; not finished: b, c");
+        assert_eq!(error(&["b", "b"]), "refused");
+    }
 }

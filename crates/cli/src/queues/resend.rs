@@ -11,7 +11,7 @@ use super::{
     failed_jobs::{Plan, Verb},
     hints::suggest_names,
     job_ids::locate,
-    patterns::read_each,
+    patterns::{change_each, read_each},
     search::for_each_match,
     tally::Tally,
 };
@@ -27,11 +27,15 @@ pub(super) fn resend(args: &ResendArgs) -> Result<(), Failure> {
     let client = args.common.connect()?;
     if args.id.is_none() {
         let query = args.conditions.query(args.state.as_deref())?;
-        return if query.only_failed {
-            resend_failed(&client, &query, args)
+        if query.only_failed {
+            resend_failed(&client, &query, args)?;
         } else {
-            resend_matching(&client, &query, args)
-        };
+            resend_matching(&client, &query, args)?;
+        }
+        if !args.confirm.dry_run {
+            client.require_all_shards()?;
+        }
+        return Ok(());
     }
     let (queue, ids) = locate(&client, &args.queue, args.id.as_slice())?;
     let id = &ids[0];
@@ -118,11 +122,15 @@ fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> R
         tally.done = total;
     } else if total > 0 {
         confirmed(&describe(total, &queues), &args.confirm)?;
-        for (queue, originals) in &found {
-            originals
-                .send(client, queue, &mut tally)
-                .map_err(|error| partial_failure(error, tally.done, total))?;
-        }
+        change_each(
+            &found,
+            |(queue, _)| queue.as_str(),
+            |(queue, originals)| {
+                originals
+                    .send(client, queue, &mut tally)
+                    .map_err(|error| partial_failure(error, tally.done, total))
+            },
+        )?;
     }
     report(tally, &queues, args);
     Ok(())

@@ -86,6 +86,9 @@ fn act(
     let (client, query) = (common.connect()?, period.restrict(subset.content.query()?));
     let plan = Plan::matching(&client, verb, pattern, &query, subset.limit)?;
     plan.report(plan.run(confirm)?, confirm, common);
+    if !confirm.dry_run {
+        client.require_all_shards()?;
+    }
     Ok(())
 }
 
