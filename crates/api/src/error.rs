@@ -347,6 +347,10 @@ impl From<QueueError> for Problem {
                 Code::MemoryFull,
                 "the cluster has reached its limit of queues, tubes or documents: delete some",
             ),
+            QueueError::KeyWouldBeLost => (
+                Code::Contradiction,
+                "a plain tube cannot keep the messages' keys: first run `trellis tubes convert` for the target",
+            ),
             QueueError::KeyFull => (
                 Code::QueueFull,
                 "the message's key has as many messages as per_key.max_messages allows",

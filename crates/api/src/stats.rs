@@ -134,6 +134,12 @@ pub struct Key {
     pub waiting: u64,
     /// Messages in flight.
     pub in_flight: u64,
+    /// Messages in any state, including delayed and buried ones.
+    #[serde(default)]
+    pub messages: u64,
+    /// Whether it refuses new messages because of `per_key.max_messages`.
+    #[serde(default)]
+    pub full: bool,
     /// Whether it has ready messages, and none of them may start now.
     pub blocked: bool,
     /// The per-key setting that blocks it. Omitted if it is not blocked.

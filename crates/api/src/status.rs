@@ -63,11 +63,12 @@ pub enum QueueCondition {
     HoldsDeadLetters,
     /// Messages are ready, and no worker takes them.
     NoWorkers,
-    /// It refuses new messages because of a limit.
+    /// It, or one of its keys, refuses new messages because of a limit.
     Full,
     /// It refuses new messages because of the setting `closed`.
     Closed,
-    /// It has a `per_key` setting, but none of its last 100 messages had a key.
+    /// It has a `per_key` setting, but none of its last 100 messages had a key. Or the key of a
+    /// recent message could not be read.
     MissingKeys,
     /// Messages are being delivered.
     Active,

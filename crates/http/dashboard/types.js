@@ -193,7 +193,7 @@
 
 /** @typedef {{step_s: number, steps: (Counts & {at: string, ready?: number})[]}} Series */
 
-/** @typedef {{keys: {key: string, waiting: number, in_flight: number, blocked: boolean, blocked_by?: string}[], next?: string}} Keys */
+/** @typedef {{keys: {key: string, waiting: number, in_flight: number, messages?: number, full?: boolean, blocked: boolean, blocked_by?: string}[], next?: string}} Keys */
 
 /**
  * @typedef {object} Member

@@ -164,6 +164,19 @@ features! {
     DeferredFailureMemory = 6,
     /// The store may copy a body into its history record later (ADR 0033). `apply` is unchanged.
     DeferredCopies = 6,
+    /// `max_wait` shortens no delay, and a replacement keeps the age of the pending message and
+    /// postpones it only within its bound (ADR 0034).
+    TimelyReplacements = 6,
+    /// Only a delivery that may have reached a worker uses up a turn or a token.
+    KeptTurns = 6,
+    /// Tubes compete by the age of their jobs, and not by their order numbers.
+    AgeBetweenTubes = 6,
+    /// A queue records how long its workers take.
+    RecordedRunTime = 6,
+    /// Pointers read [what common encoders write](crate::managed::JsonDialect::Common).
+    CommonJson = 6,
+    /// A move that would remove a key is refused, and a queue records a key that it could not read.
+    GuardedKeys = 6,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

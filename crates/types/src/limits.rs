@@ -119,12 +119,13 @@ pub const POINTERS_MAX: usize = 4;
 /// The maximum length of a JSON Pointer.
 pub const POINTER_BYTES_MAX: usize = 255;
 
-/// How much of a body JSON Pointers can see. A change requires a new feature level.
-pub const POINTER_SCAN_BYTES_MAX: usize = 128 * 1024;
+/// How much of a body JSON Pointers can see: the largest message of SQS. A change requires a new
+/// feature level.
+pub const POINTER_SCAN_BYTES_MAX: usize = 1024 * 1024;
 
-/// The deepest nesting that the search for JSON Pointers reads. A change requires a new feature
-/// level.
-pub const POINTER_DEPTH_MAX: usize = 64;
+/// The deepest nesting that the search for JSON Pointers reads, which is twice what PHP writes by
+/// default. A change requires a new feature level.
+pub const POINTER_DEPTH_MAX: usize = 1024;
 
 /// The maximum number of labels on a message.
 pub const LABELS_MAX: usize = 8;

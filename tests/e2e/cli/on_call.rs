@@ -629,3 +629,17 @@ fn administrative_changes_are_logged_once_without_secrets() {
         "{log}"
     );
 }
+
+#[test]
+fn every_queue_with_work_has_the_scaling_metric() {
+    let shell = Shell::with_server(&binary(), 1);
+    for number in 0..=100 {
+        let (api, path) = (shell.api(), format!("/queues/q{number}"));
+        api.expect_ok("PUT", &path, json!({}));
+        api.expect_ok("POST", &format!("{path}/messages"), json!({"body": 1}));
+    }
+    shell.wait_for_metrics(&[
+        "queue_workers_wanted{queue=\"q0\"} 1",
+        "queue_workers_wanted{queue=\"q100\"} 1",
+    ]);
+}

@@ -211,6 +211,7 @@ fn row(schedule: Schedule) -> [String; 5] {
     let next = match (schedule.paused, next_times(&schedule).first()) {
         (true, _) => "paused".to_owned(),
         (_, Some(time)) => time.clone(),
+        (_, None) if schedule.last_at.is_none() && schedule.error.is_some() => "overdue".to_owned(),
         (_, None) => "finished".to_owned(),
     };
     let when = match schedule.cron {

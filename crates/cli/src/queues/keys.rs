@@ -15,7 +15,7 @@ use super::patterns::print_each;
 use crate::{
     args::CommonArgs,
     exit::Failure,
-    output::{align_columns, one_line, optional_cell, shell_word, value_text},
+    output::{align_columns, message_count, one_line, optional_cell, shell_word, value_text},
 };
 
 /// Arguments of `trellis queues keys`.
@@ -72,6 +72,10 @@ fn format_keys(found: &Keys, args: &KeysArgs) -> String {
         ]
     });
     let mut text = align_columns(&once(header).chain(rows).collect::<Vec<_>>());
+    for key in found.keys.iter().filter(|key| key.full) {
+        let (name, count) = (one_line(&key.key), message_count(key.messages));
+        text += &format!("{name} is full with {count}, and refuses new ones\n");
+    }
     if args.sort == Order::Backlog && found.keys.len() == usize::from(args.limit) {
         text += "these are the largest keys; --sort name pages through all\n";
     }

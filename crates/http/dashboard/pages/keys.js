@@ -65,7 +65,7 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
       <tbody>
         ${data.keys.map(
           (key) => html`<tr key=${key.key}>
-            <th scope="row"><a href=${messages(key.key, 'ready')}>${key.key}</a></th>
+            <th scope="row"><a href=${messages(key.key, 'ready')}>${key.key}</a>${key.full && html` <span class="tag">full at ${count(key.messages ?? 0)}</span>`}</th>
             <td class="number" data-label="ready">${count(key.waiting)}</td>
             <td class="number" data-label="of backlog">${Math.round((100 * key.waiting) / Math.max(ready, key.waiting, 1))}%</td>
             <td class="number" data-label="in flight"><a href=${messages(key.key, 'in_flight')}>${count(key.in_flight)}</a></td>

@@ -266,7 +266,8 @@ impl DataPlane {
         read(&self.0.queue_metrics.lock())
     }
 
-    /// Returns [`Machine::workers_wanted`] for the run time that this node has measured.
+    /// Returns [`Machine::workers_wanted`] for the queue's run time. Below feature level 6, only
+    /// this node's own measurement of that is available.
     pub fn workers_wanted(
         &self,
         machine: &Machine,
@@ -274,10 +275,9 @@ impl DataPlane {
         now: Timestamp,
     ) -> Option<u64> {
         let tube = machine.tube_id(name)?;
-        machine.workers_wanted(
-            name,
-            self.queue_metrics(|metrics| metrics.run_time_ms(tube, now)),
-        )
+        let measured = || self.queue_metrics(|metrics| metrics.run_time_ms(tube, now));
+        let run_ms = machine.run_time_ms(name).unwrap_or_else(measured);
+        machine.workers_wanted(name, run_ms, now)
     }
 
     /// Reads this node's samples of the tubes. `read` must be quick, because it can block `apply`.

@@ -22,6 +22,7 @@ mod digest;
 mod hash;
 mod load;
 mod lookup;
+mod precedence;
 mod query;
 mod rows;
 mod state;

@@ -6,7 +6,7 @@ use trellis_types::{Seconds, limits};
 
 use super::{
     Dedup, DedupMode, hash,
-    pointer::{Pointer, decode_string, find_values},
+    pointer::{JsonDialect, NON_FINITE, Pointer, decode_string, find_values},
 };
 
 /// Where a queue finds the attributes of a new message in its JSON body.
@@ -48,19 +48,26 @@ impl BodyRule {
     }
 
     /// Returns the values that `body` has.
-    pub fn read(&self, body: &[u8]) -> BodyValues {
-        let mut values = find_values(body, &self.pointers().collect::<Vec<_>>()).into_iter();
-        let key: Vec<_> = self.key.iter().map(|_| scalar(values.next()??)).collect();
-        let labels = self
-            .labels
+    pub fn read(&self, body: &[u8], dialect: JsonDialect) -> BodyValues {
+        let mut values =
+            find_values(body, &self.pointers().collect::<Vec<_>>(), dialect).into_iter();
+        let key: Vec<_> = self
+            .key
             .iter()
-            .filter_map(|(name, _)| Some((name.clone(), scalar(values.next()??)?.into_owned())));
+            .map(|_| scalar(values.next()??, dialect))
+            .collect();
+        let labels = self.labels.iter().filter_map(|(name, _)| {
+            Some((name.clone(), scalar(values.next()??, dialect)?.into_owned()))
+        });
         BodyValues {
             key: (key.into_iter().collect::<Option<Vec<_>>>())
                 .filter(|parts| !parts.is_empty())
                 .map(|parts| shorten(parts.join("/"))),
             labels: labels.collect(),
-            dedup: self.dedup.as_ref().and_then(|rule| rule.read(body, values)),
+            dedup: self
+                .dedup
+                .as_ref()
+                .and_then(|rule| rule.read(body, values, dialect)),
         }
     }
 }
@@ -70,13 +77,14 @@ impl DedupRule {
         &self,
         body: &[u8],
         values: impl Iterator<Item = Option<&'a str>>,
+        dialect: JsonDialect,
     ) -> Option<Dedup> {
         let mut parts = Vec::new();
         for (pointer, value) in self.id.iter().zip(values) {
             let part = match value {
                 _ if pointer.as_str().is_empty() => hash("", body),
                 Some(json) if json.starts_with(['{', '[']) => hash("", json.as_bytes()),
-                value => hash("", scalar(value?)?.as_bytes()),
+                value => hash("", scalar(value?, dialect)?.as_bytes()),
             };
             parts.extend(part.into_iter().flat_map(u64::to_be_bytes));
         }
@@ -91,10 +99,15 @@ impl DedupRule {
 }
 
 /// Returns the text of a string, number or boolean, unless it is empty.
-fn scalar(json: &str) -> Option<Cow<'_, str>> {
+fn scalar(json: &str, dialect: JsonDialect) -> Option<Cow<'_, str>> {
     match json.bytes().next()? {
-        b'"' => decode_string(json).filter(|text| !text.is_empty()),
+        b'"' => decode_string(json)
+            // Substituting for an unpaired surrogate would merge distinct IDs.
+            .or_else(|| (dialect == JsonDialect::Common).then(|| json.into()))
+            .filter(|text| !text.is_empty()),
         b'{' | b'[' | b'n' => None,
+        // Other encoders write these as `null`.
+        _ if NON_FINITE.contains(&json) => None,
         _ => Some(json.into()),
     }
 }

@@ -8,7 +8,7 @@ use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName, limits};
 
 use super::{
     BodyRule, CheckedExit, DeadLetterReason, Dedup, DedupMode, DocumentKind, FailureResolution,
-    Policy,
+    JsonDialect, Policy,
 };
 use crate::{Feature, WorkerInfo, level::managed_level};
 
@@ -111,12 +111,8 @@ impl Message {
 
     /// Takes the attributes that the sender has not set from the body. Returns false if the body
     /// lacks any of them.
-    pub(crate) fn complete(&mut self, rule: &BodyRule) -> bool {
-        let trailer_bytes = usize::try_from(self.trailer_bytes).unwrap_or(usize::MAX);
-        let body = self
-            .body
-            .get(..self.body.len().saturating_sub(trailer_bytes));
-        let found = rule.read(body.unwrap_or_default());
+    pub(crate) fn complete(&mut self, rule: &BodyRule, dialect: JsonDialect) -> bool {
+        let found = rule.read(self.content(), dialect);
         self.key = self.key.take().or(found.key);
         let has_id = self.dedup.or(found.dedup).is_some();
         if !self.is_copy {
@@ -139,6 +135,13 @@ impl Message {
         (self.key.is_some() || rule.key.is_empty())
             && (has_id || rule.dedup.is_none())
             && (rule.labels.iter()).all(|(wanted, _)| labels.iter().any(|(name, _)| name == wanted))
+    }
+
+    /// Returns the body without its trailer.
+    pub(crate) fn content(&self) -> &[u8] {
+        let trailer_bytes = usize::try_from(self.trailer_bytes).unwrap_or(usize::MAX);
+        let length = self.body.len().saturating_sub(trailer_bytes);
+        self.body.get(..length).unwrap_or_default()
     }
 
     pub(crate) fn is_plain(&self) -> bool {

@@ -24,15 +24,15 @@ pub use history::{
     Attempt, AttemptOutcome, CheckedExit, ExitReason, FailureResolution, HistoryRecord,
     HistorySegment, HistorySegmentRow, HistoryView, MessageExit, RecordLocation, SegmentRecord,
 };
-pub use pointer::{Pointer, find_values};
+pub use pointer::{JsonDialect, Pointer, find_values};
 pub use policy::{ExhaustedAction, PerKeyPolicy, Policy, Rate};
 pub use reply::{ManagedReply, PulledMessage, QueueError, SendOutcome, SettleOutcome};
 pub use row::{
-    Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo, DeadLetterReason,
-    DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentKind, DocumentRow,
-    FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PullOptions, QueueConfig, QueueRow,
-    Reindexing, Resolution, SqsRedeliveries, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket,
-    Totals,
+    Arrival, Attributes, AttributesRow, Chain, Counters, CountersRow, DeadLetterInfo,
+    DeadLetterReason, DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentKind,
+    DocumentRow, FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PullOptions,
+    QueueConfig, QueueRow, Reindexing, Resolution, SqsRedeliveries, TimeBucket, TimeSeries,
+    TimeSeriesRow, TokenBucket, Totals,
 };
 pub use view::{
     DeadLetterCounts, DeliveryBlocker, KeyBlocker, KeyView, ManagedView, MessageView,

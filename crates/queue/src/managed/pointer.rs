@@ -1,12 +1,29 @@
 //! JSON Pointers (RFC 6901), and the search for their values in a body.
 //!
 //! The results are part of the replicated state, so no JSON library computes them: an upgrade of it
-//! could make replicas disagree. The search reads the body once, without recursion, and stops at
+//! could make replicas disagree. The search takes linear time, has no recursion, and stops at
 //! the last value that it needs.
 
 use std::borrow::Cow;
 
 use trellis_types::limits;
+
+/// The search first examines this much of a body, so that it need not validate all of a large one
+/// for an early value. [`JsonDialect::Strict`] reads no further.
+const FIRST_PASS_BYTES: usize = 128 * 1024;
+const STRICT_DEPTH_MAX: usize = 64;
+/// Python writes these numbers by default, although JSON does not have them.
+pub(super) const NON_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
+
+/// The bodies in which pointers find values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonDialect {
+    /// RFC 8259, up to 128 KiB and 64 levels. This applies below feature level 6.
+    Strict,
+    /// Also a byte order mark, non-finite numbers and unpaired surrogates, up to
+    /// [`limits::POINTER_SCAN_BYTES_MAX`] and [`limits::POINTER_DEPTH_MAX`].
+    Common,
+}
 
 /// A JSON Pointer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,22 +63,45 @@ struct Container<'a> {
 /// Returns the JSON text of each pointer's value. A pointer finds nothing if the body is not valid
 /// JSON up to the end of its value, or exceeds a limit before that. Of duplicate names, the first
 /// counts. Pointers after the 32nd, and the empty one, find nothing.
-pub fn find_values<'a>(body: &'a [u8], pointers: &[&Pointer]) -> Vec<Option<&'a str>> {
-    let scanned = body.get(..limits::POINTER_SCAN_BYTES_MAX).unwrap_or(body);
-    let text = std::str::from_utf8(scanned)
-        .ok()
-        .or_else(|| Some(scanned.utf8_chunks().next()?.valid()));
+pub fn find_values<'a>(
+    body: &'a [u8],
+    pointers: &[&Pointer],
+    dialect: JsonDialect,
+) -> Vec<Option<&'a str>> {
+    let is_common = dialect == JsonDialect::Common;
+    let body = body
+        .strip_prefix("\u{feff}".as_bytes())
+        .filter(|_| is_common)
+        .unwrap_or(body);
     let mut values = vec![None; pointers.len()];
-    scan(text.unwrap_or_default(), pointers, &mut values);
+    let mut search = |bytes_max| scan(valid_text(body, bytes_max), pointers, dialect, &mut values);
+    let is_complete = search(FIRST_PASS_BYTES).is_some();
+    if !is_complete && is_common && body.len() > FIRST_PASS_BYTES {
+        search(limits::POINTER_SCAN_BYTES_MAX);
+    }
     values
+}
+
+/// Returns the start of `body`, as far as it is UTF-8.
+fn valid_text(body: &[u8], bytes_max: usize) -> &str {
+    let start = body.get(..bytes_max).unwrap_or(body);
+    std::str::from_utf8(start)
+        .ok()
+        .or_else(|| Some(start.utf8_chunks().next()?.valid()))
+        .unwrap_or_default()
 }
 
 /// Returns `None` when the input ends or is invalid.
 fn scan<'a>(
     mut rest: &'a str,
     pointers: &[&Pointer],
+    dialect: JsonDialect,
     values: &mut [Option<&'a str>],
 ) -> Option<()> {
+    let depth_max = match dialect {
+        JsonDialect::Strict => STRICT_DEPTH_MAX,
+        JsonDialect::Common => limits::POINTER_DEPTH_MAX,
+    };
     let bits = || std::iter::successors(Some(1_u32), |bit| bit.checked_mul(2));
     let select = |among: u32, test: &dyn Fn(&Pointer) -> bool| {
         let selected = bits().zip(pointers);
@@ -76,7 +116,7 @@ fn scan<'a>(
         let start = skip_whitespace(rest);
         let mut ended = None;
         if let Some(inside) = start.strip_prefix(['{', '[']) {
-            if stack.len() == limits::POINTER_DEPTH_MAX {
+            if stack.len() == depth_max {
                 return None;
             }
             stack.push(Container {
@@ -86,7 +126,7 @@ fn scan<'a>(
             });
             rest = inside;
         } else {
-            rest = skip_scalar(start)?;
+            rest = skip_scalar(start, dialect)?;
             ended = Some((start, current));
         }
         loop {
@@ -155,7 +195,7 @@ fn skip_whitespace(text: &str) -> &str {
     text.trim_start_matches([' ', '\t', '\n', '\r'])
 }
 
-fn skip_scalar(text: &str) -> Option<&str> {
+fn skip_scalar(text: &str, dialect: JsonDialect) -> Option<&str> {
     if text.starts_with('"') {
         return skip_string(text);
     }
@@ -165,6 +205,12 @@ fn skip_scalar(text: &str) -> Option<&str> {
     // Without a delimiter, a number could have been cut short.
     after_word
         .or_else(|| skip_number(text))
+        .or_else(|| match dialect {
+            JsonDialect::Strict => None,
+            JsonDialect::Common => NON_FINITE
+                .into_iter()
+                .find_map(|word| text.strip_prefix(word)),
+        })
         .filter(|rest| rest.starts_with([',', ']', '}', ' ', '\t', '\n', '\r']))
 }
 

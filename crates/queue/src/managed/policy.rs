@@ -88,6 +88,19 @@ impl Rate {
         Timestamp(full_at_us.saturating_sub(burst_us).div_ceil(1_000))
     }
 
+    /// Undoes [`Self::take_token`] after `held_ms`. The part of the token that time may have
+    /// replaced is not returned, because a later delivery may have used it.
+    pub(crate) fn return_token(self, full_at_us: u64, held_ms: u64) -> u64 {
+        let held_us = held_ms.saturating_mul(1_000);
+        full_at_us.saturating_sub(self.token_interval_us().saturating_sub(held_us))
+    }
+
+    /// Returns how many tokens a bucket that is full at `full_at_us` has at `now`.
+    pub(crate) fn tokens(self, full_at_us: u64, now: Timestamp) -> u64 {
+        let missing_us = full_at_us.saturating_sub(now.0.saturating_mul(1_000));
+        u64::from(self.burst).saturating_sub(missing_us.div_ceil(self.token_interval_us()))
+    }
+
     fn token_interval_us(self) -> u64 {
         let period_us = self.per.as_ms().saturating_mul(1_000);
         let interval_us = period_us.checked_div(self.deliveries.into());

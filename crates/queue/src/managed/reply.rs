@@ -56,6 +56,8 @@ pub enum QueueError {
     QueueFull,
     /// The message's key has as many messages as the queue allows.
     KeyFull,
+    /// A message with a key would move to a plain tube, which cannot store that.
+    KeyWouldBeLost,
     /// The queue is closed to new messages.
     Closed,
     /// The queue's daily quota of operations would be exceeded.

@@ -88,6 +88,12 @@ pub struct Counters {
     /// A job name of which a noticeable share has recently failed. The leader derives it from
     /// history, because `apply` knows no names. `None` below feature level 6.
     pub failing_name: Option<Arc<str>>,
+    /// A moving average of the time that a delivery takes, in microseconds. 0 if none has ended,
+    /// and below feature level 6.
+    pub run_time_us: u64,
+    /// When a message last arrived without a key because its body was not read to the end: it was
+    /// too large, or was moved here. 0 if none has, and below feature level 6.
+    pub key_unread_at: Timestamp,
 }
 
 /// The work that remains before a queue's settings apply to all its messages (ADR 0028). It has the
@@ -349,6 +355,18 @@ pub struct Attributes {
     pub first_delivered: Timestamp,
     /// Set once an SQS client has received the message again, from feature level 4.
     pub sqs_redeliveries: Option<SqsRedeliveries>,
+    /// Set if the send found a pending message with its deduplication ID, from feature level 6.
+    pub chain: Option<Box<Chain>>,
+}
+
+/// What the messages that replace each other pass on (ADR 0034).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Chain {
+    /// The first of them, whose age they all have.
+    pub first: JobId,
+    pub first_sent: Timestamp,
+    /// An older message with the same ID that could not be replaced. They must not overtake it.
+    pub follows: Option<JobId>,
 }
 
 /// The latest consecutive attempts that one queue delivered over SQS. A message's first attempt is

@@ -40,6 +40,10 @@ pub struct QueueActivity {
     /// The error with which even a one-byte message would be refused, if any. For a plain tube,
     /// only its own limit counts.
     pub send_error: Option<QueueError>,
+    /// The largest of the keys that refuse new messages, if any does.
+    pub full_key: Option<String>,
+    /// See [`Counters::key_unread_at`](super::Counters::key_unread_at).
+    pub key_unread_at: Option<Timestamp>,
     /// When a delivery last started, or 0 if that is unknown.
     pub last_reserved: Timestamp,
     /// When a delivery last started, ended or was extended, or 0 if that is unknown.
@@ -181,6 +185,10 @@ pub struct KeyView {
     /// The number of ready messages.
     pub waiting: u64,
     pub in_flight: u64,
+    /// The number of messages in any state.
+    pub messages: u64,
+    /// Whether the key refuses new messages.
+    pub is_full: bool,
     /// Set if the key has ready messages, but none may be delivered now.
     pub blocker: Option<KeyBlocker>,
 }

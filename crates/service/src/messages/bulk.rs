@@ -267,11 +267,17 @@ async fn check_targets(
     action: &BulkOperation,
 ) -> Result<(), Problem> {
     let mut added: BTreeMap<TubeName, (u64, u64)> = BTreeMap::new();
+    let refuses_keys = local.read_local(
+        |replica| matches!(action, BulkOperation::Move(to) if replica.machine.refuses_keys(to)),
+    )?;
     let start = Instant::now();
     while start.elapsed() < SEARCH_TIMEOUT
         && let Some(found) = selection.next_page(local, PAGE_MESSAGES, false).await?
     {
         for message in found {
+            if refuses_keys && message.key.is_some() && message.phase != Phase::InFlight {
+                return Err(QueueError::KeyWouldBeLost.into());
+            }
             let target = match action {
                 BulkOperation::Move(to) => Some(to.clone()),
                 BulkOperation::Retry => Some(selection.queue().clone()),

@@ -163,6 +163,9 @@ async fn sample(
     rule: &BodyRule,
 ) -> Result<Vec<BodySample>, Problem> {
     let (queue, rule) = (queue.clone(), rule.clone());
+    let dialect = cx
+        .local
+        .read_local(|replica| replica.machine.json_dialect())?;
     let newest = cx
         .local
         .read_page(move |replica| {
@@ -178,7 +181,7 @@ async fn sample(
         newest,
         usize::MAX,
         move |message, content| {
-            let found = rule.read(content?.body);
+            let found = rule.read(content?.body, dialect);
             Some(BodySample {
                 id: message_id(message.job),
                 key: found.key,

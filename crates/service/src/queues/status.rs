@@ -41,6 +41,8 @@ const FAILURE_AGE_MAX_S: u64 = 3_600;
 const POSTPONING_MINUTES: u64 = 3;
 /// This many consecutive messages without a key show that the per-key settings do nothing.
 const KEYLESS_STREAK: u64 = 100;
+/// For this many seconds, the status reports a message whose key could not be read.
+const UNREAD_KEY_AGE_MAX_S: u64 = 3_600;
 /// A pause of at least this length, a year, is reported as lasting until the queue is resumed.
 const TIMED_PAUSE_MAX_S: u64 = 365 * 86_400;
 
@@ -175,7 +177,9 @@ fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp
         failed_jobs,
         expiry_status(activity),
         refused,
+        full_key_status(activity),
         missing_keys_status(queue),
+        unread_key_status(activity, now),
     ];
     let combined = all.into_iter().flatten().reduce(|first, next| {
         new_status(
@@ -198,6 +202,18 @@ fn missing_keys_status(queue: &QueueView) -> Option<QueueStatus> {
         let detail = format!("None of the last {KEYLESS_STREAK} messages had a key, so the per-key settings have no effect. Check the setting from_body.key.");
         new_status(QueueCondition::MissingKeys, true, detail)
     })
+}
+
+fn unread_key_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
+    let detail = "A message of the last hour got no key, because its body exceeds 1 MiB or it was moved here without one.";
+    let is_recent = now.seconds_since(activity.key_unread_at?) < UNREAD_KEY_AGE_MAX_S;
+    is_recent.then(|| new_status(QueueCondition::MissingKeys, true, detail))
+}
+
+fn full_key_status(activity: &QueueActivity) -> Option<QueueStatus> {
+    let key = activity.full_key.as_ref()?;
+    let detail = format!("Key {key:?} has reached per_key.max_messages and refuses new messages.");
+    Some(new_status(QueueCondition::Full, true, detail))
 }
 
 fn normal_status(activity: &QueueActivity, now: Timestamp) -> QueueStatus {

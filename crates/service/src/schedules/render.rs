@@ -6,8 +6,8 @@ use trellis_api::{
     schedules::{LastStatus, Missed, Schedule, schedule_queue_name},
 };
 use trellis_push::{Annotations, LastRun, Schedule as StoredSchedule, Timing};
-use trellis_queue::Feature;
-use trellis_types::TubeName;
+use trellis_queue::{Feature, managed::Message};
+use trellis_types::{Priority, TubeName};
 
 use crate::{calendar::format_seconds, local::LocalQueues, queues::status::receiver_error};
 
@@ -86,11 +86,15 @@ fn diagnose(
     now: i64,
 ) -> Option<Failure> {
     let queue = TubeName::parse(schedule.queue.as_bytes()).ok()?;
-    let bytes = u32::try_from(schedule.message.body().len()).ok()?;
+    let message = Message::new(
+        schedule.message.body(),
+        Priority(schedule.message.priority),
+        0,
+    );
     let state = local.read_local(|replica| {
         let machine = replica.machine;
         (
-            machine.send_error(&queue, bytes),
+            machine.send_error(&queue, &message),
             schedule.failed_since_last_run(machine),
             machine.annotations(&queue).cloned(),
             machine

@@ -47,7 +47,7 @@ pub(crate) async fn list(
         left -= count;
         keys.append(&mut found);
         if is_by_backlog {
-            keys.sort_by_key(|key| Reverse(key.waiting));
+            keys.sort_by_key(|key| Reverse((key.waiting, key.is_full)));
             keys.truncate(limit);
         }
     }
@@ -60,6 +60,8 @@ fn render(key: KeyView) -> Key {
         key: key.key,
         waiting: key.waiting,
         in_flight: key.in_flight,
+        messages: key.messages,
+        full: key.is_full,
         blocked: key.blocker.is_some(),
         blocked_by: key.blocker.map(|blocker| match blocker {
             KeyBlocker::Order => KeyLimit::Ordered,

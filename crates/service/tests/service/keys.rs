@@ -3,7 +3,11 @@
 use serde_json::{Value, json};
 use trellis_api::{
     Operation as _, QueryParams as _,
-    routes::{ListKeys, PatchQueue, PreviewQueue, PutQueue, SendMessages, ShowStats, ShowTimeline},
+    routes::{
+        ListKeys, PatchQueue, PreviewQueue, PutQueue, PutSchedule, SendMessages, ShowStats,
+        ShowTimeline,
+    },
+    schedules::ScheduleName,
     stats::KeyQuery,
 };
 
@@ -106,4 +110,36 @@ fn the_response_and_the_history_name_both_messages_of_a_replacement() {
         summary.starts_with("msg_1 was replaced by msg_2 in mail"),
         "{summary}"
     );
+}
+
+#[test]
+fn a_full_key_shows_in_the_status_the_list_and_its_schedules() {
+    let group = Group::start();
+    create(
+        &group,
+        json!({"per_key": {"max_messages": 2}, "from_body": {"key": ["/0"]}}),
+    );
+    send(
+        &group,
+        ["a", "b", "b"]
+            .map(|key| json!({"body": [key], "delay_s": 86_400}))
+            .into(),
+    );
+    let status = &stats(&group)["queue"]["status"];
+    assert!(
+        status["code"] == "full" && status["needs_attention"] == true,
+        "{status}"
+    );
+    let keys = group
+        .call(ListKeys::request(name("mail"), ()))
+        .expect("keys")
+        .keys;
+    let counts: Vec<_> = keys.iter().map(|key| (key.messages, key.full)).collect();
+    assert_eq!(counts, [(1, false), (2, true)]);
+    for key in keys {
+        let schedule = json!({"cron": "@yearly", "queue": "mail", "body": [key.key]});
+        let request = PutSchedule::request(ScheduleName(key.key), body(schedule));
+        let shown = json!(group.call(request).expect("a schedule"));
+        assert_eq!(shown["error"].is_string(), key.full, "{shown}");
+    }
 }

@@ -206,6 +206,8 @@ impl ManagedMetadata {
             reported_attempt: _,
             will_retry: _,
             sqs_redeliveries: _,
+            // An imported message has a new ID and a new age.
+            chain: _,
         } = stored.cloned().unwrap_or_default();
         // The values are compared because, below feature level 3, every message stored a copy of
         // its queue's timeout.
@@ -277,6 +279,8 @@ impl ManagedMetadata {
                 reported_attempt: _,
                 will_retry: _,
                 sqs_redeliveries: _,
+                // An imported message has a new ID and a new age.
+                chain: _,
             } = attributes;
             let plain = !uses_api(job);
             for (feature, is_lost) in [

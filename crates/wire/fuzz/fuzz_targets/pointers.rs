@@ -6,22 +6,30 @@
 use libfuzzer_sys::fuzz_target;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use trellis_queue::managed::{BodyRule, Pointer, find_values};
+use trellis_queue::managed::{
+    BodyRule,
+    JsonDialect::{Common, Strict},
+    Pointer, find_values,
+};
 
 fuzz_target!(|body: &[u8]| {
     let pointers =
         ["/a", "/0", "/a/b", "/1/a", "/a/0", "/"].map(|text| Pointer::parse(text).unwrap());
     let document = serde_json::from_slice::<Value>(body).ok();
-    for (pointer, found) in pointers.iter().zip(find_values(body, &pointers.each_ref())) {
+    for (pointer, found) in pointers
+        .iter()
+        .zip(find_values(body, &pointers.each_ref(), Strict))
+    {
         if let Some(text) = found {
             let end = text.as_ptr().addr() - body.as_ptr().addr() + text.len();
             let error = serde_json::from_slice::<IgnoredAny>(&body[..end]).unwrap_err();
             assert!(error.is_eof(), "{error}");
+            assert_eq!(find_values(body, &[pointer], Common), [found]);
         }
         // Of duplicate names, the parser keeps the last. Its output has none.
         if let Some(document) = &document {
             let text = document.to_string();
-            let found = find_values(text.as_bytes(), &[pointer])[0];
+            let found = find_values(text.as_bytes(), &[pointer], Common)[0];
             let expected = document.pointer(pointer.as_str()).map(Value::to_string);
             let depth_max = trellis_types::limits::POINTER_DEPTH_MAX;
             assert!(found == expected.as_deref() || text.matches(['[', '{']).count() > depth_max);
@@ -31,5 +39,5 @@ fuzz_target!(|body: &[u8]| {
         key: pointers[..2].to_vec(),
         ..BodyRule::default()
     };
-    rule.read(body);
+    rule.read(body, Common);
 });

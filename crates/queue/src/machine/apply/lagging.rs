@@ -51,16 +51,18 @@ impl Machine {
         let tubes: Vec<TubeName> = state.wait_queues.names().cloned().collect();
         let offer =
             |machine: &Self, tube| machine.offer(incarnation, tube, lag_ms, machine.meta.now);
-        let offers = tubes
-            .iter()
-            .filter_map(|name| Some((offer(self, name)?.0, name)));
+        let ranked = |machine: &Self, name| {
+            let (_, tube, _) = offer(machine, name)?;
+            Some((machine.precedence_of(tube)?, name))
+        };
+        let offers = tubes.iter().filter_map(|name| ranked(self, name));
         let mut offers: BTreeSet<_> = offers.collect();
         // The most urgent job goes first, across all tubes (protocol 6.2).
         while let Some((_, name)) = offers.pop_first() {
             if let Some((key, tube, session)) = offer(self, name) {
                 self.assign_to_waiter(tube, key.job, session, out);
                 self.refresh_heads();
-                offers.extend(offer(self, name).map(|(key, ..)| (key, name)));
+                offers.extend(ranked(self, name));
             }
         }
     }

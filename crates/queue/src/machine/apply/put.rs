@@ -1,5 +1,7 @@
 //! The command `put`, and the creation of jobs.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName, limits};
 
@@ -19,6 +21,8 @@ pub(crate) struct NewJob<'a> {
     /// Orders the job among those of equal priority. `None` puts it last, normally by using its ID.
     pub(crate) order: Option<u64>,
     pub(crate) state: JobState,
+    /// Set if the job continues the wait of one that it replaces.
+    pub(crate) ready_since: Option<Timestamp>,
     pub(crate) delay: Seconds,
     pub(crate) ttr: Seconds,
     pub(crate) reserves: u32,
@@ -60,7 +64,7 @@ impl Machine {
             message.ttr = Some(ttr.max(Seconds(1)));
             // `trellis import` puts a job with this delay in order to bury it.
             message.is_copy = delay.0 == u32::MAX;
-            let (message, is_matched) = self.apply_body_rule(tube, &message);
+            let (message, is_matched) = self.apply_body_rule(tube, Cow::Owned(message));
             let sent = self.send_one(tube, &message, is_matched, out).job();
             return sent.map_or(CommandReply::OutOfMemory, CommandReply::Inserted);
         }
@@ -79,6 +83,7 @@ impl Machine {
                 tube,
                 priority,
                 order: None,
+                ready_since: None,
                 state,
                 delay,
                 ttr: ttr.max(Seconds(1)),
@@ -112,7 +117,7 @@ impl Machine {
             order,
             tube,
             created: self.meta.now,
-            state: PackedState::from_state(state, Timestamp(0)),
+            state: PackedState::from_state(state, new_job.ready_since.unwrap_or_default()),
             priority: new_job.priority,
             delay: new_job.delay,
             ttr: new_job.ttr,

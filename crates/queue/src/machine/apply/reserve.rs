@@ -93,7 +93,7 @@ impl Machine {
         ttr: Seconds,
     ) -> Option<u32> {
         let job = self.jobs.get(id).filter(|_| !self.is_expired(id))?;
-        let (tube, body_bytes) = (job.tube, job.body_bytes);
+        let (tube, body_bytes, ready_since) = (job.tube, job.body_bytes, job.ready_since());
         let attempt = job.reserves.saturating_add(1);
         let deadline = self.meta.now.after(match holder {
             SessionId::PROVISIONAL => limits::PROVISIONAL_LEASE,
@@ -116,20 +116,10 @@ impl Machine {
             },
         };
         self.transition(id, state, |job| job.reserves = attempt);
-        self.on_delivery_started(id, tube, body_bytes);
+        self.on_delivery_started(id, tube, body_bytes, ready_since);
         if let Some(tube) = self.tubes.get_mut(tube) {
             tube.progress.reserved = self.meta.now;
         }
         Some(attempt)
-    }
-
-    /// Returns the deliverable job with the smallest (priority, order) in any of `tubes`. The order
-    /// of `tubes` does not matter.
-    pub(crate) fn best_job(&self, tubes: &[TubeName]) -> Option<JobId> {
-        tubes
-            .iter()
-            .filter_map(|name| self.next_to_deliver(self.tube_by_name(name)?))
-            .min()
-            .map(|key| key.job)
     }
 }

@@ -157,6 +157,7 @@ impl Machine {
     /// attempt number is not reused, because that is a fencing token.
     pub(super) fn make_ready_undelivered(&mut self, id: JobId, out: &mut Outcome) {
         self.record_attempt(id, AttemptOutcome::Undelivered);
+        self.refund_delivery(id);
         self.mark_dirty(Key::Job(id));
         let undelivered = self.undelivered.entry(id).or_default();
         *undelivered = undelivered.saturating_add(1);

@@ -218,7 +218,7 @@ impl Machine {
             .wait_queues
             .names()
             .filter_map(|name| self.tube_ids.get(name))
-            .filter_map(|id| Some((self.next_to_deliver(self.tubes.get(*id)?)?, *id)))
+            .filter_map(|id| Some((self.precedence_of(*id)?, *id)))
             .collect();
         while let Some((_, tube)) = candidates.pop_first() {
             let Some((key, session)) = self.next_match(tube) else {
@@ -226,14 +226,16 @@ impl Machine {
             };
             self.assign_to_waiter(tube, key.job, session, out);
             self.refresh_heads();
-            if let Some(next) = self
-                .tubes
-                .get(tube)
-                .and_then(|tube| self.next_to_deliver(tube))
-            {
+            if let Some(next) = self.precedence_of(tube) {
                 candidates.insert((next, tube));
             }
         }
+    }
+
+    /// Returns the [precedence](Self::precedence) of a tube that has a deliverable job.
+    pub(super) fn precedence_of(&self, tube: TubeId) -> Option<ReadyKey> {
+        let tube = self.tubes.get(tube)?;
+        Some(self.precedence(tube, self.next_to_deliver(tube)?))
     }
 
     /// Returns the tube's next deliverable job and its first waiter, if it has both.

@@ -3,8 +3,8 @@
 use crate::{
     machine::hash::RowHasher,
     managed::{
-        Arrival, Attributes, AttributesRow, DeadLetterInfo, DeadLetterReason, DedupItem, DedupMode,
-        DedupRecord, DedupRow, MessageGroupRow, SqsRedeliveries,
+        Arrival, Attributes, AttributesRow, Chain, DeadLetterInfo, DeadLetterReason, DedupItem,
+        DedupMode, DedupRecord, DedupRow, MessageGroupRow, SqsRedeliveries,
     },
 };
 
@@ -22,6 +22,7 @@ pub(super) fn attributes(row: &AttributesRow) -> u64 {
         ref dead_letter,
         first_delivered,
         sqs_redeliveries,
+        ref chain,
     } = *attributes;
     let mut hash = RowHasher::new(9);
     hash.write_u64(job.0);
@@ -51,6 +52,16 @@ pub(super) fn attributes(row: &AttributesRow) -> u64 {
     }
     hash.write_tagged(10, reported_attempt.into());
     hash.write_tagged(12, will_retry.into());
+    if let Some(&Chain {
+        first,
+        first_sent,
+        follows,
+    }) = chain.as_deref()
+    {
+        hash.write_tagged(13, first.0);
+        hash.write_u64(first_sent.0);
+        hash.write_option(follows.map(|job| job.0));
+    }
     hash.finish()
 }
 

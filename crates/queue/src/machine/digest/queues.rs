@@ -142,6 +142,8 @@ pub(super) fn counters(row: &CountersRow) -> u64 {
         unmatched,
         keyless_streak,
         ref failing_name,
+        run_time_us,
+        key_unread_at,
     } = *counters;
     let TokenBucket {
         full_at_us,
@@ -169,6 +171,8 @@ pub(super) fn counters(row: &CountersRow) -> u64 {
         hash.write_u64(12);
         hash.write_str(name);
     }
+    hash.write_tagged(13, run_time_us);
+    hash.write_tagged(14, key_unread_at.0);
     hash.finish()
 }
 

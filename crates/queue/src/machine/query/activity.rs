@@ -3,14 +3,10 @@
 
 use trellis_types::{Timestamp, TubeName};
 
-use super::count;
 use crate::{
     Feature,
-    machine::{
-        Machine,
-        state::{ManagedQueue, ReadyKey},
-    },
-    managed::{DeliveryBlocker, MessageGroupId, Phase, QueueActivity, Rate, Resolution, Totals},
+    machine::{Machine, state::ManagedQueue},
+    managed::{DeliveryBlocker, Phase, QueueActivity, Resolution, Totals},
 };
 
 /// The search for a blocking message examines at most this many keys, and this many messages of one
@@ -58,6 +54,15 @@ impl Machine {
             queue: self.queue(name, now)?,
             blocker,
             send_error: self.check_admission(*self.tube_ids.get(name)?, 1).err(),
+            full_key: tube
+                .managed
+                .as_ref()
+                .and_then(|managed| self.full_key(managed)),
+            key_unread_at: tube
+                .managed
+                .as_ref()
+                .map(|managed| managed.counters.key_unread_at)
+                .filter(|at| at.0 > 0),
             last_reserved: tube.progress.reserved,
             last_progress: tube.progress.reserved.max(tube.progress.settled),
             timeout: next.map(|job| self.ttr_of(job)).unwrap_or_default(),
@@ -66,33 +71,14 @@ impl Machine {
         })
     }
 
-    /// Returns how many workers a queue or plain tube can keep busy, if a message takes `run_ms`:
-    /// its messages in flight, and the ready ones that its pause and its limits would let start.
-    pub fn workers_wanted(&self, name: &TubeName, run_ms: u64) -> Option<u64> {
-        let tube = self.tube_by_name(name)?;
-        let mut wanted = count(tube.ready.len()).saturating_add(tube.reserved);
-        if let Some(managed) = &tube.managed {
-            let policy = &managed.config.policy;
-            let busy = |rate: Option<Rate>, buckets: usize| {
-                let work_ms = u64::from(rate?.deliveries).saturating_mul(run_ms.max(1));
-                Some(
-                    work_ms
-                        .saturating_mul(count(buckets))
-                        .div_ceil(rate?.per.as_ms().max(1)),
-                )
-            };
-            let keyed_max = busy(policy.per_key.rate, managed.message_group_ids.len());
-            let room =
-                keyed_max.map_or(u64::MAX, |max| max.saturating_sub(managed.keyed_in_flight));
-            let limits = [policy.concurrency.map(u64::from), busy(policy.rate, 1)];
-            wanted = wanted.saturating_add(managed.keyed_startable.min(room));
-            wanted = limits.into_iter().flatten().fold(wanted, u64::min);
-        }
-        Some(if tube.is_paused() {
-            tube.reserved
-        } else {
-            wanted.max(tube.reserved)
-        })
+    /// Returns the key with the most messages, if it refuses further ones.
+    fn full_key(&self, managed: &ManagedQueue) -> Option<String> {
+        let largest = managed.key_index.by_size.last().map(|(_, id)| id);
+        let id = largest.or_else(|| managed.message_group_ids.values().next())?;
+        let group = self.message_groups.get(id)?;
+        managed
+            .is_key_full(group.messages)
+            .then(|| group.key.clone())
     }
 
     fn postponing_minutes(&self, name: &TubeName, now: Timestamp) -> Option<u64> {
@@ -124,17 +110,8 @@ impl Machine {
     /// retry is preferred to one that waits for a worker, because it is more likely to be a
     /// problem.
     fn blocked_key(&self, managed: &ManagedQueue) -> Option<DeliveryBlocker> {
-        let first_from = |id: u64| {
-            Some(
-                managed
-                    .keyed_ready
-                    .range((MessageGroupId(id), ReadyKey::FIRST)..)
-                    .next()?
-                    .0,
-            )
-        };
-        let ids = std::iter::successors(first_from(0), |id| first_from(id.0.checked_add(1)?));
-        let message_groups = ids
+        let message_groups = managed
+            .ready_keys()
             .take(EXAMINED_MAX)
             .filter_map(|id| Some((id, self.message_groups.get(&id)?)));
         let is_ordered = managed.config.policy.per_key.ordered;

@@ -293,6 +293,8 @@ impl Machine {
                 key: key.clone(),
                 waiting: message_group.ready.into(),
                 in_flight: message_group.in_flight.into(),
+                messages: message_group.messages,
+                is_full: managed.is_key_full(message_group.messages),
                 blocker: (message_group.ready > 0 && message_group.head.is_none())
                     .then_some(blocker),
             })

@@ -11,12 +11,11 @@ mod queues;
 mod references;
 mod routing;
 mod workers;
+mod workers_wanted;
 
 use std::ops::Bound;
 
-use trellis_types::{
-    IncarnationId, JobId, NodeId, Priority, SessionId, Timestamp, TubeName, limits,
-};
+use trellis_types::{IncarnationId, JobId, NodeId, SessionId, Timestamp, TubeName, limits};
 
 use super::{Machine, state::PackedState};
 use crate::{Feature, IncarnationView, JobView, ServerView, TubeId, TubeView};
@@ -221,12 +220,6 @@ impl Machine {
             .iter()
             .filter_map(|name| self.tube_by_name(name))
             .any(|tube| self.next_to_deliver(tube).is_some())
-    }
-
-    /// Returns the priority and creation time of the job that a reserve on `tubes` would get now.
-    pub fn best_ready(&self, tubes: &[TubeName]) -> Option<(Priority, Timestamp)> {
-        let job = self.jobs.get(self.best_job(tubes)?)?;
-        Some((job.priority, job.created))
     }
 
     /// Returns the tube's ready jobs in delivery order, or nothing if the tube cannot deliver now.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use trellis_types::{JobId, Timestamp};
+use trellis_types::{JobId, Priority, Timestamp};
 
-use super::jobs::ReadyKey;
+use super::{counts::reduce, jobs::ReadyKey};
 use crate::{
     JobState, TubeId,
     managed::{MessageGroupId, MessageGroupRow, PerKeyPolicy},
@@ -17,13 +17,13 @@ pub(crate) struct MessageGroup {
     pub(crate) tube: TubeId,
     pub(crate) key: String,
     /// In a fair queue, the order number under which the head is sorted. 0 if the queue
-    /// is not fair or there is no head.
+    /// is not fair or the key has no turn.
     pub(crate) order: u64,
     /// The number of its messages, in any state.
     pub(crate) messages: u64,
     pub(crate) ready: u32,
-    /// How many of the ready messages the per-key policy lets start at once.
-    pub(crate) startable: u32,
+    /// What the queue's [`KeyIndex`] has recorded for this key.
+    pub(crate) indexed: IndexedKey,
     /// See [`MessageGroupRow::limited_until`].
     pub(crate) limited_until: Timestamp,
     pub(crate) in_flight: u32,
@@ -41,7 +41,7 @@ impl MessageGroup {
             order,
             messages: 0,
             ready: 0,
-            startable: 0,
+            indexed: IndexedKey::default(),
             limited_until: Timestamp(0),
             in_flight: 0,
             in_backoff: 0,
@@ -70,6 +70,93 @@ impl MessageGroup {
     }
 }
 
+/// Summarizes a queue's keys, so that no command or query has to visit them all. It is derived from
+/// the rows at every feature level, and updated together with the heads.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct KeyIndex {
+    /// The heads of fair keys, by priority and age instead of by turn.
+    pub(crate) by_age: BTreeSet<((Priority, JobId), MessageGroupId)>,
+    /// The keys that have several messages, by their number. Many queues have only other keys.
+    pub(crate) by_size: BTreeSet<(u64, MessageGroupId)>,
+    pub(crate) demand: Demand,
+}
+
+/// The ready messages for which their keys have free slots.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Demand {
+    pub(crate) messages: u64,
+    /// Those that are within the burst of a key that has a token.
+    pub(crate) within_burst: u64,
+    /// The number of keys that have any.
+    pub(crate) keys: u64,
+}
+
+/// One key's part of a [`KeyIndex`].
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct IndexedKey {
+    age: Option<(Priority, JobId)>,
+    size: u64,
+    pub(crate) startable: u32,
+    within_burst: u32,
+}
+
+impl Demand {
+    fn add(&mut self, key: IndexedKey) {
+        self.messages = self.messages.saturating_add(key.startable.into());
+        self.within_burst = self.within_burst.saturating_add(key.within_burst.into());
+        self.keys = self.keys.saturating_add((key.startable > 0).into());
+    }
+
+    pub(crate) fn remove(&mut self, key: IndexedKey) {
+        reduce(&mut self.messages, key.startable.into());
+        reduce(&mut self.within_burst, key.within_burst.into());
+        reduce(&mut self.keys, (key.startable > 0).into());
+    }
+}
+
+impl KeyIndex {
+    pub(crate) fn update(
+        &mut self,
+        id: MessageGroupId,
+        group: &mut MessageGroup,
+        per_key: &PerKeyPolicy,
+        age: Option<(Priority, JobId)>,
+    ) {
+        let startable = group.ready.min(group.free_slots(per_key));
+        let burst = per_key.rate.map_or(u32::MAX, |rate| rate.burst);
+        let new = IndexedKey {
+            age,
+            size: group.messages,
+            startable,
+            within_burst: if group.is_rate_limited() {
+                0
+            } else {
+                startable.min(burst)
+            },
+        };
+        let old = std::mem::replace(&mut group.indexed, new);
+        self.demand.remove(old);
+        self.demand.add(new);
+        let [old_size, new_size] = [old, new].map(|key| (key.size > 1).then_some(key.size));
+        reposition(&mut self.by_size, id, old_size, new_size);
+        reposition(&mut self.by_age, id, old.age, new.age);
+    }
+}
+
+fn reposition<T: Ord>(
+    index: &mut BTreeSet<(T, MessageGroupId)>,
+    id: MessageGroupId,
+    old: Option<T>,
+    new: Option<T>,
+) {
+    if old != new {
+        if let Some(old) = old {
+            index.remove(&(old, id));
+        }
+        index.extend(new.map(|new| (new, id)));
+    }
+}
+
 /// The message group, the message's order number, and its ID.
 pub(crate) type ArrivalKey = (MessageGroupId, u64, JobId);
 
@@ -87,6 +174,14 @@ impl ArrivalOrder {
             JobState::Ready => &mut self.ready,
             _ => &mut self.not_ready,
         }
+    }
+
+    /// Returns whether the message group has a message, in any state, behind `position`.
+    pub(crate) fn has_later(&self, position: ArrivalKey) -> bool {
+        let next = self
+            .starting_at(position, true)
+            .find(|other| **other != position);
+        next.is_some_and(|(group, ..)| *group == position.0)
     }
 
     pub(crate) fn first_ready(&self, message_group: MessageGroupId) -> Option<JobId> {

@@ -6,7 +6,7 @@ use trellis_types::{JobId, Timestamp};
 
 use super::{
     jobs::{ReadyKey, WaitingCursor},
-    message_groups::ArrivalOrder,
+    message_groups::{ArrivalOrder, KeyIndex},
 };
 use crate::managed::{
     Counters, HistorySegment, MessageGroupId, PerKeyPolicy, QueueConfig, Resolution, TimeSeries,
@@ -25,8 +25,7 @@ pub(crate) struct ManagedQueue {
     pub(crate) keyed_ready: BTreeSet<(MessageGroupId, ReadyKey)>,
     /// The number of messages in flight that have a key.
     pub(crate) keyed_in_flight: u64,
-    /// The sum of [`MessageGroup::startable`](super::MessageGroup::startable).
-    pub(crate) keyed_startable: u64,
+    pub(crate) key_index: KeyIndex,
     /// The first ready message of each message group that may deliver, and `unkeyed_head`.
     pub(crate) heads: BTreeSet<ReadyKey>,
     pub(crate) arrival_order: ArrivalOrder,
@@ -52,7 +51,7 @@ impl ManagedQueue {
             message_group_ids: BTreeMap::new(),
             keyed_ready: BTreeSet::new(),
             keyed_in_flight: 0,
-            keyed_startable: 0,
+            key_index: KeyIndex::default(),
             heads: BTreeSet::new(),
             arrival_order: ArrivalOrder::default(),
             shares_turn: false,
@@ -71,6 +70,23 @@ impl ManagedQueue {
             Some(change) => change.old,
             None => self.config.policy.per_key,
         }
+    }
+
+    /// Returns the keys that have ready messages, oldest first.
+    pub(crate) fn ready_keys(&self) -> impl Iterator<Item = MessageGroupId> {
+        let first_from = |id| {
+            let mut ready = self
+                .keyed_ready
+                .range((MessageGroupId(id), ReadyKey::FIRST)..);
+            ready.next().map(|(id, _)| *id)
+        };
+        std::iter::successors(first_from(0), move |id| first_from(id.0.checked_add(1)?))
+    }
+
+    /// Returns whether a key with this many messages refuses further ones.
+    pub(crate) fn is_key_full(&self, messages: u64) -> bool {
+        let limit = self.config.policy.per_key.messages_max;
+        limit.is_some_and(|limit| messages >= limit)
     }
 
     pub(crate) fn replace_head(&mut self, old: Option<ReadyKey>, new: Option<ReadyKey>) {

@@ -55,6 +55,7 @@ pub(crate) fn attribute_bytes(attributes: &Attributes) -> u64 {
         dead_letter: _,
         first_delivered: _,
         sqs_redeliveries: _,
+        chain: _,
     } = attributes;
     labels
         .iter()

@@ -2,7 +2,11 @@
 
 use proptest::prelude::*;
 use serde_json::Value;
-use trellis_queue::managed::{BodyRule, DedupMode, DedupRule, Pointer, find_values, hash};
+use trellis_queue::managed::{
+    BodyRule, DedupMode, DedupRule,
+    JsonDialect::{Common, Strict},
+    Pointer, find_values, hash,
+};
 
 use super::*;
 use crate::fixture::put;
@@ -63,7 +67,7 @@ fn a_key_is_the_text_of_a_scalar_in_a_valid_prefix() {
         (r#"{"b": 1 "a": 1}"#, None),
         ("a:1:{s:1:\"a\";i:1;}", None),
     ] {
-        let found = rule(&["/a"], &[]).read(body.as_bytes()).key;
+        let found = rule(&["/a"], &[]).read(body.as_bytes(), Strict).key;
         assert_eq!(found.as_deref(), key, "{:.80}", body);
     }
 }
@@ -72,14 +76,14 @@ fn a_key_is_the_text_of_a_scalar_in_a_valid_prefix() {
 fn long_keys_and_combined_ids_stay_distinct() {
     let read = |first: &str, second: &str| {
         let body = serde_json::json!([first, second]).to_string();
-        rule(&["/0", "/1"], &["/0", "/1"]).read(body.as_bytes())
+        rule(&["/0", "/1"], &["/0", "/1"]).read(body.as_bytes(), Common)
     };
     assert_eq!(read("a/b", "c").key.unwrap(), "a/b/c");
     assert_ne!(read("a/b", "c").dedup, read("a", "b/c").dedup);
     let long = ["x", "y"].map(|end| read(&"é".repeat(100), end).key.unwrap());
     assert!(long[0] != long[1] && long[0].len() <= 128 && long[0].starts_with("éé"));
 
-    let id = |pointer, body: &[u8]| rule(&[], &[pointer]).read(body).dedup.unwrap().hash;
+    let id = |pointer, body: &[u8]| rule(&[], &[pointer]).read(body, Common).dedup.unwrap().hash;
     assert_ne!(id("", b"\xff"), id("", b"\xfe"));
     assert_eq!(id("/a", br#"{"a": [ 1 ]}"#), id("", b"[ 1 ]"));
     assert_ne!(id("/a", br#"{"a": 7}"#), hash("dedup", b"7"));
@@ -169,6 +173,57 @@ fn a_rule_has_no_effect_below_level_5() {
     assert_eq!(fixture.message(job).key, None);
 }
 
+#[test]
+fn a_key_is_found_in_what_common_encoders_write_from_level_6() {
+    let after = |value: &str| format!(r#"{{"b":{value},"a":7}}"#);
+    let largest = after(&format!("{:?}", "é".repeat(512 * 1_024 - 7)));
+    assert_eq!(largest.len(), 1 << 20);
+    for (body, key) in [
+        (largest, Some("7")),
+        (format!("\u{feff}{}", after("1")), Some("7")),
+        (after("[NaN, Infinity, -Infinity]"), Some("7")),
+        (after(&("[".repeat(512) + &"]".repeat(512))), Some("7")),
+        (r#"{"a":"\ud83d"}"#.to_owned(), Some(r#""\ud83d""#)),
+        (r#"{"a":NaN}"#.to_owned(), None),
+        (after("NaNa"), None),
+    ] {
+        for (level, key) in [(5, None), (6, key)] {
+            let (mut fixture, client) = setup_at_level(level);
+            fixture.configure_queue(client, "mail", policy(rule(&["/a"], &[])));
+            let job = fixture.send_message(client, "mail", message(&body));
+            assert_eq!(fixture.message(job).key.as_deref(), key, "{body:.40}");
+        }
+    }
+}
+
+#[test]
+fn a_key_is_not_lost_silently() {
+    let (mut fixture, client) = setup();
+    let unread_at = |fixture: &Fixture| {
+        fixture
+            .machine
+            .activity(&name("mail"), Timestamp(0))
+            .unwrap()
+            .key_unread_at
+    };
+    let move_to = |tube| BulkOperation::Move(name(tube));
+    fixture.configure_queue(client, "mail", policy(rule(&["/0"], &[])));
+    let plain = fixture.at(1).put(client, "parked");
+    let jobs = ["[]", "[7]"].map(|body| fixture.send_message(client, "mail", message(body)));
+    assert_eq!(
+        fixture.apply_bulk(client, "mail", &jobs, move_to("parked")),
+        ManagedReply::Refused(QueueError::KeyWouldBeLost)
+    );
+    assert_eq!((fixture.tube("mail").ready, unread_at(&fixture)), (2, None));
+
+    fixture.apply_bulk(client, "parked", &[plain], move_to("mail"));
+    assert_eq!(unread_at(&fixture), Some(Timestamp(1_000)));
+    fixture
+        .at(2)
+        .send_message(client, "mail", message(&(" ".repeat(1 << 20) + "[7]")));
+    assert_eq!(unread_at(&fixture), Some(Timestamp(2_000)));
+}
+
 fn json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -207,7 +262,7 @@ proptest! {
         for (index, byte) in &damage {
             *index.get_mut(&mut body) = *byte;
         }
-        let found = find_values(&body, &pointers.iter().collect::<Vec<_>>());
+        let found = find_values(&body, &pointers.iter().collect::<Vec<_>>(), Common);
         for (pointer, text) in pointers.iter().zip(found) {
             if damage.is_empty() {
                 let parsed: Value = serde_json::from_slice(&body).unwrap();

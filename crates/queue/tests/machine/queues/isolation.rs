@@ -101,7 +101,12 @@ fn the_bucket_of_a_key_outlasts_its_messages_and_delays_no_other_key() {
         blocker,
         Some(DeliveryBlocker::KeyRate("a".to_owned(), ONE_PER_MINUTE))
     );
-    assert_eq!(fixture.machine.workers_wanted(&name("mail"), 10), Some(1));
+    assert_eq!(
+        fixture
+            .machine
+            .workers_wanted(&name("mail"), 10, Timestamp(0)),
+        Some(1)
+    );
     fixture.at_ms(59_999);
     assert_eq!(fixture.drain(client, "mail"), []);
     fixture.at_ms(60_000);
@@ -160,14 +165,14 @@ fn only_messages_that_may_start_want_a_worker() {
     let ten_per_second = Some(Rate {
         deliveries: 10,
         per: Seconds(1),
-        burst: 100,
+        burst: 2,
     });
     for (policy, wanted) in [
         (two_retries(), 45),
         (per_key(|keys| keys.ordered = true), 5 + 2),
         (per_key(|keys| keys.concurrency = Some(3)), 5 + 6),
         (per_key(|keys| keys.rate = ten_per_second), 5 + 5),
-        (per_key(|keys| keys.rate = Some(ONE_PER_MINUTE)), 5 + 1),
+        (per_key(|keys| keys.rate = Some(ONE_PER_MINUTE)), 5 + 2),
         (
             Policy {
                 concurrency: Some(2),
@@ -194,7 +199,9 @@ fn only_messages_that_may_start_want_a_worker() {
         }
         fixture.lease_one(client, "mail").unwrap();
         assert_eq!(
-            fixture.machine.workers_wanted(&name("mail"), 250),
+            fixture
+                .machine
+                .workers_wanted(&name("mail"), 250, Timestamp(0)),
             Some(wanted),
             "{policy:?}"
         );
@@ -204,6 +211,105 @@ fn only_messages_that_may_start_want_a_worker() {
             lasting: false,
         };
         fixture.request(client, pause);
-        assert_eq!(fixture.machine.workers_wanted(&name("mail"), 250), Some(1));
+        assert_eq!(
+            fixture
+                .machine
+                .workers_wanted(&name("mail"), 250, Timestamp(0)),
+            Some(1)
+        );
+    }
+}
+
+#[test]
+fn a_key_wants_workers_for_its_tokens_or_for_its_rate() {
+    let wanted = |fixture: &Fixture| {
+        let (machine, queue) = (&fixture.machine, name("mail"));
+        machine.workers_wanted(&queue, machine.run_time_ms(&queue)?, machine.now())
+    };
+    let (mut fixture, client) = setup();
+    fixture.configure_queue(
+        client,
+        "mail",
+        per_key(|keys| keys.rate = Some(ONE_PER_MINUTE)),
+    );
+    let recipients = (0..300).map(|key| keyed_message(&key.to_string()));
+    fixture.send_messages(client, "mail", recipients.collect());
+    assert_eq!(wanted(&fixture), Some(300));
+
+    let (mut fixture, client) = setup();
+    let rate = Rate {
+        deliveries: 100,
+        ..ONE_PER_MINUTE
+    };
+    fixture.configure_queue(client, "mail", per_key(|keys| keys.rate = Some(rate)));
+    fixture.send_messages(client, "mail", vec![keyed_message("a"); 50]);
+    let lease = fixture.at(1).lease_one(client, "mail").unwrap();
+    fixture
+        .at(7)
+        .settle(client, "mail", lease, Disposition::Ack);
+    fixture.machine = trellis_queue::Machine::load(fixture.machine.rows()).unwrap();
+    assert_eq!(wanted(&fixture), Some(10));
+}
+
+#[test]
+fn a_fair_queue_competes_with_its_oldest_message_after_the_level_rises() {
+    let (mut fixture, client) = setup_at_level(5);
+    fixture.configure_queue(client, "mail", per_key(|keys| keys.fair = true));
+    // This makes the queue's order numbers run ahead of the job IDs.
+    fixture.send_messages(client, "mail", vec![keyed_message("a"); 20]);
+    fixture.drain(client, "mail");
+    fixture
+        .at(1)
+        .send_messages(client, "mail", vec![keyed_message("a"); 2]);
+    fixture.at(2).put_with(client, "other", 1024, 0, 60);
+    fixture
+        .at(3)
+        .send_message(client, "mail", keyed_message("b"));
+    fixture.set(Setting::FeatureLevel(6));
+    for job in [21, 24, 22] {
+        assert_eq!(
+            fixture.machine.best_ready(&[name("mail")]),
+            Some((Priority(1024), Timestamp(1_000)))
+        );
+        assert_eq!(
+            fixture.try_reserve(client, &["other", "mail"]),
+            Some(JobId(job))
+        );
+    }
+}
+
+#[test]
+fn a_key_keeps_its_turn_when_its_head_expires() {
+    for busy in [keyed_message("busy"), message("no key")] {
+        let (mut fixture, client) = setup();
+        let policy = Policy {
+            retention: Some(Seconds(3)),
+            ..per_key(|keys| keys.fair = true)
+        };
+        fixture.configure_queue(client, "mail", policy);
+        fixture.send_message(client, "mail", busy.clone());
+        let other = fixture
+            .at(2)
+            .send_message(client, "mail", keyed_message("other"));
+        let next = fixture.send_message(client, "mail", busy);
+        assert_eq!(fixture.at(4).drain(client, "mail"), [next, other]);
+    }
+}
+
+#[test]
+fn a_reservation_that_reached_no_worker_returns_only_its_own_tokens() {
+    for (returned_at, before, after) in [(5, 0, 1), (61, 1, 0)] {
+        let (mut fixture, client) = setup();
+        let policy = Policy {
+            rate: Some(ONE_PER_MINUTE),
+            ..per_key(|keys| keys.rate = Some(ONE_PER_MINUTE))
+        };
+        fixture.configure_queue(client, "mail", policy);
+        fixture.send_messages(client, "mail", vec![keyed_message("a"); 3]);
+        let frozen = fixture.new_session();
+        fixture.at(1).try_reserve(frozen, &["mail"]).unwrap();
+        assert_eq!(fixture.at(returned_at).drain(client, "mail").len(), before);
+        fixture.close_undelivered(frozen);
+        assert_eq!(fixture.drain(client, "mail").len(), after);
     }
 }

@@ -101,9 +101,10 @@ fn debouncing_ends_at_the_bound_of_each_burst() {
 }
 
 #[test]
-fn a_replacement_does_not_overtake_a_later_message_of_its_ordered_key() {
+fn a_replacement_does_not_overtake_a_later_message_of_its_ordered_key_at_level_5() {
     for delay_ms in [0, 5_000] {
-        let (mut fixture, client) = setup_with(with_keys(true, false));
+        let (mut fixture, client) = setup_at_level(5);
+        fixture.configure_queue(client, "mail", with_keys(true, false));
         fixture.send_message(client, "mail", latest(delay_ms, 0));
         fixture.at_ms(1_000);
         let deletion = fixture.send_message(
@@ -125,8 +126,9 @@ fn a_replacement_does_not_overtake_a_later_message_of_its_ordered_key() {
 }
 
 #[test]
-fn a_key_keeps_its_turn_while_its_messages_go_behind_each_other() {
-    let (mut fixture, client) = setup_with(with_keys(true, true));
+fn a_key_keeps_its_turn_while_its_messages_go_behind_each_other_at_level_5() {
+    let (mut fixture, client) = setup_at_level(5);
+    fixture.configure_queue(client, "mail", with_keys(true, true));
     let mut second = latest(0, 0);
     second.dedup.as_mut().unwrap().hash = [2, 2];
     fixture.send_messages(
@@ -183,4 +185,59 @@ fn a_repeated_request_replaces_nothing_again() {
     let last = fixture.replace(client, latest(0, 0));
     assert_eq!(fixture.managed_reply(client, send), reply);
     assert_eq!(fixture.drain(client, "mail"), [last]);
+}
+
+#[test]
+fn max_wait_shortens_no_delay() {
+    let (mut fixture, client) = setup_with(two_retries());
+    fixture.send_message(client, "mail", latest(90_000, 2_000));
+    let job = fixture.at(5).replace(client, latest(90_000, 2_000));
+    assert_eq!(fixture.message(job).until, Some(Timestamp(90_000)));
+}
+
+#[test]
+fn a_ready_message_stays_if_its_ordered_key_has_a_later_one() {
+    let (mut fixture, client) = setup_with(with_keys(true, false));
+    let reminder = Message {
+        delay_ms: 90_000,
+        ..keyed_message("user")
+    };
+    let [first, _, second] = [latest(0, 0), reminder, latest(0, 0)]
+        .map(|message| fixture.send_message(client, "mail", message));
+    assert_eq!(fixture.drain(client, "mail"), [first, second]);
+}
+
+#[test]
+fn a_shorter_delay_does_not_overtake_an_older_version_that_stayed() {
+    let (mut fixture, client) = setup_with(with_keys(true, false));
+    let [first, other, _] = [
+        latest(5_000, 1_000),
+        keyed_message("user"),
+        latest(9_000, 1_000),
+    ]
+    .map(|message| fixture.send_message(client, "mail", message));
+    let last = fixture.replace(client, latest(0, 1_000));
+    assert_eq!(fixture.drain(client, "mail"), [other]);
+    assert_eq!(fixture.at(5).drain(client, "mail"), [first, last]);
+}
+
+#[test]
+fn a_replacement_keeps_the_age_of_a_message_from_level_5() {
+    let (mut fixture, client) = setup_at_level(5);
+    fixture.configure_queue(client, "mail", two_retries());
+    fixture.at(1).send_message(client, "mail", latest(0, 0));
+    fixture.set(Setting::FeatureLevel(6));
+    for at in [5, 9] {
+        fixture.at(at).replace(client, latest(0, 0));
+    }
+    assert_eq!(
+        fixture.machine.oldest_ready(&name("mail")),
+        Some(Timestamp(1_000))
+    );
+    assert_eq!(
+        fixture.machine.best_ready(&[name("mail")]),
+        Some((Priority(1024), Timestamp(1_000)))
+    );
+    fixture.lease_one(client, "mail");
+    assert_eq!(fixture.last_outcome.timings[0].ms, 8_000);
 }

@@ -4,6 +4,7 @@ mod body_rules;
 mod bulk;
 mod callers;
 mod cluster_faults;
+mod controls;
 mod deleting;
 mod history;
 mod isolation;
@@ -233,6 +234,22 @@ impl Fixture {
             action,
         };
         self.managed_reply(session, Command::Bulk(Box::new(command)))
+    }
+
+    /// Closes a session whose client has received none of its jobs.
+    fn close_undelivered(&mut self, session: SessionId) {
+        let undelivered = UndeliveredJobs {
+            from_sequence: Some(0),
+            ..UndeliveredJobs::default()
+        };
+        self.submit(
+            session,
+            Command::CloseSession {
+                undelivered,
+                lost: true,
+                keep_ms: 0,
+            },
+        );
     }
 
     /// Breaks the client's connection. Its node stays healthy.

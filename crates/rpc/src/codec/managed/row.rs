@@ -5,7 +5,7 @@ use std::sync::Arc;
 use trellis_queue::{
     TubeId,
     managed::{
-        Arrival, Attributes, AttributesRow, Counters, CountersRow, DeadLetterInfo,
+        Arrival, Attributes, AttributesRow, Chain, Counters, CountersRow, DeadLetterInfo,
         DeadLetterReason, DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentRow,
         FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PerKeyPolicy, PullOptions,
         QueueConfig, QueueRow, Reindexing, Resolution, SqsRedeliveries, TimeBucket, TimeSeries,
@@ -121,6 +121,8 @@ impl From<&CountersRow> for pb::CountersRow {
             reported: row.counters.reported,
             unmatched: row.counters.unmatched,
             keyless_streak: row.counters.keyless_streak,
+            run_time_us: row.counters.run_time_us,
+            key_unread_at: row.counters.key_unread_at.0,
             failing_name: row.counters.failing_name.as_deref().map(Into::into),
             reindexing_steps: row.counters.reindexing.steps,
             reindexing_messages: row.counters.reindexing.messages,
@@ -189,6 +191,8 @@ pub(in super::super) fn decode_counters_row(row: &pb::CountersRow) -> CountersRo
             reported: row.reported,
             unmatched: row.unmatched,
             keyless_streak: row.keyless_streak,
+            run_time_us: row.run_time_us,
+            key_unread_at: Timestamp(row.key_unread_at),
             failing_name: row.failing_name.as_deref().map(Into::into),
             reindexing: Reindexing {
                 steps: row.reindexing_steps,
@@ -277,6 +281,11 @@ impl From<&AttributesRow> for pb::AttributesRow {
             first_delivered: value.first_delivered.0,
             reported_attempt: value.reported_attempt,
             will_retry: value.will_retry,
+            chain: value.chain.as_ref().map(|chain| pb::attributes_row::Chain {
+                first: chain.first.0,
+                first_sent: chain.first_sent.0,
+                follows: chain.follows.map(|job| job.0),
+            }),
             sqs_redeliveries: value.sqs_redeliveries.map(|run| {
                 pb::attributes_row::SqsRedeliveries {
                     tube: run.tube.0,
@@ -318,6 +327,13 @@ pub(in super::super) fn decode_attributes_row(row: pb::AttributesRow) -> Option<
             first_delivered: Timestamp(row.first_delivered),
             reported_attempt: row.reported_attempt,
             will_retry: row.will_retry,
+            chain: row.chain.map(|chain| {
+                Box::new(Chain {
+                    first: JobId(chain.first),
+                    first_sent: Timestamp(chain.first_sent),
+                    follows: chain.follows.map(JobId),
+                })
+            }),
             sqs_redeliveries: row.sqs_redeliveries.map(|run| SqsRedeliveries {
                 tube: TubeId(run.tube),
                 first: run.first,

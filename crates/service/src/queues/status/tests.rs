@@ -43,6 +43,8 @@ fn empty_queue() -> QueueActivity {
         },
         blocker: None,
         send_error: None,
+        full_key: None,
+        key_unread_at: None,
         last_reserved: NOW,
         last_progress: NOW,
         timeout: Seconds(30),
@@ -218,4 +220,22 @@ fn postponed_jobs_need_attention_only_after_minutes_without_a_result() {
     assert!(!status_of(&activity).needs_attention);
     activity.postponing_minutes = POSTPONING_MINUTES;
     assert_eq!(status_of(&activity).code, QueueCondition::Failing);
+}
+
+#[test]
+fn an_unread_key_is_reported_for_an_hour() {
+    let webhook = WebhookState {
+        outgoing: OutgoingMode::On,
+        error: None,
+    };
+    for (age_s, code) in [
+        (3_599, QueueCondition::MissingKeys),
+        (3_600, QueueCondition::Idle),
+    ] {
+        let activity = QueueActivity {
+            key_unread_at: Some(ago(age_s)),
+            ..empty_queue()
+        };
+        assert_eq!(status(&activity, &webhook, NOW).code, code);
+    }
 }

@@ -88,6 +88,7 @@ impl MetricsCollector {
         tubes::add_totals(&mut metrics, &server);
         tubes.add_to(&mut metrics, &server);
         queues::add_totals(&mut metrics, data_plane);
+        queues.add_workers_wanted(&mut metrics, data_plane, cluster_time);
         queues.add_to(&mut metrics);
         if let Some(push) = self.push.get() {
             queues::add_health(&mut metrics, &QueueHealth::collect(node, push));

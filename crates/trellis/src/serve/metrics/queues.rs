@@ -1,6 +1,6 @@
 //! The metrics of managed queues, their message history and schedules.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use trellis_http::Metrics;
 use trellis_node::{DataPlane, Times};
@@ -10,6 +10,8 @@ use trellis_types::{Timestamp, TubeName};
 
 /// The number of managed queues that get their own labeled metrics. Each adds about 50 time series.
 const LABELED_QUEUES_MAX: usize = 100;
+/// The number of queues per read, which limits how long a read blocks `apply`.
+const QUEUES_PER_READ: usize = 50;
 
 /// Adds the metrics of all queues together.
 pub(super) fn add_totals(metrics: &mut Metrics, data_plane: &DataPlane) {
@@ -123,8 +125,6 @@ struct LabeledQueue {
     name: TubeName,
     /// The counters since the queue was created.
     totals: Totals,
-    /// The number of workers that the queue can keep busy.
-    workers_wanted: u64,
     /// The durations since this node started.
     times: Times,
 }
@@ -152,7 +152,6 @@ impl QueueScan {
         let busiest = queues.into_iter().map(|(name, totals)| LabeledQueue {
             name: name.clone(),
             totals,
-            workers_wanted: data_plane.workers_wanted(machine, name, now).unwrap_or(0),
             times: machine
                 .tube_id(name)
                 .map(|tube| data_plane.queue_metrics(|metrics| metrics.total(tube)))
@@ -163,16 +162,47 @@ impl QueueScan {
         }
     }
 
+    /// An autoscaler reads a missing series as 0, so every queue that wants a worker has one.
+    pub(super) fn add_workers_wanted(
+        &self,
+        metrics: &mut Metrics,
+        data_plane: &DataPlane,
+        cluster_time: Timestamp,
+    ) {
+        let names: Vec<TubeName> = data_plane
+            .with_machine(|machine| machine.queues().map(|(name, _)| name.clone()).collect())
+            .unwrap_or_default();
+        let mut wanted: BTreeMap<_, _> = self
+            .busiest
+            .iter()
+            .map(|queue| (queue.name.as_str(), 0))
+            .collect();
+        for names in names.chunks(QUEUES_PER_READ) {
+            data_plane.with_machine(|machine| {
+                let now = cluster_time.max(machine.now());
+                wanted.extend(names.iter().filter_map(|name| {
+                    let workers = data_plane.workers_wanted(machine, name, now)?;
+                    (workers > 0).then_some((name.as_str(), workers))
+                }));
+            });
+        }
+        if wanted.is_empty() {
+            return;
+        }
+        metrics.gauge_family(
+            "queue_workers_wanted",
+            "Messages in flight, and ready ones that may start; may be omitted if it is 0",
+            wanted
+                .into_iter()
+                .map(|(name, workers)| ([("queue", name)], workers)),
+        );
+    }
+
     pub(super) fn add_to(&self, metrics: &mut Metrics) {
         let queues = &self.busiest;
         if queues.is_empty() {
             return;
         }
-        metrics.gauge_family(
-            "queue_workers_wanted",
-            "Messages in flight, and ready ones that may start; reported for the busiest queues only",
-            queues.iter().map(|queue| ([queue.label()], queue.workers_wanted)),
-        );
         metrics.counter_family(
             "queue_messages",
             "Messages of a managed queue by event; reported for the busiest queues only",

@@ -1,5 +1,7 @@
 //! Decides whether a queue and the cluster have room for a send, a put or a move.
 
+use std::borrow::Cow;
+
 use trellis_types::{
     TubeName,
     limits::{self, JOB_MEMORY_BYTES},
@@ -194,12 +196,22 @@ impl Machine {
         }
     }
 
-    /// Returns the error with which a send of a body of this size would fail now, if any.
-    pub fn send_error(&self, name: &TubeName, body_bytes: u32) -> Option<QueueError> {
-        match self.queue_named(name) {
-            Some(tube) => self.check_admission(tube, body_bytes).err(),
-            None => Some(QueueError::NoQueue),
-        }
+    /// Returns the error with which a send of this message would fail now, if any.
+    pub fn send_error(&self, name: &TubeName, message: &Message) -> Option<QueueError> {
+        let Some(tube) = self.queue_named(name) else {
+            return Some(QueueError::NoQueue);
+        };
+        let (message, _) = self.apply_body_rule(tube, Cow::Borrowed(message));
+        let plan = self.resolve(tube, &message).ok()?;
+        self.admit(tube, &message, &plan).err()
+    }
+
+    /// Returns whether a move to this tube is refused for messages that have a key.
+    pub fn refuses_keys(&self, name: &TubeName) -> bool {
+        self.has(Feature::GuardedKeys)
+            && self
+                .tube_by_name(name)
+                .is_some_and(|tube| tube.managed.is_none())
     }
 
     /// Returns the error with which a queue's policy would refuse a move of this many messages and

@@ -39,7 +39,12 @@ impl Machine {
         let (_, _, last) = not_ready
             .range((message_group, 0, JobId(0))..=(message_group, u64::MAX, JobId(u64::MAX)))
             .next_back()?;
-        match self.jobs.get(*last).map(|job| (job.state, job.reserves))? {
+        self.first_delay_end(*last)
+    }
+
+    /// Returns when a message becomes due, if it is delayed and has never been delivered.
+    pub(super) fn first_delay_end(&self, id: JobId) -> Option<Timestamp> {
+        match self.jobs.get(id).map(|job| (job.state, job.reserves))? {
             (PackedState::Delayed(until), 0) => Some(until),
             _ => None,
         }

@@ -50,6 +50,12 @@ impl Machine {
             });
             jobs.sort_by_cached_key(|id| (self.arrival_rank(*id, tube), *id));
             jobs.dedup();
+            if let BulkOperation::Move(name) = &command.action
+                && self.refuses_keys(name)
+                && jobs.iter().any(|id| self.message_group_of(*id).is_some())
+            {
+                return ManagedReply::Refused(QueueError::KeyWouldBeLost);
+            }
             if let Err(error) = self.check_target_capacity(&jobs, tube, &command.action, target) {
                 return ManagedReply::Refused(error);
             }
@@ -184,6 +190,13 @@ impl Machine {
                     }
                     _ => JobState::Ready,
                 };
+                // The body is not part of the state, so the target cannot look for a key in it.
+                let is_key_unread = self.reads_keys(target)
+                    && !self.reads_keys(queue)
+                    && self.message_group_of(id).is_none();
+                if is_key_unread && self.has(Feature::GuardedKeys) {
+                    self.count_unmatched(target, true);
+                }
                 self.move_message(id, target, state, |_| {}, out);
                 true
             }

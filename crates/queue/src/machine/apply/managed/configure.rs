@@ -1,7 +1,7 @@
 //! Creates queues, converts tubes to queues, and changes their policies.
 
 use bytes::Bytes;
-use trellis_types::{TubeName, limits};
+use trellis_types::{Timestamp, TubeName, limits};
 
 use crate::{
     Feature, Key, Outcome, TubeId,
@@ -144,6 +144,7 @@ impl Machine {
                 self.mark_dirty(Key::Counters(tube));
                 if let Some(managed) = self.managed_mut(tube) {
                     managed.counters.keyless_streak = 0;
+                    managed.counters.key_unread_at = Timestamp(0);
                 }
             }
             if old_policy.per_key != command.policy.per_key {

@@ -9,10 +9,13 @@ use trellis_types::{Timestamp, limits};
 
 use super::memory::MemoryPurpose;
 use crate::{
-    Key, TubeId,
+    Feature, Key, TubeId,
     machine::{Machine, state::sizes::time_bucket_bytes},
-    managed::{Resolution, TimeBucket, Totals},
+    managed::{Rate, Resolution, TimeBucket, Totals},
 };
+
+/// Each delivery contributes one part in this many to the average run time.
+const RUN_TIME_SMOOTHING: u64 = 16;
 
 impl Machine {
     /// Applies `update` to a queue's totals, and adds the difference to the entry's report. Does
@@ -87,6 +90,25 @@ impl Machine {
         order
     }
 
+    pub(super) fn record_run_time(&mut self, tube: TubeId, run_ms: u64) {
+        if !self.has(Feature::RecordedRunTime) {
+            return;
+        }
+        self.mark_dirty(Key::Counters(tube));
+        if let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) {
+            let run_us = run_ms.max(1).saturating_mul(1_000);
+            counters.run_time_us = match counters.run_time_us {
+                0 => run_us,
+                average => {
+                    average
+                        .saturating_mul(RUN_TIME_SMOOTHING - 1)
+                        .saturating_add(run_us)
+                        / RUN_TIME_SMOOTHING
+                }
+            };
+        }
+    }
+
     /// Returns the metered operations of the day of cluster time that contains `now`.
     pub(crate) fn operations_today(&self, tube: TubeId, now: Timestamp) -> u64 {
         let Some(managed) = self.managed(tube) else {
@@ -106,6 +128,18 @@ impl Machine {
     /// least [`limits::REFILL_MS_MIN`], so that a queue with a high rate needs few timers.
     pub(super) fn take_token(&mut self, tube: TubeId) {
         let now = self.meta.now;
+        self.update_token_bucket(tube, |rate, full_at_us| rate.take_token(full_at_us, now));
+    }
+
+    pub(super) fn return_token(&mut self, tube: TubeId, held_ms: u64) {
+        self.end_rate_limit_wait(tube);
+        self.update_token_bucket(tube, |rate, full_at_us| {
+            rate.return_token(full_at_us, held_ms)
+        });
+    }
+
+    fn update_token_bucket(&mut self, tube: TubeId, update: impl FnOnce(Rate, u64) -> u64) {
+        let now = self.meta.now;
         let Some(rate) = self
             .managed(tube)
             .and_then(|managed| managed.config.policy.rate)
@@ -117,7 +151,7 @@ impl Machine {
             return;
         };
         let bucket = &mut managed.counters.token_bucket;
-        bucket.full_at_us = rate.take_token(bucket.full_at_us, now);
+        bucket.full_at_us = update(rate, bucket.full_at_us);
         let next_token = rate.next_token(bucket.full_at_us);
         let has_tokens = next_token <= now;
         if bucket.empty_until != Timestamp(0) || has_tokens {

@@ -295,7 +295,13 @@ impl Machine {
 
     /// Updates a queue's totals, rate limiter and deduplication state for a delivery that has
     /// begun. Does nothing for a plain tube.
-    pub(crate) fn on_delivery_started(&mut self, job: JobId, tube: TubeId, body_bytes: u32) {
+    pub(crate) fn on_delivery_started(
+        &mut self,
+        job: JobId,
+        tube: TubeId,
+        body_bytes: u32,
+        ready_since: Option<Timestamp>,
+    ) {
         if self.managed(tube).is_none() {
             return;
         }
@@ -305,9 +311,10 @@ impl Machine {
                 .operations
                 .saturating_add(metered_operations(body_bytes));
         });
+        self.use_turn(tube, job);
         self.take_token(tube);
         self.take_key_token(job);
-        self.record_wait_time(job, tube);
+        self.record_wait_time(job, tube, ready_since);
         let until_started = self
             .attributes
             .get(&job)

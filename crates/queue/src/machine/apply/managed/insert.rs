@@ -34,6 +34,7 @@ impl Machine {
             trailer_bytes,
             delay_ms,
             replaced,
+            not_before,
         } = plan;
         let id = JobId(self.meta.next_job);
         if let Some(old) = replaced {
@@ -45,7 +46,7 @@ impl Machine {
             self.insert_attributes(tube, id, message.key.as_deref(), attributes);
         }
         if let Some(((hash, _), dedup)) = dedup {
-            let first_sent = replaced.map_or(self.meta.now, |old| old.first_sent);
+            let first_sent = replaced.map_or(self.meta.now, |old| old.chain.first_sent);
             self.insert_message_dedup(hash, dedup, id, first_sent);
         }
         let kept_order = replaced.and_then(|old| old.order);
@@ -59,7 +60,7 @@ impl Machine {
             JobState::Buried {
                 sequence: self.allocate_sequence(),
             }
-        } else if let Some(until) = self.key_delay(tube, id, message, replaced) {
+        } else if let Some(until) = self.key_delay(tube, id, message, replaced).max(not_before) {
             // Delay the message even if `until` has passed, because the earlier message's timer
             // may not have fired yet.
             JobState::Delayed {
@@ -80,6 +81,9 @@ impl Machine {
             ttr: self.initial_ttr(tube, message, imported),
             reserves: imported.map_or(0, |import| import.attempts),
             body: &message.body,
+            ready_since: replaced
+                .and_then(|old| old.ready_since)
+                .filter(|_| self.has(Feature::TimelyReplacements)),
             is_replacement: replaced.is_some(),
             is_metered: imported.is_none(),
         };
@@ -110,8 +114,9 @@ impl Machine {
         message: &Message,
         replaced: Option<Pending>,
     ) -> Option<Timestamp> {
-        let waits_at_the_back =
-            replaced.is_some_and(|old| old.order.is_none()) && self.is_fifo(tube);
+        let waits_at_the_back = replaced.is_some_and(|old| old.order.is_none())
+            && !self.has(Feature::TimelyReplacements)
+            && self.is_fifo(tube);
         if message.keeps_key_order || waits_at_the_back {
             self.last_delay_in_message_group(id)
         } else {

@@ -10,14 +10,14 @@
 use trellis_types::{JobId, Timestamp};
 
 use crate::{
-    Key,
+    Feature, Key,
     machine::Machine,
     managed::{DedupRecord, MessageGroupId, Rate, hash},
 };
 
 impl Machine {
     /// Returns the key's rate, the hash of its bucket, and when that is full again in microseconds.
-    fn key_bucket(&self, id: MessageGroupId) -> Option<(Rate, [u64; 2], u64)> {
+    pub(crate) fn key_bucket(&self, id: MessageGroupId) -> Option<(Rate, [u64; 2], u64)> {
         let group = self.message_groups.get(&id)?;
         let rate = self.managed(group.tube)?.per_key_of(id).rate?;
         let kind = format!("rate {} {} {}", rate.deliveries, rate.per.0, rate.burst);
@@ -29,18 +29,33 @@ impl Machine {
     /// Charges a delivery that has begun to its key. The record may exceed the memory limit,
     /// because workers must be able to drain a full cluster, and it is smaller than its message.
     pub(super) fn take_key_token(&mut self, job: JobId) {
+        let now = self.meta.now;
+        self.update_key_bucket(job, |rate, full_at_us| rate.take_token(full_at_us, now));
+    }
+
+    pub(super) fn return_key_token(&mut self, job: JobId, held_ms: u64) {
+        self.update_key_bucket(job, |rate, full_at_us| {
+            rate.return_token(full_at_us, held_ms)
+        });
+    }
+
+    fn update_key_bucket(&mut self, job: JobId, update: impl FnOnce(Rate, u64) -> u64) {
         let bucket = self
             .message_group_of(job)
             .and_then(|id| self.key_bucket(id));
         if let Some((rate, hash, full_at_us)) = bucket {
-            let full_at_us = rate.take_token(full_at_us, self.meta.now);
+            let full_at_us = update(rate, full_at_us);
             let record = DedupRecord {
                 fingerprint: full_at_us,
                 expires_at: Timestamp(full_at_us.div_ceil(1_000)),
                 messages: Vec::new(),
                 waiter: None,
             };
-            self.insert_dedup(hash, record);
+            if record.expires_at > self.meta.now || !self.has(Feature::KeptTurns) {
+                self.insert_dedup(hash, record);
+            } else {
+                self.remove_dedup(hash);
+            }
         }
     }
 

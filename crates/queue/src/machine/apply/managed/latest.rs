@@ -1,17 +1,18 @@
 //! The deduplication mode `latest`, from feature level 5 (ADR 0030).
 //!
 //! A message is *pending* from its send until its first delivery. A send with the ID of a pending
-//! message removes that one, and takes over its place and its due time.
+//! message removes that one, and takes over its place and its due time. From feature level 6, it
+//! also takes over its age, and both stay if a replacement would be late (ADR 0034).
 
 use trellis_types::{JobId, Priority, Timestamp};
 
 use crate::{
-    TubeId,
+    Feature, TubeId,
     machine::{
         Machine,
         state::{PackedState, ReadyKey, sizes::attribute_bytes},
     },
-    managed::{DedupMode, DedupRecord, ExitReason, Message},
+    managed::{Chain, DedupMode, DedupRecord, ExitReason, Message},
 };
 
 /// A pending message that is about to be replaced.
@@ -23,8 +24,11 @@ pub(super) struct Pending {
     pub(super) has_same_key: bool,
     /// The order number that the replacement keeps, or `None` if it goes to the back.
     pub(super) order: Option<u64>,
-    /// When the first of the messages that have replaced each other was sent.
-    pub(super) first_sent: Timestamp,
+    /// Since when it has waited for a worker, or `None` if it is not due.
+    pub(super) ready_since: Option<Timestamp>,
+    /// What a replacement inherits.
+    pub(super) chain: Chain,
+    /// The current time if it is ready.
     due: Timestamp,
 }
 
@@ -46,27 +50,65 @@ impl Machine {
         };
         let group = (attributes.message_group).and_then(|id| self.message_groups.get(&id));
         let has_same_key = group.map(|group| &group.key) == message.key.as_ref();
-        let arrivals = &self.managed(tube)?.arrival_order;
+        let managed = self.managed(tube)?;
         // Otherwise "update, delete, update" would end with the deletion.
-        let would_overtake = attributes.message_group.is_some_and(|id| {
-            let next = arrivals.starting_at((id, job.order, job.id), true).nth(1);
-            self.follows_arrival(id) && next.is_some_and(|(group, ..)| *group == id)
-        });
+        let would_overtake = |id| {
+            self.follows_arrival(id) && managed.arrival_order.has_later((id, job.order, job.id))
+        };
+        let keeps_place = if has_same_key {
+            !attributes.message_group.is_some_and(would_overtake)
+        } else {
+            let new_group = message
+                .key
+                .as_ref()
+                .and_then(|key| managed.message_group_ids.get(key));
+            self.has(Feature::TimelyReplacements) && !new_group.copied().is_some_and(would_overtake)
+        };
+        let first_sent = match attributes.dedup? {
+            (_, DedupMode::Latest) => Timestamp(record.fingerprint),
+            _ => job.created,
+        };
+        let new_chain = Chain {
+            // A replacement from below feature level 6 has inherited only its order number.
+            first: JobId(job.order).min(job.id),
+            first_sent,
+            follows: None,
+        };
         Some(Pending {
             job: job.id,
             body_bytes: job.body_bytes,
             attribute_bytes: attribute_bytes(attributes),
             has_same_key,
-            order: (has_same_key && !would_overtake).then_some(job.order),
-            first_sent: match attributes.dedup? {
-                (_, DedupMode::Latest) => Timestamp(record.fingerprint),
-                _ => job.created,
-            },
+            order: keeps_place.then_some(job.order),
+            ready_since: job.ready_since().or((due <= self.meta.now).then_some(due)),
+            chain: attributes.chain.as_deref().copied().unwrap_or(new_chain),
             due,
         })
     }
 
-    /// Returns the delay of a message in the mode `latest`. A `max_wait_ms` of 0 means none.
+    /// Returns the delay of a message that replaces `old`, or `None` if both must stay. A
+    /// `max_wait_ms` of 0 means none.
+    pub(super) fn replacement_delay_ms(
+        &self,
+        own_delay_ms: u64,
+        max_wait_ms: u64,
+        old: Pending,
+    ) -> Option<u64> {
+        let (now, is_due) = (self.meta.now, old.ready_since.is_some());
+        let delay_ms = if is_due || max_wait_ms == 0 {
+            old.due.ms_since(now)
+        } else {
+            let bound = old.due.max(old.chain.first_sent.after_ms(max_wait_ms));
+            own_delay_ms.min(bound.ms_since(now))
+        };
+        // At the back of its key, a message that is due would wait again after every send. One
+        // whose delay is cut short would overtake the messages that it has to follow.
+        let goes_to_the_back = old.has_same_key && old.order.is_none();
+        let may_go_to_the_back = !is_due && delay_ms >= own_delay_ms;
+        (!goes_to_the_back || may_go_to_the_back).then_some(delay_ms)
+    }
+
+    /// Returns the delay of a message in the mode `latest` below feature level 6.
     pub(super) fn debounced_delay_ms(
         &self,
         delay_ms: u64,
@@ -76,7 +118,7 @@ impl Machine {
         let now = self.meta.now;
         match old {
             Some(old) if max_wait_ms == 0 || old.due <= now => old.due.ms_since(now),
-            Some(old) => delay_ms.min(old.first_sent.after_ms(max_wait_ms).ms_since(now)),
+            Some(old) => delay_ms.min(old.chain.first_sent.after_ms(max_wait_ms).ms_since(now)),
             None if max_wait_ms == 0 => delay_ms,
             None => delay_ms.min(max_wait_ms),
         }
@@ -96,6 +138,9 @@ impl Machine {
         self.remove_job(old.job);
         // The key that the old message leaves may have a new head.
         self.queues_to_dispatch.insert(tube);
+        if self.has(Feature::KeptTurns) {
+            return;
+        }
 
         // In a fair queue, a new head gets a new turn, so frequent replacements would starve the
         // key. The current turn therefore passes to the message that is now its first.

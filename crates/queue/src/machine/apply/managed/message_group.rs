@@ -9,15 +9,18 @@
 //! In a fair queue, each new head is sorted by a newly allocated order number instead of its own.
 //! That puts the key behind the other heads of the same priority, so the keys are served
 //! round-robin. From feature level 5, the number of the key's messages in flight sorts before that.
+//! From level 6, a key keeps its number [until a delivery](super::turns), even if its head changes.
 //!
 //! Heads are updated lazily. A state change only marks the message group as changed, and
 //! [`Machine::refresh_heads`] must run before the heads are used. It also removes message groups
 //! that have become empty.
 
+use super::turns::NO_TURN;
 use crate::{
     Feature, JobState, Key, TubeId,
     machine::{
         Machine,
+        precedence::first_of_chain,
         state::{MessageGroup, ReadyKey, reduce, sizes::message_group_bytes},
     },
     managed::MessageGroupId,
@@ -119,28 +122,23 @@ impl Machine {
         let fair = managed.per_key_of(id).fair;
         let first = self.eligible_head(id);
         let is_same = match (head, first) {
-            // The key keeps its turn as long as its head is the same message with the same
-            // priority.
+            // Below feature level 6, the key keeps its turn as long as its head is the same message
+            // with the same priority.
             (Some(head), Some(first)) if fair && head.order == message_group.order => {
                 (head.priority, head.job) == (first.priority, first.job)
             }
             (head, first) => head == first && !(fair && first.is_some()),
         };
-        if !is_same {
-            let order = match first {
-                Some(_) if fair => self.next_order(tube),
-                _ => 0,
-            };
-            if self
-                .message_groups
-                .get(&id)
-                .is_some_and(|message_group| message_group.order != order)
-            {
-                self.mark_dirty(Key::MessageGroup(id));
-            }
-            if let Some(message_group) = self.message_groups.get_mut(&id) {
-                message_group.order = order;
-            }
+        let old_turn = message_group.order;
+        let keeps_turn = fair && message_group.ready > 0;
+        let turn = match self.has(Feature::KeptTurns) {
+            true if keeps_turn => self.kept_turn(tube, old_turn, first.is_some()),
+            false if is_same => old_turn,
+            false if fair && first.is_some() => self.next_order(tube),
+            _ => NO_TURN,
+        };
+        if turn != old_turn {
+            self.set_key_turn(id, turn);
         }
         self.set_head(id, first);
         if messages == 0 {
@@ -171,12 +169,10 @@ impl Machine {
             head.in_flight = if counts_in_flight { group.in_flight } else { 0 };
         }
         managed.replace_head(std::mem::replace(&mut group.head, head), head);
-        let burst = per_key.rate.map_or(u32::MAX, |rate| rate.burst);
-        // A key that waits for a token counts too, or an autoscaler would stop its only worker.
-        let startable = group.ready.min(group.free_slots(&per_key)).min(burst);
-        reduce(&mut managed.keyed_startable, group.startable.into());
-        managed.keyed_startable = managed.keyed_startable.saturating_add(startable.into());
-        group.startable = startable;
+        let age = first
+            .filter(|_| per_key.fair)
+            .map(|head| (head.priority, first_of_chain(&self.attributes, head.job)));
+        managed.key_index.update(id, group, &per_key, age);
     }
 
     /// Marks the keys and shared turns with messages in flight as changed, because their heads sort

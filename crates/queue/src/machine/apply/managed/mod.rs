@@ -48,6 +48,7 @@ pub(super) mod settle;
 mod shared_turn;
 mod timeout;
 mod trailer;
+mod turns;
 
 use crate::{Outcome, machine::Machine};
 

@@ -68,6 +68,7 @@ impl Machine {
         // A reservation that was made below feature level 2 has no start time.
         if has_run && started.0 > 0 {
             self.report_timing(tube, TimingKind::Run, at.ms_since(started));
+            self.record_run_time(tube, at.ms_since(started));
         }
         if self.keeps_history(tube) {
             let attempt = Attempt {
@@ -174,10 +175,19 @@ impl Machine {
 
     /// Reports how long a message waited after it became due, if the delivery that has just begun
     /// is its first.
-    pub(super) fn record_wait_time(&mut self, id: JobId, tube: TubeId) {
+    pub(super) fn record_wait_time(
+        &mut self,
+        id: JobId,
+        tube: TubeId,
+        ready_since: Option<Timestamp>,
+    ) {
         if self.jobs.get(id).is_some_and(|job| job.reserves == 1)
             && let Some(due) = self.retention_start(id)
         {
+            // A replacement has waited for longer than its retention period has run.
+            let due = ready_since
+                .filter(|_| self.has(Feature::TimelyReplacements))
+                .map_or(due, |since| since.min(due));
             self.report_timing(tube, TimingKind::Wait, self.meta.now.ms_since(due));
         }
     }

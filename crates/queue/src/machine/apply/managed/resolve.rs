@@ -1,12 +1,12 @@
 //! The first step of a send, which decides what a message becomes and changes nothing.
 
-use trellis_types::JobId;
+use trellis_types::{JobId, Timestamp};
 
 use super::latest::Pending;
 use crate::{
     Feature, TubeId,
     machine::Machine,
-    managed::{Attributes, DedupMode, Message},
+    managed::{Attributes, Chain, DedupMode, Message},
 };
 
 /// The queue ignores a message, because this one has its deduplication ID.
@@ -19,6 +19,8 @@ pub(super) struct SendPlan {
     pub(super) trailer_bytes: u32,
     pub(super) delay_ms: u64,
     pub(super) replaced: Option<Pending>,
+    /// The due time of the message that this one [follows](Chain::follows), if that is delayed.
+    pub(super) not_before: Option<Timestamp>,
 }
 
 impl Machine {
@@ -49,12 +51,39 @@ impl Machine {
             },
             delay_ms: message.delay_ms,
             replaced: None,
+            not_before: None,
         };
         if let Some(latest) = latest {
             let pending = record.and_then(|record| self.pending(tube, record, message));
-            plan.delay_ms = self.debounced_delay_ms(message.delay_ms, latest.window_ms, pending);
-            plan.replaced = pending;
+            if !self.has(Feature::TimelyReplacements) {
+                plan.delay_ms =
+                    self.debounced_delay_ms(message.delay_ms, latest.window_ms, pending);
+                plan.replaced = pending;
+            } else if let Some(old) = pending {
+                self.plan_successor(&mut plan, old, latest.window_ms);
+            }
         }
         Ok(plan)
+    }
+
+    /// Makes the message of `plan` replace the pending message `old`, or else follow it.
+    fn plan_successor(&self, plan: &mut SendPlan, old: Pending, max_wait_ms: u64) {
+        let chain = match self.replacement_delay_ms(plan.delay_ms, max_wait_ms, old) {
+            Some(delay_ms) => {
+                plan.delay_ms = delay_ms;
+                plan.replaced = Some(old);
+                old.chain
+            }
+            None => Chain {
+                first: JobId(self.meta.next_job),
+                first_sent: self.meta.now,
+                follows: Some(old.job),
+            },
+        };
+        // A message that was kicked ahead of the one that it follows stays ready.
+        if self.first_delay_end(old.job).is_some() {
+            plan.not_before = chain.follows.and_then(|job| self.first_delay_end(job));
+        }
+        plan.attributes.chain = Some(Box::new(chain));
     }
 }

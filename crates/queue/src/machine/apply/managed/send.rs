@@ -13,7 +13,8 @@ use crate::{
     Feature, Key, Outcome, TubeId,
     machine::Machine,
     managed::{
-        DedupItem, DedupRecord, ManagedReply, Message, QueueError, SendCommand, SendOutcome,
+        DedupItem, DedupRecord, JsonDialect, ManagedReply, Message, QueueError, SendCommand,
+        SendOutcome,
     },
 };
 
@@ -57,7 +58,7 @@ impl Machine {
                 outcomes.push(earlier);
                 continue;
             }
-            let (message, is_matched) = self.apply_body_rule(tube, message);
+            let (message, is_matched) = self.apply_body_rule(tube, Cow::Borrowed(message));
             let key = message.key.as_ref().filter(|_| keeps_order);
             let outcome = match key.and_then(|key| refused_keys.get(key)) {
                 Some(error) => SendOutcome::Refused(*error),
@@ -112,11 +113,11 @@ impl Machine {
     pub(crate) fn apply_body_rule<'a>(
         &self,
         tube: TubeId,
-        message: &'a Message,
+        mut message: Cow<'a, Message>,
     ) -> (Cow<'a, Message>, bool) {
-        let mut message = Cow::Borrowed(message);
         let rule = self.body_rule(tube).filter(|_| message.imported.is_none());
-        let is_matched = rule.is_none_or(|rule| message.to_mut().complete(rule));
+        let is_matched =
+            rule.is_none_or(|rule| message.to_mut().complete(rule, self.json_dialect()));
         (message, is_matched)
     }
 
@@ -141,7 +142,9 @@ impl Machine {
             return SendOutcome::Refused(error);
         }
         if !is_matched {
-            self.count_unmatched(tube);
+            let is_too_large = message.content().len() > limits::POINTER_SCAN_BYTES_MAX;
+            let is_key_unread = is_too_large && message.key.is_none() && self.reads_keys(tube);
+            self.count_unmatched(tube, is_key_unread);
         }
         let replaced = plan.replaced.map(|old| old.job);
         let job = self.insert_message(tube, message, plan, out);
@@ -151,10 +154,28 @@ impl Machine {
         })
     }
 
-    fn count_unmatched(&mut self, tube: TubeId) {
+    /// Returns the JSON that the pointers of a queue can read at the cluster's feature level.
+    pub fn json_dialect(&self) -> JsonDialect {
+        if self.has(Feature::CommonJson) {
+            JsonDialect::Common
+        } else {
+            JsonDialect::Strict
+        }
+    }
+
+    pub(super) fn reads_keys(&self, tube: TubeId) -> bool {
+        self.body_rule(tube)
+            .is_some_and(|rule| !rule.key.is_empty())
+    }
+
+    /// Counts a message that lacks a value of the queue's rule. `is_key_unread` means that its body
+    /// may well contain a key.
+    pub(super) fn count_unmatched(&mut self, tube: TubeId, is_key_unread: bool) {
+        let unread_at = (is_key_unread && self.has(Feature::GuardedKeys)).then_some(self.meta.now);
         self.mark_dirty(Key::Counters(tube));
         if let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) {
             counters.unmatched = counters.unmatched.saturating_add(1);
+            counters.key_unread_at = unread_at.unwrap_or(counters.key_unread_at);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! message group, which would cost each of them an attributes row and subject them to the per-key
 //! limits.
 
+use super::turns::NO_TURN;
 use crate::{
     Feature, Key, TubeId,
     machine::{Machine, state::ReadyKey},
@@ -23,10 +24,15 @@ impl Machine {
         }
     }
 
-    /// Updates the head of the shared turn if its first message has changed. The new head gets a
-    /// new order number, which puts it behind the heads of the same priority.
+    /// Updates the head of the shared turn if its first message has changed. Below feature level 6,
+    /// each new head goes behind the heads of the same priority.
     pub(super) fn advance_shared_turn(&mut self, tube: TubeId) {
         let first = self.first_unkeyed(tube);
+        if self.has(Feature::KeptTurns) {
+            let order = first.map_or(NO_TURN, |head| self.kept_turn(tube, head.order, true));
+            self.set_shared_turn(tube, order);
+            return self.set_unkeyed_head(tube, first.map(|head| ReadyKey { order, ..head }));
+        }
         let turn = |head: Option<ReadyKey>| head.map(|head| (head.priority, head.order, head.job));
         if self
             .managed(tube)

@@ -1,0 +1,80 @@
+//! Charges a delivery to the turn of its key, and refunds one that reached no worker, from feature
+//! level 6 (ADR 0034).
+
+use trellis_types::JobId;
+
+use crate::{Feature, Key, TubeId, machine::Machine, managed::MessageGroupId};
+
+/// The key gets a turn behind all others when it next has a head.
+pub(super) const NO_TURN: u64 = 0;
+const FIRST_TURN: u64 = 1;
+
+impl Machine {
+    /// Returns the turn of a key in a fair queue, which has had `turn` so far.
+    pub(super) fn kept_turn(&mut self, tube: TubeId, turn: u64, has_head: bool) -> u64 {
+        if turn == NO_TURN && has_head {
+            self.next_order(tube)
+        } else {
+            turn
+        }
+    }
+
+    pub(super) fn use_turn(&mut self, tube: TubeId, job: JobId) {
+        if self.has(Feature::KeptTurns) {
+            self.set_turn(tube, job, NO_TURN);
+        }
+    }
+
+    /// Returns the turn and the tokens that a reservation has used. It must still exist.
+    pub(crate) fn refund_delivery(&mut self, job: JobId) {
+        if self.has(Feature::KeptTurns)
+            && let Some(tube) = self.queue_of(job)
+            && let Some(reservation) = self.reservations.get(&job)
+        {
+            let held_ms = self.meta.now.ms_since(reservation.reserved_at);
+            self.set_turn(tube, job, FIRST_TURN);
+            self.return_token(tube, held_ms);
+            self.return_key_token(job, held_ms);
+        }
+    }
+
+    /// The job must change its state in the same step, which causes its key's head to be refreshed.
+    fn set_turn(&mut self, tube: TubeId, job: JobId, turn: u64) {
+        let may_have_turns = self.managed(tube).is_some_and(|managed| {
+            managed.shares_turn || managed.counters.reindexing.keys.is_some()
+        });
+        if !may_have_turns {
+            return;
+        }
+        if let Some(id) = self.message_group_of(job) {
+            self.set_key_turn(id, turn);
+        } else if self.tubes.get(tube).is_some_and(|tube| tube.shares_turn()) {
+            self.set_shared_turn(tube, turn);
+        }
+    }
+
+    pub(super) fn set_key_turn(&mut self, id: MessageGroupId, turn: u64) {
+        if self
+            .message_groups
+            .get(&id)
+            .is_some_and(|group| group.order != turn)
+        {
+            self.mark_dirty(Key::MessageGroup(id));
+            if let Some(group) = self.message_groups.get_mut(&id) {
+                group.order = turn;
+            }
+        }
+    }
+
+    pub(super) fn set_shared_turn(&mut self, tube: TubeId, turn: u64) {
+        if self
+            .managed(tube)
+            .is_some_and(|managed| managed.counters.unkeyed_order != turn)
+        {
+            self.mark_dirty(Key::Counters(tube));
+            if let Some(managed) = self.managed_mut(tube) {
+                managed.counters.unkeyed_order = turn;
+            }
+        }
+    }
+}
