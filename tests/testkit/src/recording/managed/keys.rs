@@ -23,7 +23,7 @@ const VERSIONS: u32 = 24;
 /// Versions are sent faster than the rate of one per second allows, so most are replaced.
 const SEND_INTERVAL: Duration = Duration::from_millis(250);
 /// How far cluster time may get ahead of the clients' time, for example in an election.
-const CLOCK_TOLERANCE: Nanos = SECOND;
+pub(super) const CLOCK_TOLERANCE: Nanos = SECOND;
 
 pub(super) fn settings() -> Value {
     json!({

@@ -18,7 +18,7 @@ use trellis_checker::{
 use super::{
     Environment, callers,
     context::ScenarioContext,
-    history,
+    delays, history,
     http::{Request, Response, messages, number},
     keys, limits, producer, receiver, reindexing, workers,
 };
@@ -63,7 +63,7 @@ pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Re
         operator.check_reindexing().await?;
     }
     if context.level >= 5 && context.number % 8 == 1 {
-        operator.check_keys().await?;
+        tokio::try_join!(biased; operator.check_keys(), operator.check_delays())?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {
@@ -144,6 +144,17 @@ impl<P: Environment> Operator<'_, P> {
         let queue = self.context.name("keys");
         self.create(&queue, &keys::settings()).await?;
         keys::run(self.context, &queue).await?;
+        self.delete(&queue).await
+    }
+
+    async fn check_delays(&self) -> Result<(), String> {
+        // Below this level, `max_wait_s` shortens delays.
+        if self.context.level < 6 {
+            return Ok(());
+        }
+        let queue = self.context.name("delays");
+        self.create(&queue, &delays::settings()).await?;
+        delays::run(self.context, &queue).await?;
         self.delete(&queue).await
     }
 

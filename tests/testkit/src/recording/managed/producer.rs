@@ -96,10 +96,23 @@ async fn import<P: Environment>(
 
 async fn put<P: Environment>(context: &ScenarioContext<P>, message: usize) -> Option<()> {
     let plan = &context.scenario.messages[message];
+    let (queue, body) = (&context.scenario.queue, context.scenario.body(message));
+    let reply = put_once(context, queue, plan.priority, plan.delay_s, body).await?;
+    matches!(reply, beanstalk::Reply::Inserted(_)).then_some(())
+}
+
+/// Returns `None` if the outcome is unknown.
+pub(super) async fn put_once<P: Environment>(
+    context: &ScenarioContext<P>,
+    queue: &str,
+    priority: u32,
+    delay_s: u32,
+    body: String,
+) -> Option<beanstalk::Reply> {
     let mut connection = Connection::open(&context.shared.environment, context.next_node())
         .await
         .ok()?;
-    let tube = TubeName::parse(context.scenario.queue.as_bytes()).ok()?;
+    let tube = TubeName::parse(queue.as_bytes()).ok()?;
     let beanstalk::Reply::Using(_) = connection
         .request(beanstalk::Request::Use(tube), REQUEST_TIMEOUT)
         .await
@@ -108,16 +121,12 @@ async fn put<P: Environment>(context: &ScenarioContext<P>, message: usize) -> Op
         return None;
     };
     let put = beanstalk::Request::Put {
-        priority: Priority(plan.priority),
-        delay: Seconds(plan.delay_s),
+        priority: Priority(priority),
+        delay: Seconds(delay_s),
         ttr: Seconds(TIMEOUT_S),
-        body: context.scenario.body(message).into(),
+        body: body.into(),
     };
-    matches!(
-        connection.request(put, REQUEST_TIMEOUT).await,
-        Ok(beanstalk::Reply::Inserted(_))
-    )
-    .then_some(())
+    connection.request(put, REQUEST_TIMEOUT).await.ok()
 }
 
 async fn schedule<P: Environment>(
