@@ -49,7 +49,7 @@ if [ ! -x "$program" ]; then
     sed -i '/^\[profile\./,$d' "$source/Cargo.toml"
     sed -n '/^\[profile\./,$p' Cargo.toml >>"$source/Cargo.toml"
     # The checker is compiled only because that test could use it.
-    printf '[profile.dev.package.trellis-checker]\nopt-level = 0\n' >>"$source/Cargo.toml"
+    sed -i '/^\[profile\.dev\.package\]$/a trellis-checker.opt-level = 0' "$source/Cargo.toml"
     # Releases up to 0.3.0 have a prerelease of openraft, whose debug assertions fail during a purge.
     printf '[profile.dev.package.openraft]\ndebug = 0\ndebug-assertions = false\n' >>"$source/Cargo.toml"
     # Releases up to 0.2.0 do not find the cached RocksDB by themselves.
