@@ -26,7 +26,7 @@ pub enum TubeKind {
 /// The client already has its share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this client's permissions already cover {share} {noun}, which is its share of the shard: delete some"
+    "this client's permissions already cover its share of {share} {noun}: delete some"
 )]
 pub struct ShareExhausted {
     share: u64,
