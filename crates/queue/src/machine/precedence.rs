@@ -47,7 +47,9 @@ impl Machine {
     /// Returns the sort key of a tube that would deliver `next`. The smallest goes first.
     ///
     /// A fair queue competes with its oldest head, which need not be `next`. The turn of a new key
-    /// would otherwise hold back the older messages of all other keys.
+    /// would otherwise hold back the older messages of all other keys. Only the heads with the
+    /// fewest messages in flight count: a busier key may never be served, and its age would then
+    /// starve the other tubes.
     pub(crate) fn precedence(&self, tube: &Tube, next: ReadyKey) -> ReadyKey {
         if !self.has(Feature::AgeBetweenTubes) {
             return next;
@@ -59,7 +61,6 @@ impl Machine {
             };
         };
         let by_age = |head: ReadyKey| ReadyKey {
-            in_flight: 0,
             order: first_of_chain(&self.attributes, head.job).0,
             ..head
         };
@@ -68,8 +69,13 @@ impl Machine {
             .by_age
             .first()
             .and_then(|(_, id)| self.message_groups.get(id)?.head);
-        let others = oldest_keyed.into_iter().chain(managed.unkeyed_head);
-        others.map(by_age).fold(by_age(next), Ord::min)
+        // Unlike `next`, the first head still has its key's number of messages in flight.
+        let heads = [tube.first_deliverable(), oldest_keyed, managed.unkeyed_head];
+        let oldest = heads.into_iter().flatten().map(by_age).min();
+        ReadyKey {
+            in_flight: 0,
+            ..oldest.unwrap_or(next)
+        }
     }
 }
 

@@ -70,12 +70,15 @@ impl MessageGroup {
     }
 }
 
+/// A head's priority, its key's number of messages in flight, and the job whose age it has.
+type HeadAge = (Priority, u32, JobId);
+
 /// Summarizes a queue's keys, so that no command or query has to visit them all. It is derived from
 /// the rows at every feature level, and updated together with the heads.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct KeyIndex {
-    /// The heads of fair keys, by priority and age instead of by turn.
-    pub(crate) by_age: BTreeSet<((Priority, JobId), MessageGroupId)>,
+    /// The heads of fair keys, by age instead of by turn.
+    pub(crate) by_age: BTreeSet<(HeadAge, MessageGroupId)>,
     /// The keys that have several messages, by their number. Many queues have only other keys.
     pub(crate) by_size: BTreeSet<(u64, MessageGroupId)>,
     pub(crate) demand: Demand,
@@ -94,7 +97,7 @@ pub(crate) struct Demand {
 /// One key's part of a [`KeyIndex`].
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct IndexedKey {
-    age: Option<(Priority, JobId)>,
+    age: Option<HeadAge>,
     size: u64,
     pub(crate) startable: u32,
     within_burst: u32,
@@ -120,7 +123,7 @@ impl KeyIndex {
         id: MessageGroupId,
         group: &mut MessageGroup,
         per_key: &PerKeyPolicy,
-        age: Option<(Priority, JobId)>,
+        age: Option<HeadAge>,
     ) {
         let startable = group.ready.min(group.free_slots(per_key));
         let burst = per_key.rate.map_or(u32::MAX, |rate| rate.burst);

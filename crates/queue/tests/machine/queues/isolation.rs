@@ -275,6 +275,31 @@ fn a_fair_queue_competes_with_its_oldest_message_after_the_level_rises() {
             fixture.try_reserve(client, &["other", "mail"]),
             Some(JobId(job))
         );
+        fixture.delete(client, JobId(job));
+    }
+}
+
+#[test]
+fn a_fair_queue_does_not_compete_with_the_age_of_a_busier_key() {
+    for slow in [keyed_message("slow"), message("no key")] {
+        let (mut fixture, client) = setup();
+        fixture.configure_queue(client, "mail", per_key(|keys| keys.fair = true));
+        fixture.at(1).send_messages(client, "mail", vec![slow; 2]);
+        fixture.lease_one(client, "mail").unwrap();
+        fixture.at(2).put_with(client, "other", 1024, 0, 60);
+        fixture
+            .at(3)
+            .send_message(client, "mail", keyed_message("fast"));
+        assert_eq!(
+            fixture.machine.best_ready(&[name("mail")]),
+            Some((Priority(1024), Timestamp(3_000)))
+        );
+        for job in [3, 4, 2] {
+            assert_eq!(
+                fixture.try_reserve(client, &["other", "mail"]),
+                Some(JobId(job))
+            );
+        }
     }
 }
 

@@ -241,3 +241,41 @@ fn a_replacement_keeps_the_age_of_a_message_from_level_5() {
     fixture.lease_one(client, "mail");
     assert_eq!(fixture.last_outcome.timings[0].ms, 8_000);
 }
+
+#[test]
+fn a_version_does_not_expire_while_it_waits_for_an_older_one() {
+    let (mut fixture, client) = setup_with(Policy {
+        retention: Some(Seconds(2)),
+        ..with_keys(true, false)
+    });
+    let [first, ..] = [
+        latest(5_000, 1_000),
+        keyed_message("user"),
+        latest(9_000, 1_000),
+    ]
+    .map(|message| fixture.send_message(client, "mail", message));
+    let last = fixture.replace(client, latest(0, 1_000));
+    fixture.at(4).tick();
+    assert_eq!(fixture.at(5).drain(client, "mail"), [first, last]);
+}
+
+#[test]
+fn a_version_with_another_key_does_not_wait_for_a_ready_one_that_stayed() {
+    let (mut fixture, client) = setup_with(with_keys(true, false));
+    let [_, stale, other, _] = [
+        keyed_message("user"),
+        latest(0, 0),
+        keyed_message("user"),
+        latest(0, 0),
+    ]
+    .map(|message| fixture.send_message(client, "mail", message));
+    let running = fixture.lease_one(client, "mail").unwrap();
+    let moved = Message {
+        key: Some("other".to_owned()),
+        ..latest(0, 0)
+    };
+    let last = fixture.replace(client, moved);
+    assert_eq!(fixture.drain(client, "mail"), [last]);
+    fixture.settle(client, "mail", running, Disposition::Ack);
+    assert_eq!(fixture.drain(client, "mail"), [stale, other]);
+}

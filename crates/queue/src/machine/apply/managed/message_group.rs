@@ -169,9 +169,10 @@ impl Machine {
             head.in_flight = if counts_in_flight { group.in_flight } else { 0 };
         }
         managed.replace_head(std::mem::replace(&mut group.head, head), head);
-        let age = first
-            .filter(|_| per_key.fair)
-            .map(|head| (head.priority, first_of_chain(&self.attributes, head.job)));
+        let age = head.filter(|_| per_key.fair).map(|head| {
+            let first_job = first_of_chain(&self.attributes, head.job);
+            (head.priority, head.in_flight, first_job)
+        });
         managed.key_index.update(id, group, &per_key, age);
     }
 

@@ -84,6 +84,11 @@ impl Machine {
         if self.first_delay_end(old.job).is_some() {
             plan.not_before = chain.follows.and_then(|job| self.first_delay_end(job));
         }
+        // Retention starts after the delay. It would otherwise discard this message while it
+        // waits, and only the stale one would run.
+        if let Some(until) = plan.not_before {
+            plan.delay_ms = plan.delay_ms.max(until.ms_since(self.meta.now));
+        }
         plan.attributes.chain = Some(Box::new(chain));
     }
 }

@@ -183,7 +183,11 @@ impl Model {
     pub(super) fn most_urgent(&self, tubes: &[usize]) -> Option<Job> {
         let competing = |&tube: &usize| {
             if self.settings[tube].fair {
-                self.heads(tube).collect()
+                let rank = |job: &Job| (job.priority, self.running(job.lane));
+                let best = self.heads(tube).map(rank).min();
+                self.heads(tube)
+                    .filter(|job| Some(rank(job)) == best)
+                    .collect()
             } else {
                 self.next_jobs(tube)
             }
