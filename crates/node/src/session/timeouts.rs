@@ -2,6 +2,7 @@
 //! majority (design 9).
 //!
 //! - A command in an unsent batch is withdrawn. It has no effect, and the session stays open.
+//!   The requests that congestion holds behind it fail with it.
 //! - A command that a leader may have received has an unknown outcome, so its session is closed.
 //!   The batch is still resent.
 //! - A read fails, and the session stays open.

@@ -21,10 +21,18 @@ use crate::{
     },
 };
 
+/// Congestion does not hold this many requests at the front of a pipeline, if none exceeds
+/// [`SMALL_REQUEST_BYTES`]. A client that sends a few may close without reading the replies.
+const SHORT_PIPELINE: usize = 8;
+const SMALL_REQUEST_BYTES: usize = 4 * 1024;
+
 impl SessionState {
     /// Starts queued requests until one must wait, and collects the replies that are ready.
     pub(crate) fn drive(&mut self, context: &mut DriveContext<'_>) -> DriveOutcome {
         self.collect_replies();
+        // Held requests have no timeout of their own, because a busy log must not fail them. They
+        // fail with an earlier request, or each would wait for a whole timeout in turn.
+        let fails_held = std::mem::take(&mut self.is_held) && context.timeout_cutoff.is_some();
         while self.queued > 0 && !self.is_reading() {
             let index = self.slots.len() - self.queued;
             if index == 0
@@ -35,7 +43,7 @@ impl SessionState {
             {
                 return DriveOutcome::Close(CloseReason::Quit);
             }
-            if !self.advance(index, context) {
+            if !self.advance(index, fails_held, context) {
                 break;
             }
             let slot = &mut self.slots[index];
@@ -58,17 +66,13 @@ impl SessionState {
     }
 
     /// Starts the first queued request, which is at `index`. Returns false if it must stay queued.
-    fn advance(&mut self, index: usize, context: &mut DriveContext<'_>) -> bool {
+    fn advance(&mut self, index: usize, fails_held: bool, context: &mut DriveContext<'_>) -> bool {
         let slot = &self.slots[index];
         let timed_out = match (slot.waiting_since, context.timeout_cutoff) {
             (Some(since), Some(cutoff)) => since <= cutoff,
-            _ => false,
+            _ => fails_held,
         };
         let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
-        // The reply to an earlier request drives the session again.
-        if index > 0 && !timed_out && !self.closing && context.outbound.is_congested() {
-            return false;
-        }
         // While a reserve may block or a claim is pending, requests may join only its batch.
         if self.blocking_batch.is_some_and(|blocking_batch| {
             blocking_batch != context.outbound.batches.next_batch_id(bytes)
@@ -79,6 +83,10 @@ impl SessionState {
         // throttled, unless the session is closing.
         let kick_progress = self.slots[index].kick_progress;
         if self.kick_inflight || (kick_progress.is_throttled(context.now) && !self.closing) {
+            return false;
+        }
+        if !timed_out && self.may_hold(index, bytes) && context.outbound.is_congested() {
+            self.is_held = true;
             return false;
         }
         let state = match self.action(index) {
@@ -181,6 +189,18 @@ impl SessionState {
         };
         self.slots[index].state = state;
         true
+    }
+
+    /// Returns whether the request at `index` waits while the log is congested.
+    fn may_hold(&self, index: usize, bytes: usize) -> bool {
+        // Only the reply to an earlier request drives the session again.
+        index > 0
+            && (index >= SHORT_PIPELINE || bytes > SMALL_REQUEST_BYTES)
+            // A reply to a closed socket ends the session, which would lose the held requests.
+            && !self.has_hung_up
+            && !self.closing
+            // A timeout that has started is noticed only in a batch.
+            && self.slots[index].waiting_since.is_none()
     }
 
     fn start_read(&self, query: ReadQuery, context: &mut DriveContext<'_>) -> RequestState {

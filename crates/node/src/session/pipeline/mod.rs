@@ -14,6 +14,7 @@
 //! - Once a reserve has blocked, the following reserves are submitted in chunks of doubling size,
 //!   so that a long pipeline is not skipped and resubmitted for every job.
 //! - Requests after a large kick wait for its last chunk.
+//! - While the log is congested, a deep pipeline or a large request waits for earlier replies.
 //!
 //! `use`, `watch` and `ignore` change the session as soon as they are started, so each records an
 //! [`Undo`] in case it is requeued.
@@ -110,6 +111,8 @@ pub(crate) struct SessionState {
     reserve_chunk_size: usize,
     /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
+    /// The queued requests wait because the log was congested when the session was last driven.
+    is_held: bool,
     /// The replies that have left their slots and are not in the reply queue yet.
     ready_replies: Vec<SessionReply>,
     /// Whether the session is on the table's list of sessions to drive after the current entry.
@@ -238,6 +241,7 @@ impl SessionState {
             undelivered_jobs: Vec::new(),
             reserve_chunk_size: usize::MAX,
             kick_inflight: false,
+            is_held: false,
             ready_replies: Vec::new(),
             dirty: false,
             kind: SessionKind::Beanstalk,

@@ -25,10 +25,75 @@ fn deep_pipelines_put_a_bounded_number_of_commands_ahead_of_another_client() {
     let other = fixture.connect();
     fixture.send(&other, [put("x")]);
     fixture.commit_all();
-    // The last three producers each get one command beyond the limit of 4,096.
-    assert_eq!(other.take_replies(), ["inserted 4100"]);
+    // The last three producers each get eight commands beyond the limit of 4,096.
+    assert_eq!(other.take_replies(), ["inserted 4121"]);
     for producer in &producers {
         assert_eq!(producer.take_replies().len(), 1_000);
+    }
+}
+
+fn put_of_size(bytes: usize) -> Request {
+    Request::Put {
+        priority: Priority(0),
+        delay: Seconds(0),
+        ttr: Seconds(60),
+        body: Bytes::from(vec![0; bytes]),
+    }
+}
+
+/// Congests the log with one job of another client.
+fn congest(fixture: &mut SessionFixture) {
+    let producer = fixture.connect();
+    fixture.send(&producer, [put_of_size(2 * 1024 * 1024)]);
+    assert!(fixture.table.outbound.is_congested());
+}
+
+#[test]
+fn congestion_holds_only_deep_or_large_requests_of_a_client_that_has_not_hung_up() {
+    for (count, bytes, hangs_up, submitted) in [
+        (3, 1, false, 3),
+        (20, 4_000, false, 8),
+        (3, 4_097, false, 1),
+        (20, 4_097, true, 20),
+    ] {
+        let mut fixture = SessionFixture::new();
+        congest(&mut fixture);
+        let ann = fixture.connect();
+        fixture.send(&ann, vec![put_of_size(bytes); count]);
+        fixture.send(&ann, [Request::Quit]);
+        if hangs_up {
+            fixture.table.on_hang_up(ann.id, fixture.now);
+        }
+        fixture.disconnect(&ann);
+        fixture.commit_all();
+        assert_eq!(fixture.machine.server().total_jobs, 1 + submitted);
+    }
+}
+
+#[test]
+fn held_requests_fail_with_an_earlier_one_that_times_out() {
+    let mut fixture = SessionFixture::new();
+    congest(&mut fixture);
+    fixture.send_batches();
+    let ann = fixture.connect();
+    fixture.send(&ann, vec![put("x"); 100]);
+    fixture.advance(5_000);
+    assert_eq!(ann.take_replies(), ["Draining"; 100]);
+    fixture.send(&ann, [put("x")]);
+    fixture.commit_all();
+    assert_eq!(ann.take_replies(), ["inserted 2"]);
+}
+
+#[test]
+fn held_requests_do_not_time_out_while_the_log_makes_progress() {
+    let mut fixture = SessionFixture::new();
+    let ann = fixture.connect();
+    fixture.send(&ann, vec![put_of_size(2 * 1024 * 1024); 4]);
+    for job in 1..=4 {
+        fixture.advance(4_000);
+        fixture.send_batches();
+        fixture.commit();
+        assert_eq!(ann.take_replies(), [format!("inserted {job}")]);
     }
 }
 
