@@ -110,7 +110,7 @@ pub enum KeySort {
     /// By name.
     Name,
     /// Most ready messages first. A page covers 200,000 keys by name, and lists the largest of
-    /// them.
+    /// them. Full keys displace all others but the first.
     Backlog,
 }
 

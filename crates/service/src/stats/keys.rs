@@ -47,12 +47,23 @@ pub(crate) async fn list(
         left -= count;
         keys.append(&mut found);
         if is_by_backlog {
-            keys.sort_by_key(|key| Reverse((key.waiting, key.is_full)));
-            keys.truncate(limit);
+            keep_largest_and_full(&mut keys, limit);
         }
     }
     let keys = keys.into_iter().map(render).collect();
     Ok(Keys { keys, next })
+}
+
+/// Leaves `limit` keys, sorted by backlog. A full key displaces larger ones, because it may have no
+/// ready message. The largest always stays, because the dashboard asks for it to detect a flood.
+fn keep_largest_and_full(keys: &mut Vec<KeyView>, limit: usize) {
+    let by_backlog = |key: &KeyView| Reverse((key.waiting, key.is_full));
+    keys.sort_by_key(by_backlog);
+    if let Some((_, others)) = keys.split_first_mut() {
+        others.sort_by_key(|key| !key.is_full);
+    }
+    keys.truncate(limit);
+    keys.sort_by_key(by_backlog);
 }
 
 fn render(key: KeyView) -> Key {

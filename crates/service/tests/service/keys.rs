@@ -143,3 +143,27 @@ fn a_full_key_shows_in_the_status_the_list_and_its_schedules() {
         assert_eq!(shown["error"].is_string(), key.full, "{shown}");
     }
 }
+
+#[test]
+fn a_full_key_without_ready_messages_is_listed_with_the_largest() {
+    let group = Group::start();
+    create(&group, json!({"per_key": {"max_messages": 3}}));
+    send(
+        &group,
+        ["a", "b", "b", "c"]
+            .map(|key| json!({"body": 1, "key": key}))
+            .into(),
+    );
+    send(
+        &group,
+        vec![json!({"body": 1, "key": "full", "delay_s": 86_400}); 3].into(),
+    );
+    for expected in [["b"].as_slice(), &["b", "full"], &["b", "a", "full"]] {
+        let query = format!("sort=backlog&limit={}", expected.len());
+        let query = KeyQuery::decode(&query).expect("a query");
+        let request = ListKeys::request(name("mail"), ()).with_query(query);
+        let page = group.call(request).expect("keys");
+        let found: Vec<_> = page.keys.iter().map(|key| key.key.as_str()).collect();
+        assert_eq!(found, expected);
+    }
+}
