@@ -381,6 +381,18 @@ browserTest('every page shows when webhooks and schedules are paused, and can re
   assert.deepEqual(await callApi('GET', '/outgoing'), { state: 'on' });
 });
 
+browserTest('resuming webhooks and schedules names the shards that it missed', async () => {
+  await callApi('POST', '/outgoing/pause');
+  await page.route(
+    '**/v1/outgoing/resume',
+    async (route) => route.fulfill({ json: { ...(await callApi('POST', '/outgoing/resume')), silent_groups: [1, 2] } }),
+    { times: 1 },
+  );
+  await visit('queues');
+  await button('Resume webhooks and schedules').click();
+  await shows('may still be paused in shard 1, shard 2');
+});
+
 browserTest('every page is accessible in dark and light mode, on a phone, and with a screen reader', async () => {
   const axe = readFileSync(require.resolve('axe-core/axe.min.js'), 'utf8');
   await callApi('PUT', '/queues/fit', { max_retries: 0, exhausted: 'bury', history_s: 3_600 });

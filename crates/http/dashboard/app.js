@@ -150,8 +150,13 @@ function Outgoing() {
   if (!data || data.state === 'on') return null;
   const resume = async () => {
     try {
-      await request('POST', '/outgoing/resume');
-      notify('Resumed webhooks and schedules');
+      const result = /** @type {import('./types.js').Outgoing} */ (await request('POST', '/outgoing/resume'));
+      const missed = (result.silent_groups ?? []).map((shard) => `shard ${shard}`).join(', ');
+      notify(
+        missed
+          ? `Webhooks and schedules may still be paused in ${missed}, which did not respond`
+          : 'Resumed webhooks and schedules',
+      );
     } catch (error) {
       notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }

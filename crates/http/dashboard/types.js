@@ -169,7 +169,7 @@
 
 /** @typedef {{schedules: Schedule[], next?: string, silent_groups?: number[]}} Schedules */
 
-/** @typedef {{state: 'on' | 'paused' | 'restored'}} Outgoing */
+/** @typedef {{state: 'on' | 'paused' | 'restored', silent_groups?: number[]}} Outgoing */
 
 /** @typedef {{selection: string, count: number, at_least?: boolean, sample: Message[]}} Selection */
 
