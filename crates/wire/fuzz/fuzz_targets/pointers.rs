@@ -29,15 +29,19 @@ fuzz_target!(|body: &[u8]| {
         // Of duplicate names, the parser keeps the last. Its output has none.
         if let Some(document) = &document {
             let text = document.to_string();
-            let found = find_values(text.as_bytes(), &[pointer], Common)[0];
             let expected = document.pointer(pointer.as_str()).map(Value::to_string);
             let depth_max = trellis_types::limits::POINTER_DEPTH_MAX;
-            assert!(found == expected.as_deref() || text.matches(['[', '{']).count() > depth_max);
+            let may_be_too_deep = text.matches(['[', '{']).count() > depth_max;
+            for dialect in [Strict, Common] {
+                let found = find_values(text.as_bytes(), &[pointer], dialect)[0];
+                assert!(found == expected.as_deref() || may_be_too_deep);
+            }
         }
     }
     let rule = BodyRule {
         key: pointers[..2].to_vec(),
         ..BodyRule::default()
     };
+    rule.read(body, Strict);
     rule.read(body, Common);
 });
