@@ -452,6 +452,28 @@ fn dropped_messages_of_a_period_are_listed_and_resent_once() {
 }
 
 #[test]
+fn a_full_key_does_not_keep_other_keys_from_being_resent() {
+    let shell = Shell::new();
+    shell.ok("queues create mail --history 1h --max-retries 0 --per-key-max-messages 2");
+    let ids = ["ann", "ann", "ann", "ann", "bob"].map(|key| {
+        let id = shell.send(&format!("mail 1 --key {key}"));
+        shell.ok(&format!("queues fail mail {}", shell.lease("mail")));
+        id
+    });
+    let originals = || {
+        let ready = shell.ok("queues messages mail --json").json();
+        pluck(&ready["messages"], "/labels/resent_from")
+    };
+    let resend = "queues resend mail --state dropped --yes";
+    let error = format!("2 messages of full keys: ann in mail (from {});", ids[2]);
+    shell.run(resend, "").expect_exit(1, &error);
+    assert_eq!(originals(), json!([ids[0], ids[1], ids[4]]));
+    shell.ack_all("mail");
+    shell.ok(resend);
+    assert_eq!(originals(), json!([ids[2], ids[3]]));
+}
+
+#[test]
 fn a_search_without_a_queue_pages_through_all_queues() {
     let shell = Shell::new();
     let mut sent = Vec::new();

@@ -15,7 +15,7 @@ use trellis_types::{JobId, TubeName};
 use super::{
     args::State,
     bulk::partial_failure,
-    copies::Originals,
+    copies::{FullKeys, Originals},
     hints::suggest_names,
     patterns::{change_each, read_each},
     search::{for_each_match, read_page},
@@ -252,7 +252,9 @@ impl<'a> Plan<'a> {
             }
             Jobs::Listed(originals) if force => {
                 progress.tally.add(originals.skipped);
-                originals.send(self.client, &part.queue, &mut progress.tally)
+                let mut full = FullKeys::default();
+                originals.send(self.client, &part.queue, &mut progress.tally, &mut full)?;
+                Ok(full.require_none()?)
             }
             Jobs::Selected(_) | Jobs::Listed(_) => {
                 progress.tally.add(part.expected.tally);

@@ -7,7 +7,7 @@ use trellis_types::TubeName;
 use super::{
     args::ResendArgs,
     bulk::partial_failure,
-    copies::{Originals, has_body, send_copy},
+    copies::{FullKeys, Originals, has_body, send_copy},
     failed_jobs::{Plan, Verb},
     hints::suggest_names,
     job_ids::locate,
@@ -118,6 +118,7 @@ fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> R
         names.push(&args.queue);
     }
     let queues = names.join(", ");
+    let mut full_keys = FullKeys::default();
     if args.confirm.dry_run {
         tally.done = total;
     } else if total > 0 {
@@ -127,13 +128,13 @@ fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> R
             |(queue, _)| queue.as_str(),
             |(queue, originals)| {
                 originals
-                    .send(client, queue, &mut tally)
+                    .send(client, queue, &mut tally, &mut full_keys)
                     .map_err(|error| partial_failure(error, tally.done, total))
             },
         )?;
     }
     report(tally, &queues, args);
-    Ok(())
+    full_keys.require_none()
 }
 
 fn describe(count: u64, queues: &str) -> String {
