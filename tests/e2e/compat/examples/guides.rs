@@ -130,6 +130,7 @@ fn ordering_guide(shell: &Shell) {
 
     let mut page = Page::read("docs/guides/deduplication.md");
     page.run(shell, "\"dedup\"");
+    page.run(shell, "max_wait_s");
     page.finish();
 
     let mut page = Page::read("docs/guides/labels-and-tracing.md");
