@@ -25,9 +25,7 @@ pub enum TubeKind {
 
 /// The client already has its share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this client's permissions already cover its share of {share} {noun}: delete some"
-)]
+#[error("this client's permissions already cover its share of {share} {noun}: delete some")]
 pub struct ShareExhausted {
     share: u64,
     noun: &'static str,
