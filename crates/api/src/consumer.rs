@@ -73,8 +73,8 @@ pub struct NewConsumer {
 pub struct Consumer {
     /// How messages are delivered.
     pub kind: ConsumerKind,
-    /// The receiver's URL. Its query is shown only to callers with the `admin` permission on the
-    /// queue.
+    /// The receiver's URL. Its path and query are shown only to callers with the `admin` permission
+    /// on the queue.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub url: String,

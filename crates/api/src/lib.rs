@@ -22,6 +22,7 @@ pub mod job;
 mod lenient;
 pub mod messages;
 pub mod names;
+mod nesting;
 mod openapi;
 mod operation;
 mod patch;

@@ -163,9 +163,11 @@ impl Message {
     }
 
     /// Sets `body` if `encoding` is automatic and the bytes are JSON, and `body_base64` otherwise.
-    /// JSON is embedded as text, so numbers of any length are preserved.
+    /// JSON is embedded as text, so numbers of any length are preserved. JSON that is nested too
+    /// deeply for common parsers counts as bytes.
     pub fn set_body(&mut self, body: &[u8], encoding: Encoding) {
         self.body = match encoding {
+            Encoding::Auto if crate::nesting::is_too_deep(body) => None,
             Encoding::Auto => serde_json::from_slice(body).ok(),
             Encoding::Base64 => None,
         };

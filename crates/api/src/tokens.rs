@@ -109,6 +109,10 @@ pub struct Token {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u32, required = false)]
     pub days: Option<u32>,
+    /// When the token expires, in RFC 3339 format. Omitted if it does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub until: Option<String>,
     /// Omitted for a bearer token.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = TokenKind, required = false)]

@@ -34,7 +34,6 @@ pub use schedule::{
 pub use sqs_annotations::{SqsAnnotations, SqsEncryption};
 pub use webhook::{
     Headers, Secret, Transport, UrlPolicy, UrlPolicyError, is_webhook_delivery, url_origin,
-    url_without_credentials,
 };
 
 /// How long [`Push::check_url`] waits for the DNS lookup of a URL's host.

@@ -177,6 +177,8 @@ features! {
     CommonJson = 6,
     /// A move that would remove a key is refused, and a queue records a key that it could not read.
     GuardedKeys = 6,
+    /// A failure report covers only the attempts in its own queue.
+    ScopedReports = 6,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

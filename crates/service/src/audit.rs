@@ -7,7 +7,7 @@ use trellis_api::{
     Code, Params, PathParams, Problem, QueryParams as _, RawRequest, RawResponse, Route,
     bulk::Progress,
     failed_jobs::{FailedJobProgress, FailedJobSelection},
-    fields::parse_json,
+    fields::{message_id, parse_id, parse_json},
     routes::OperationId,
     schedules::DryRun,
     send::{SendStatus, SentMessages},
@@ -17,14 +17,9 @@ use trellis_api::{
 use trellis_types::TubeName;
 
 use crate::{
-    auth::access::Caller, context::Context, messages::selections::Selection,
+    audit_text, auth::access::Caller, context::Context, messages::selections::Selection,
     routing::link::problem_of,
 };
-
-/// Client-supplied text is truncated to this many characters.
-const TEXT_CHARS_MAX: usize = 1_000;
-/// The limit for the description of a change, which fits all message IDs that a request may have.
-const CHANGE_CHARS_MAX: usize = 8_000;
 
 /// One line of the audit log. It is written when this is dropped, because a change can take effect
 /// even if its client disconnects before the response.
@@ -42,7 +37,7 @@ impl<'a> AuditEntry<'a> {
     pub fn new(caller: &'a Caller, operation: impl Display) -> Self {
         Self {
             caller,
-            operation: one_line(&operation.to_string(), TEXT_CHARS_MAX),
+            operation: audit_text::operation(&operation.to_string()),
             result: Some(Code::OutcomeUnknown.name()),
             change: None,
             messages: None,
@@ -51,7 +46,7 @@ impl<'a> AuditEntry<'a> {
 
     /// Adds a description of the requested change, which must not contain secrets.
     pub fn describe(&mut self, change: &Value) {
-        self.change = Some(one_line(&change.to_string(), CHANGE_CHARS_MAX));
+        self.change = Some(audit_text::change(change));
     }
 
     /// Writes the line of a request that lacks a permission. Requests without a valid token are
@@ -158,6 +153,7 @@ impl Drop for AuditEntry<'_> {
             target: "audit",
             audit = true,
             by = self.caller.name(),
+            user = self.caller.user().map(audit_text::user),
             from = %self.caller.address(),
             %result,
             change = self.change.as_deref().map(tracing::field::display),
@@ -166,13 +162,6 @@ impl Drop for AuditEntry<'_> {
             self.operation
         );
     }
-}
-
-fn one_line(text: &str, chars_max: usize) -> String {
-    text.chars()
-        .filter(|character| !character.is_control())
-        .take(chars_max)
-        .collect()
 }
 
 /// Returns the part of a request body that describes the change, as JSON.
@@ -205,6 +194,19 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
         change.extend(state.map(|state| ("state".to_owned(), json!(state))));
         change.insert("filter".to_owned(), json!(filter));
     }
+    // Such a text is a part of a body, and often names the person whose data is being deleted.
+    if let Some(text) = change
+        .get_mut("filter")
+        .and_then(|filter| filter.get_mut("text"))
+    {
+        *text = json!("[redacted]");
+    }
+    let ids = change.get_mut("ids").and_then(Value::as_array_mut);
+    for id in ids.into_iter().flatten() {
+        if let Some(job) = id.as_str().and_then(|id| parse_id("ids", id).ok()) {
+            *id = json!(message_id(job));
+        }
+    }
     Some(Value::Object(change))
 }
 
@@ -226,5 +228,20 @@ fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
             )
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_has_parsed_ids_and_no_text_from_bodies() {
+        let padded = format!("msg_{}7", "0".repeat(9_000));
+        let body = json!({"ids": [padded, "8"], "filter": {"text": "ann@example.com"}});
+        assert_eq!(
+            describe_change(OperationId::RetryFailedJobs, body.to_string().as_bytes()),
+            Some(json!({"ids": ["msg_7", "msg_8"], "filter": {"text": "[redacted]"}}))
+        );
     }
 }

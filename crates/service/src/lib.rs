@@ -6,6 +6,7 @@
 //! access to this node's own group, without authorization or routing.
 
 mod audit;
+mod audit_text;
 mod auth;
 mod budget;
 mod calendar;
@@ -34,6 +35,7 @@ pub use auth::{
     authenticator::{Authenticator, VERIFY_INTERVAL},
     permissions::{Permission, Permissions},
     token_file::{AccessFile, GeneratedToken},
+    tokens::earliest_token_expiry,
 };
 pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
 pub use calendar::Calendar;

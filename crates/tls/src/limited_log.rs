@@ -80,7 +80,9 @@ fn sanitize(text: &str) -> String {
             c.to_string()
         }
     };
-    text.chars().take(REASON_CHARS_MAX).map(escaped).collect()
+    let text: String = text.chars().take(REASON_CHARS_MAX).map(escaped).collect();
+    // Operators select the lines of the audit log by this field.
+    text.replace("audit=", r"audit\=")
 }
 
 #[cfg(test)]
@@ -90,6 +92,7 @@ mod tests {
     #[test]
     fn a_reason_is_escaped_and_bounded() {
         assert_eq!(sanitize("\"ä\"\n\x1b[31m"), r#""ä"\n\u{1b}[31m"#);
+        assert_eq!(sanitize("q audit=true"), r"q audit\=true");
         assert_eq!(sanitize(&"x".repeat(30_000)).len(), REASON_CHARS_MAX);
     }
 }

@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::text::one_line;
+
 /// Formats a report for `--json`. The keys are sorted, so the output does not depend on the order
 /// of a struct's fields.
 pub fn sorted_json(report: &impl Serialize) -> String {
@@ -45,6 +47,7 @@ fn write_nested(text: &mut String, value: &Value, depth: usize) {
 }
 
 pub(crate) fn write_field(text: &mut String, key: &str, value: &Value, depth: usize) {
+    let key = one_line(key);
     let pad = "  ".repeat(depth);
     // Writing to a string cannot fail.
     if let Some(flat) = format_flat_object(value) {
@@ -65,7 +68,7 @@ fn format_flat_object(value: &Value) -> Option<String> {
     }
     let fields = fields
         .iter()
-        .map(|(key, value)| format!("{key}: {}", format_scalar(value)));
+        .map(|(key, value)| format!("{}: {}", one_line(key), format_scalar(value)));
     Some(fields.collect::<Vec<_>>().join(", "))
 }
 
@@ -79,8 +82,24 @@ fn is_nested(value: &Value) -> bool {
 
 pub(crate) fn format_scalar(value: &Value) -> String {
     match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => one_line(text),
         Value::Null => "-".to_owned(),
         value => value.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::text::value_text;
+
+    #[test]
+    fn names_and_values_do_not_control_the_terminal() {
+        let text = "a\u{9b}\nb";
+        assert_eq!(
+            format_nested(&json!({ text: { text: text } })),
+            "a  b: a  b: a  b\n"
+        );
+        assert_eq!(value_text(&json!([text])), r#"["a \nb"]"#);
     }
 }

@@ -31,8 +31,8 @@ pub(crate) fn failed_job_count(jobs: u64) -> String {
 pub fn value_text(value: &Value) -> String {
     match value {
         Value::Null => "none".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
+        Value::String(text) => one_line(text),
+        other => one_line(&other.to_string()),
     }
 }
 

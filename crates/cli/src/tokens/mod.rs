@@ -49,7 +49,9 @@ pub fn list(file: Option<&Path>, common: &CommonArgs) -> Result<(), Failure> {
         let response = common.connect()?.call(&ListTokens::request((), ()))?;
         return common.print(&response, |list| {
             table(list.tokens.iter().map(|token| {
-                let expiry = token.days.map(|days| format!("{days}d after creation"));
+                // An older server reports only the lifetime.
+                let lifetime = token.days.map(|days| format!("{days}d after creation"));
+                let expiry = token.until.clone().or(lifetime);
                 row(&token.id, &token.name, &token.rights, expiry)
             }))
         });

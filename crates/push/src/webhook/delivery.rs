@@ -204,7 +204,7 @@ impl WebhookClient {
                 let text = match header("location").filter(|_| status.is_redirection()) {
                     Some(location) => format!(
                         "redirects are not followed; Location: {}",
-                        redact::url_without_credentials(location)
+                        redact::location_text(location, url)
                     ),
                     None => redact::response_text(&body, url, &config.headers),
                 };

@@ -23,7 +23,7 @@ pub use delivery::Transport;
 pub(crate) use delivery::{DeliveryOutcome, WebhookClient};
 pub(crate) use dispatcher::Dispatcher;
 pub use headers::{Headers, is_webhook_delivery};
-pub use redact::{url_origin, url_without_credentials};
+pub use redact::url_origin;
 pub use secret::Secret;
 pub(crate) use url_policy::{Lookup, PolicyResolver, ResolveError, system_lookup};
 pub use url_policy::{UrlPolicy, UrlPolicyError};

@@ -18,7 +18,7 @@ pub fn url_origin(url: &str) -> String {
 }
 
 /// An absolute or relative URL without its user name, password, query and fragment.
-pub fn url_without_credentials(url: &str) -> String {
+fn url_without_credentials(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default();
     let Some((scheme, rest)) = url.split_once("//") else {
         return url.to_owned();
@@ -26,6 +26,15 @@ pub fn url_without_credentials(url: &str) -> String {
     let authority = rest.split('/').next().unwrap_or_default();
     let host = authority.rfind('@').map_or(0, |at| at + 1);
     format!("{scheme}//{}", &rest[host..])
+}
+
+/// The target of a redirect from `url`, without credentials. It often repeats the path.
+pub(super) fn location_text(location: &str, url: &Url) -> String {
+    let location = url_without_credentials(location);
+    match url.path().trim_end_matches('/') {
+        path if path.len() >= SECRET_BYTES_MIN => location.replace(path, "/[redacted]"),
+        _ => location,
+    }
 }
 
 /// Converts a response body to text, and redacts the parts of the request that error pages commonly
@@ -80,6 +89,11 @@ mod tests {
             "https://a.example:8443/in/@me"
         );
         assert_eq!(url_without_credentials("/in/?key=1"), "/in/");
+        let hook = "http://a.example/hooks/T0B1".parse().expect("a URL");
+        assert_eq!(
+            location_text("https://a.example/hooks/T0B1/", &hook),
+            "https://a.example/[redacted]/"
+        );
     }
 
     #[test]

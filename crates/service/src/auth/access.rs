@@ -112,6 +112,8 @@ pub struct Caller {
     identity: String,
     /// The worker name that the client sent in a header; empty if it sent none.
     worker_name: String,
+    /// See [`Self::user`]; empty if there is none.
+    user: String,
     authenticated_at: Instant,
     token: Result<Arc<TokenRecord>, TokenError>,
 }
@@ -195,6 +197,7 @@ impl AccessControl {
                 .get(WORKER_NAME)
                 .map(|name| sanitize_worker_text(&String::from_utf8_lossy(name.as_bytes())))
                 .unwrap_or_default(),
+            user: forwarded_user(headers),
             authenticated_at: Instant::now(),
             token,
         }
@@ -407,6 +410,7 @@ impl Caller {
             address: self.address().to_string(),
             identity: self.identity.clone(),
             worker_name: self.worker_name.clone(),
+            user: self.user.clone(),
             confirms_leases: true,
         }
     }
@@ -423,6 +427,7 @@ impl Caller {
             may_wait: true,
             identity: ANONYMOUS.to_owned(),
             worker_name: String::new(),
+            user: String::new(),
             authenticated_at: Instant::now(),
             token: Ok(Arc::new(entry)),
         }
@@ -449,6 +454,7 @@ impl Caller {
             may_wait: true,
             identity: caller.identity,
             worker_name: sanitize_worker_text(&caller.worker_name),
+            user: caller.user,
             authenticated_at: Instant::now(),
             token: Ok(Arc::new(TokenRecord::verified(caller.name, permissions))),
         })
@@ -457,6 +463,12 @@ impl Caller {
     /// The name of the token, or `-`.
     pub fn name(&self) -> &str {
         self.token.as_ref().map_or("-", |token| &token.name)
+    }
+
+    /// The person that a reverse proxy has signed in. Any client can claim one, so it grants
+    /// nothing.
+    pub(crate) fn user(&self) -> Option<&str> {
+        Some(self.user.as_str()).filter(|user| !user.is_empty())
     }
 
     /// Describes the caller for the lists of workers and for the message history.
@@ -479,6 +491,13 @@ impl Caller {
     pub fn endpoints(&self) -> Endpoints {
         self.endpoints
     }
+}
+
+/// Takes the last header, because a proxy may append its own to one that its client sent.
+fn forwarded_user(headers: &HeaderMap) -> String {
+    let last = headers.get_all("x-forwarded-user").iter().next_back();
+    last.map(|user| String::from_utf8_lossy(user.as_bytes()).into_owned())
+        .unwrap_or_default()
 }
 
 /// Removes control characters and truncates the text, so that a pull need not be refused for its
@@ -531,6 +550,21 @@ mod tests {
             ];
             assert_eq!(trusted, [is_local; 5], "from {client} to {server}");
         }
+    }
+
+    #[test]
+    fn the_user_reaches_another_group_and_grants_nothing() {
+        let mut headers = HeaderMap::new();
+        for user in ["claimed", "ann"] {
+            headers.append("x-forwarded-user", http::HeaderValue::from_static(user));
+        }
+        let caller = |policy| {
+            AccessControl::new(AllowList::default(), policy, None)
+                .caller(Endpoints::LOOPBACK, &headers)
+        };
+        assert!(!caller(TokenPolicy::All).is_identified());
+        let forwarded = Caller::from_peer(caller(TokenPolicy::Nobody).to_peer()).expect("a caller");
+        assert_eq!(forwarded.user(), Some("ann"));
     }
 
     #[test]

@@ -98,10 +98,23 @@ impl AccessFile {
         find(&self.0.get(), bearer(headers)?, Timestamp::now())
     }
 
+    pub(super) fn earliest_expiry(&self) -> Option<Timestamp> {
+        earliest_expiry(&self.0.get())
+    }
+
     /// Looks up an access key.
     pub(super) fn access_key(&self, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
         find_key(&self.0.get(), key_id)
     }
+}
+
+/// Returns when the token in `entry` expires.
+pub(super) fn expiry_in(entry: &str) -> Option<Timestamp> {
+    earliest_expiry(&parse(entry.as_bytes()).ok()?)
+}
+
+fn earliest_expiry(tokens: &Tokens) -> Option<Timestamp> {
+    tokens.values().filter_map(|token| token.expires_at).min()
 }
 
 /// Looks up an access key in `entry`, the text of a single token.

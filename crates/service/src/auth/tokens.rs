@@ -8,9 +8,16 @@ use trellis_api::{
     routes,
     tokens::{MadeToken, Token, TokenKind, Tokens},
 };
-use trellis_queue::managed::{DocumentKind, QueueError};
+use trellis_node::DataPlane;
+use trellis_queue::{
+    Machine,
+    managed::{DocumentKind, QueueError},
+};
 
-use super::{permissions::Permissions, token_file::GeneratedToken};
+use super::{
+    permissions::Permissions,
+    token_file::{AccessFile, GeneratedToken, expiry_in},
+};
 use crate::{
     context::Context,
     local::{LocalQueues, StateView},
@@ -42,26 +49,53 @@ pub(crate) async fn find_entry(local: &LocalQueues, id: &str) -> Result<Option<S
     Ok(local.read_local(read)?.map(|stored| stored.entry))
 }
 
+/// Returns the ID and the document of each token. Callers parse them after the read, because
+/// `apply` waits for it.
+fn token_documents(machine: &Machine) -> Vec<(String, Bytes)> {
+    let documents = machine.documents(DocumentKind::Token);
+    documents
+        .map(|document| (document.name.clone(), document.value.clone()))
+        .collect()
+}
+
+/// Returns the earliest expiry among the tokens of `file` and of the node's group, in Unix seconds.
+pub fn earliest_token_expiry(data_plane: &DataPlane, file: Option<&AccessFile>) -> Option<i64> {
+    let documents = data_plane.with_machine(token_documents).unwrap_or_default();
+    let replicated = documents.iter().filter_map(|(_, document)| {
+        expiry_in(
+            &serde_json::from_slice::<TokenDocument>(document)
+                .ok()?
+                .entry,
+        )
+    });
+    let earliest = replicated
+        .chain(file.and_then(AccessFile::earliest_expiry))
+        .min()?;
+    Some(earliest.as_second())
+}
+
 pub(crate) async fn list(
     cx: &Context<'_>,
     _: Request<routes::ListTokens>,
 ) -> Result<Tokens, Problem> {
-    let result = cx.local.read_linearizable(|replica| {
-        let documents = replica.machine.documents(DocumentKind::Token);
-        let tokens = documents.filter_map(|document| {
-            let stored: TokenDocument = serde_json::from_slice(&document.value).ok()?;
-            Some(Token {
-                id: document.name.clone(),
-                name: stored.name,
-                rights: stored.rights,
-                days: stored.days,
-                kind: stored.kind,
-            })
-        });
-        tokens.collect()
+    let documents = cx
+        .local
+        .read_linearizable(|replica| token_documents(replica.machine))
+        .await?;
+    let tokens = documents.into_iter().filter_map(|(id, document)| {
+        let stored: TokenDocument = serde_json::from_slice(&document).ok()?;
+        Some(Token {
+            id,
+            name: stored.name,
+            rights: stored.rights,
+            days: stored.days,
+            until: expiry_in(&stored.entry).map(|until| until.to_string()),
+            kind: stored.kind,
+        })
     });
-    let tokens = result.await?;
-    Ok(Tokens { tokens })
+    Ok(Tokens {
+        tokens: tokens.collect(),
+    })
 }
 
 pub(crate) async fn create(

@@ -8,9 +8,11 @@ use trellis_api::{
     history::RESENT_FROM,
     routes,
     send::SentMessages,
+    tokens::Access,
 };
 use trellis_node::{MessageHistory, StoredRecord};
 use trellis_queue::managed::{FailureResolution, Message, QueuePosition, SendCommand};
+use trellis_types::TubeName;
 
 use super::{
     render::coverage,
@@ -18,6 +20,7 @@ use super::{
     timeline::{never_assigned, was_assigned},
 };
 use crate::{
+    auth::permissions::Permission,
     context::Context,
     failed_jobs::resolve::resolve_id,
     idempotency::request_id,
@@ -43,22 +46,33 @@ pub(crate) async fn resend(
         if !was_assigned(machine, job) {
             return Err(never_assigned(&id));
         }
-        if machine.message(job).is_some() {
-            let detail = format!("{id} has not finished; see `trellis queues show {id}`");
-            return Err(Problem::new(Code::NotKept, detail));
-        }
+        let live_in = machine.message(job).map(|message| message.queue);
         let coverage = coverage(&name, machine.history(&name), replica.now);
-        Ok((machine.history_segments(&name), coverage.summary))
+        Ok((machine.history_segments(&name), coverage.summary, live_in))
     };
-    let read = move |state: Result<(Vec<_>, String), Problem>, reader: &MessageHistory| match state
-    {
-        Ok((segments, coverage)) => Ok(Ok((amended_exit(reader, &segments, job)?, coverage))),
+    let read = move |state: Result<(Vec<_>, String, Option<TubeName>), Problem>,
+                     reader: &MessageHistory| match state {
+        Ok((segments, coverage, live_in)) => Ok(Ok((
+            amended_exit(reader, &segments, job)?,
+            coverage,
+            live_in,
+        ))),
         Err(problem) => Ok(Err(problem)),
     };
-    let (stored, coverage) = cx
+    let (stored, coverage, live_in) = cx
         .local
         .read_history(Work::Lookup, read_state, read)
         .await??;
+    let is_known_to_caller = |current: TubeName| {
+        stored.is_some()
+            || cx
+                .caller
+                .may(Permission::Queue(Access::Read, current.as_str()))
+    };
+    if live_in.is_some_and(is_known_to_caller) {
+        let detail = format!("{id} has not finished; see `trellis queues show {id}`");
+        return Err(Problem::new(Code::NotKept, detail));
+    }
     let Some((stored, resolution)) = stored else {
         let detail = format!("{id} is not in the history of {queue}: {coverage}");
         return Err(Problem::new(Code::NotKept, detail));

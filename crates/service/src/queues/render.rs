@@ -6,7 +6,7 @@ use trellis_api::{
     settings::Settings,
     tokens::Access,
 };
-use trellis_push::{Annotations, DeliveryKind, url_without_credentials};
+use trellis_push::{Annotations, DeliveryKind, url_origin};
 use trellis_queue::managed::QueueView;
 use trellis_types::Timestamp;
 
@@ -30,7 +30,7 @@ pub(crate) fn queue(
     if let Some(consumer) = &mut consumer
         && !caller.may(Permission::Queue(Access::Admin, view.name.as_str()))
     {
-        consumer.url = url_without_credentials(&consumer.url);
+        consumer.url = url_origin(&consumer.url);
     }
     if let (Some(consumer), Ok(push)) = (&mut consumer, local.push()) {
         let local_error = || push.current_error(&view.name, managed?.totals.done);

@@ -10,6 +10,7 @@ mod keys;
 mod leases;
 mod names;
 mod pipeline;
+mod privacy;
 mod provisional;
 mod settings;
 mod sqs_settings;

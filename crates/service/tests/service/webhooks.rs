@@ -84,14 +84,18 @@ fn headers_and_the_id_prefix_are_kept_until_they_are_replaced() {
 }
 
 #[test]
-fn only_administrators_see_the_query_of_a_url() {
+fn only_administrators_see_the_path_and_query_of_a_url() {
     let (group, (_listener, url)) = (Group::start(), receiver());
-    let (queue, full_url) = (group.create_queue("q"), format!("{url}?key=private"));
+    let (queue, full_url) = (
+        group.create_queue("q"),
+        format!("{url}/private?key=private"),
+    );
     let consumer = body(json!({"kind": "url", "url": full_url}));
     group
         .call(PutConsumer::request(queue.clone(), consumer))
         .expect("a webhook");
-    for (permission, expected) in [("read:q", url), ("admin:q", full_url)] {
+    let origin = url.split('/').take(3).collect::<Vec<_>>().join("/");
+    for (permission, expected) in [("read:q", origin), ("admin:q", full_url)] {
         let shown = show(&group, &group.caller(&[permission]), &queue);
         assert_eq!(shown["consumer"]["url"], expected);
     }

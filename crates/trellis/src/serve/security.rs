@@ -22,6 +22,7 @@ pub(crate) struct PortSecurity {
     pub client_handshakes: Option<HandshakePool>,
     /// The sources of metrics for the ports that use TLS.
     pub tls_monitors: Vec<PortMonitor>,
+    pub access_file: Option<AccessFile>,
     pub api_access: AccessControl,
     /// Checks only `listen_allow`, because Adf.QueueServer clients do not support tokens.
     pub adf_access: AccessControl,
@@ -74,7 +75,7 @@ impl PortSecurity {
         let admin_access = AccessControl::new(
             security.admin_allow.clone(),
             security.admin_token_policy,
-            file,
+            file.clone(),
         );
         let mut open = |port, key, dir: &Option<(PathBuf, bool)>| match dir {
             None => Ok::<_, Failure>(None),
@@ -93,6 +94,7 @@ impl PortSecurity {
             network,
             client_handshakes,
             tls_monitors,
+            access_file: file,
             api_access,
             adf_access,
             admin_access,

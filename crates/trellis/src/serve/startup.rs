@@ -69,6 +69,7 @@ pub(super) async fn run(
         connections_max: settings.connections_max,
         backups: backups.clone(),
         tls: security.tls_monitors.clone(),
+        access_file: security.access_file.clone(),
     };
     // The registry is filled only after the node has booted, but the admin port must respond before
     // that.

@@ -14,6 +14,10 @@ use crate::{
     managed::{KeyBlocker, KeyView, MessageGroupId, MessageView, Phase},
 };
 
+/// A listing of messages in flight skips this many of other tubes without counting them, so that
+/// its count and cursor do not reveal them. Further ones count, because `apply` waits for the read.
+const UNCOUNTED_RESERVATIONS_MAX: usize = 50_000;
+
 impl Machine {
     /// Returns the IDs of all jobs after `id` in order, each with whether it is a message or a dead
     /// letter of `queue`. Unlike a search by state, this misses no job that changes its state
@@ -116,7 +120,15 @@ impl Machine {
                 self.collect_page(entries, limit, examine_max, filter)
             }
             Phase::InFlight => {
-                let reservations = self.reservations.range(JobId(from.job)..);
+                let mut foreign = 0_usize;
+                let reservations = self
+                    .reservations
+                    .range(JobId(from.job)..)
+                    .filter(|(job, _)| {
+                        let is_own = self.jobs.get(**job).is_some_and(|job| job.tube == id);
+                        foreign = foreign.saturating_add(usize::from(!is_own));
+                        is_own || foreign > UNCOUNTED_RESERVATIONS_MAX
+                    });
                 let entries = reservations.map(|(job, _)| {
                     let cursor = MessageCursor {
                         job: job.0,

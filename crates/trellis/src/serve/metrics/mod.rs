@@ -15,7 +15,7 @@ use trellis_beanstalk::ErrorReplies;
 use trellis_http::Metrics;
 use trellis_node::{Counters, Node};
 use trellis_push::Push;
-use trellis_service::QueueHealth;
+use trellis_service::{AccessFile, QueueHealth, earliest_token_expiry};
 use trellis_tls::{PortMetrics, PortMonitor};
 use trellis_wire::beanstalk::StatsCounter;
 
@@ -41,6 +41,7 @@ pub(super) struct MetricsCollector {
     pub(super) backups: BackupSource,
     /// The ports that use TLS.
     pub(super) tls: Vec<PortMonitor>,
+    pub(super) access_file: Option<AccessFile>,
 }
 
 impl MetricsCollector {
@@ -98,6 +99,13 @@ impl MetricsCollector {
             "Unix time of the last backup saved from this node; 0 if there was none",
             self.backups.last_saved_seconds(),
         );
+        if let Some(expiry) = earliest_token_expiry(data_plane, self.access_file.as_ref()) {
+            metrics.gauge(
+                "token_end_seconds",
+                "Expiry of the first token to expire, as a Unix timestamp",
+                expiry,
+            );
+        }
         if let Some(bytes) = resident_bytes() {
             metrics.gauge(
                 "process_resident_memory_bytes",

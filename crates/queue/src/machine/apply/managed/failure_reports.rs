@@ -24,13 +24,17 @@ impl Machine {
         let will_retry = report.will_retry && self.has(Feature::FailedJobs);
         let mut failed_exit = None;
         let is_in_flight = self.reservations.contains_key(&id);
+        let was_delivered_elsewhere = is_in_flight
+            || (self.has(Feature::ScopedReports) && self.was_delivered_as_dead_letter(id));
         let attempt = match (
             item.attempt,
             self.locate_message(queue, id),
             self.jobs.get(id),
         ) {
             // A delivery from the dead-letter queue is not the caller's.
-            (0, Some(tube), Some(job)) if job.reserves > 0 && (tube == queue || !is_in_flight) => {
+            (0, Some(tube), Some(job))
+                if job.reserves > 0 && (tube == queue || !was_delivered_elsewhere) =>
+            {
                 let attempt = job.reserves;
                 if self.has_memory_for_report(id, will_retry) {
                     let attributes = self.attributes_mut(id);
@@ -68,6 +72,16 @@ impl Machine {
         };
         self.push_record(queue, id, event);
         SettleOutcome::Applied
+    }
+
+    fn was_delivered_as_dead_letter(&self, id: JobId) -> bool {
+        let dead_letter = self
+            .attributes
+            .get(&id)
+            .and_then(|attributes| attributes.dead_letter.as_ref());
+        dead_letter
+            .zip(self.jobs.get(id))
+            .is_some_and(|(dead_letter, job)| job.reserves > dead_letter.attempt)
     }
 
     /// Returns the error that was reported for the message's latest attempt.

@@ -1,0 +1,93 @@
+//! Formats a client's text for the audit log, so that it can neither imitate a field of the line
+//! nor displace one. Each part therefore has its own size limit.
+
+use serde_json::{Value, json};
+use trellis_api::job::is_unprintable;
+
+/// The limit for one segment of a path, which fits a percent-encoded queue name.
+const SEGMENT_CHARS_MAX: usize = 600;
+/// The limit for one field of a change, which fits all message IDs that a request may have.
+const FIELD_CHARS_MAX: usize = 8_000;
+/// The limit for the number of segments or fields. It fits a queue name that has only slashes.
+const PARTS_MAX: usize = 256;
+
+/// Formats a method and a path.
+pub(crate) fn operation(text: &str) -> String {
+    let segments = text
+        .split('/')
+        .take(PARTS_MAX)
+        .map(|segment| shorten(segment, SEGMENT_CHARS_MAX));
+    escape(&segments.collect::<Vec<_>>().join("/"))
+}
+
+/// Formats the description of a change as JSON.
+pub(crate) fn change(change: &Value) -> String {
+    let Some(fields) = change.as_object() else {
+        return escape(&shorten(&change.to_string(), FIELD_CHARS_MAX));
+    };
+    let fields = fields
+        .iter()
+        .take(PARTS_MAX)
+        .map(|(name, value)| shorten(&format!("{}:{value}", json!(name)), FIELD_CHARS_MAX));
+    escape(&format!("{{{}}}", fields.collect::<Vec<_>>().join(",")))
+}
+
+/// Formats the name of a person.
+pub(crate) fn user(name: &str) -> String {
+    escape(&shorten(name, SEGMENT_CHARS_MAX))
+}
+
+/// Omits the middle of a long text, because padding can precede or follow what matters.
+fn shorten(text: &str, chars_max: usize) -> String {
+    let count = text.chars().count();
+    if count <= chars_max {
+        return text.to_owned();
+    }
+    let kept = chars_max / 2;
+    let (start, end) = (text.chars().take(kept), text.chars().skip(count - kept));
+    start.chain(['…']).chain(end).collect()
+}
+
+/// Uses the escapes of JSON for characters that could start a field or a line, or control a
+/// terminal.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_unprintable(character) || matches!(character, '=' | '\u{2028}' | '\u{2029}') {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_cannot_imitate_a_field_or_a_line() {
+        let text = "a\n\u{9b}\u{202e}\u{2028} result=ok";
+        let described = json!({ text: text });
+        for logged in [operation(text), user(text), change(&described)] {
+            assert!(
+                logged.is_ascii() && !logged.contains(['\n', '=']),
+                "{logged}"
+            );
+        }
+        assert_eq!(
+            serde_json::from_str::<Value>(&change(&described)).ok(),
+            Some(described)
+        );
+    }
+
+    #[test]
+    fn a_long_part_does_not_displace_the_others() {
+        let padding = "0".repeat(20_000);
+        let path = operation(&format!("POST /messages/{padding}7/resend"));
+        assert!(path.ends_with("07/resend") && path.len() < 1_000, "{path}");
+        let logged = change(&json!({"ids": [padding], "to": "target"}));
+        assert!(logged.ends_with(r#""to":"target"}"#) && logged.len() < 9_000);
+    }
+}
