@@ -21,11 +21,12 @@ use trellis_rpc::{
 };
 
 use crate::{
-    DataPlane, DataPlaneParts, Environment, Groups, GrpcPeers, Node, NodeSettings,
+    DataPlane, DataPlaneParts, Environment, Groups, Node, NodeSettings,
     groups::{
         link::grpc::LinkService, probe::probe_other_groups, reachability::check_other_groups,
         rollout::run_rollout,
     },
+    peer_calls::GrpcPeers,
     peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
 };
 
@@ -92,7 +93,11 @@ where
     });
     let parts = DataPlaneParts {
         consensus: consensus.clone(),
-        peers: Arc::new(GrpcPeers::new(context.peers.clone(), consensus.clone())),
+        peers: Arc::new(GrpcPeers::new(
+            context.peers.clone(),
+            consensus.clone(),
+            data_plane.0.sharding.client.clone(),
+        )),
         next_epoch: Arc::new(move || Ok(identity.update(IdentityChange::NextEpoch)?.epoch)),
     };
     // The data plane increments the epoch on disk, so it must not start before the hello exchange

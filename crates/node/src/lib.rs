@@ -64,7 +64,7 @@ pub use history::{IndexTerm, MessageHistory, RecordId, StoredRecord};
 pub use managed::{CommandError, ManagedCommand, PauseTube, PullOutcome, PutJob, load_body};
 pub use metrics::NodeMetrics;
 pub use node::Node;
-pub use peer_calls::{GrpcPeers, PeerCalls};
+pub use peer_calls::PeerCalls;
 pub use queue_metrics::{BUCKET_BOUNDS_MS, Histogram, QueueMetrics, Times};
 pub use reply::{DeliveredMessage, ResumedSession, SessionReply, TubeStats};
 pub use reply_queue::{CloseReason, ReplySink};

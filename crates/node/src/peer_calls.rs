@@ -1,18 +1,19 @@
 //! The RPCs that the data plane makes to other nodes, and their gRPC implementation.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use futures::{StreamExt, future::BoxFuture, stream::BoxStream};
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::Status;
 use trellis_consensus::Consensus;
 use trellis_rpc::{
-    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel, Peers, StreamedCalls,
-    pb::{self, link_client::LinkClient, peer_client::PeerClient},
+    ChannelKind, PeerChannel, Peers, StreamedCalls,
+    pb::{self, peer_client::PeerClient},
 };
 use trellis_types::{GroupId, NodeId, SessionId};
+
+use crate::groups::link::group_client::GroupClient;
 
 /// The data plane's RPCs to other nodes. A cluster uses gRPC; tests can call other nodes
 /// in-process.
@@ -72,36 +73,22 @@ pub trait PeerCalls: Send + Sync + 'static {
 }
 
 /// Implements [`PeerCalls`] over gRPC, with member addresses from the Raft membership.
-pub struct GrpcPeers {
+pub(crate) struct GrpcPeers {
     peers: Peers,
     consensus: Consensus,
-    /// The channels to nodes of other groups, by address. They are cached, so that all links to one
-    /// address share a channel.
-    link_channels: Mutex<HashMap<String, PeerChannel>>,
+    group_client: Arc<GroupClient>,
     read_indexes: Arc<StreamedCalls<pb::ReadIndexRequest, pb::ReadIndexReply>>,
 }
 
 impl GrpcPeers {
     /// Creates a client that reaches the members of `consensus` through `peers`.
-    pub fn new(peers: Peers, consensus: Consensus) -> Self {
+    pub(crate) fn new(peers: Peers, consensus: Consensus, group_client: Arc<GroupClient>) -> Self {
         Self {
             peers,
             consensus,
-            link_channels: Mutex::default(),
+            group_client,
             read_indexes: Arc::default(),
         }
-    }
-
-    fn link_channel(&self, address: &str) -> Result<PeerChannel, Status> {
-        let mut link_channels = self.link_channels.lock();
-        if let Some(cached) = link_channels.get(address) {
-            return Ok(cached.clone());
-        }
-        let channel = self
-            .peers
-            .channel(NodeId::default(), address, ChannelKind::Control)?;
-        link_channels.insert(address.to_owned(), channel.clone());
-        Ok(channel)
     }
 
     fn control_client(&self, node: NodeId) -> Result<PeerClient<PeerChannel>, Status> {
@@ -143,12 +130,11 @@ impl PeerCalls for GrpcPeers {
         upstream: mpsc::UnboundedReceiver<pb::LinkRequestBatch>,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<pb::LinkEventBatch, Status>>, Status>>
     {
-        let channel = self.link_channel(&address);
+        let client = self
+            .group_client
+            .shared(&self.peers, group, &address, ChannelKind::Control);
         Box::pin(async move {
-            let mut client = LinkClient::new(channel?.for_group(group))
-                .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-            let downstream = client
+            let downstream = client?
                 .sessions(UnboundedReceiverStream::new(upstream))
                 .await?;
             Ok(downstream.into_inner().boxed())

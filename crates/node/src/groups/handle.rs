@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tonic::Status;
 use trellis_api::admin::{GroupsOverview, UnreachableGroup};
 use trellis_cluster::{AdminError, ClusterContext};
-use trellis_queue::RoutingTable;
-use trellis_rpc::pb::{self, group_change_request::GroupChange};
+use trellis_queue::{GroupEntry, RoutingTable};
+use trellis_rpc::{
+    ChannelKind, PeerChannel,
+    pb::{self, group_change_request::GroupChange, link_client::LinkClient},
+};
 use trellis_types::GroupId;
 
 use super::{admin::submit_change, link::peer_api::Forwarding, overview::overview};
@@ -30,6 +34,37 @@ impl Groups {
             forwarding: Arc::default(),
             unreachable: Arc::default(),
         }
+    }
+
+    /// Returns a group's addresses in the order in which to try them.
+    pub(super) fn addresses<'a>(
+        &self,
+        group: &'a GroupEntry,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.data_plane
+            .0
+            .sharding
+            .client
+            .addresses(self.context.id(), group)
+    }
+
+    /// Returns a client for forwarded requests and probes.
+    pub(super) fn client(
+        &self,
+        group: GroupId,
+        address: &str,
+    ) -> Result<LinkClient<PeerChannel>, Status> {
+        self.data_plane.0.sharding.client.shared(
+            &self.context.peers,
+            group,
+            address,
+            ChannelKind::Clients,
+        )
+    }
+
+    /// Makes later calls try this node last.
+    pub(super) fn avoid(&self, group: GroupId, address: &str) {
+        self.data_plane.0.sharding.client.avoid(group, address);
     }
 
     /// Returns this node's group and the routing table, or `None` if the cluster is not sharded.

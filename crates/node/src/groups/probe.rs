@@ -6,11 +6,11 @@ use std::{collections::BTreeMap, iter, time::Duration};
 use futures::future::join_all;
 use tokio::time::{sleep_until, timeout};
 use trellis_consensus::time;
-use trellis_queue::{Feature, RoutingTable};
+use trellis_queue::Feature;
 use trellis_rpc::pb;
 use trellis_types::{GroupId, Timestamp};
 
-use super::{Groups, link::forward::forwarding_client};
+use super::Groups;
 use crate::{
     incidents::{Faults, IncidentCursor, IncidentReport},
     leader::LeaderEvent,
@@ -49,12 +49,7 @@ pub(crate) async fn probe_other_groups(groups: Groups) {
         let others = table.groups.iter().filter(|group| group.number != home);
         let probes = others
             .flat_map(|group| iter::repeat(group.number).zip(&group.addresses))
-            .map(async |(group, address)| {
-                (
-                    address.clone(),
-                    probe(&groups, &table, group, address).await,
-                )
-            });
+            .map(async |(group, address)| (address.clone(), probe(&groups, group, address).await));
         let faults = history.observe(join_all(probes.collect::<Vec<_>>()).await, timestamp);
         // If the term has ended, the next leader records a fault anyway.
         let _ = leader
@@ -112,13 +107,8 @@ impl ProbeHistory {
     }
 }
 
-async fn probe(
-    groups: &Groups,
-    table: &RoutingTable,
-    group: GroupId,
-    address: &str,
-) -> Option<pb::ProbeReply> {
-    let mut client = forwarding_client(groups, table, group, address).ok()?;
+async fn probe(groups: &Groups, group: GroupId, address: &str) -> Option<pb::ProbeReply> {
+    let mut client = groups.client(group, address).ok()?;
     let reply = timeout(PROBE_TIMEOUT, client.probe(pb::ProbeRequest {})).await;
     match reply.ok()? {
         Ok(reply) => Some(reply.into_inner()),

@@ -7,14 +7,11 @@ use tokio::time::{sleep_until, timeout};
 use tonic::Code;
 use trellis_api::admin::UnreachableGroup;
 use trellis_consensus::time;
-use trellis_queue::{GroupEntry, RoutingTable};
+use trellis_queue::GroupEntry;
 use trellis_rpc::pb;
 use trellis_types::GroupId;
 
-use super::{
-    Groups,
-    link::forward::{forwarding_client, rotated_addresses},
-};
+use super::Groups;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +29,7 @@ pub(crate) async fn check_other_groups(groups: Groups) {
         };
         let others = (table.groups.iter())
             .filter(|group| group.number != home && !group.addresses.is_empty());
-        let checks = others.map(|group| check_group(&groups, &table, home, group));
+        let checks = others.map(|group| check_group(&groups, home, group));
         let unreachable = join_all(checks.collect::<Vec<_>>()).await;
         *groups.unreachable.lock() = unreachable.into_iter().flatten().collect();
     }
@@ -41,15 +38,14 @@ pub(crate) async fn check_other_groups(groups: Groups) {
 /// Probes the group's nodes in turn. Returns `None` as soon as one serves clients.
 async fn check_group(
     groups: &Groups,
-    table: &RoutingTable,
     home: GroupId,
     group: &GroupEntry,
 ) -> Option<UnreachableGroup> {
     let number = group.number;
     let mut reason = None;
-    for address in rotated_addresses(groups.context.id(), group, 0) {
+    for address in groups.addresses(group) {
         let probe = async {
-            let mut client = forwarding_client(groups, table, number, address)?;
+            let mut client = groups.client(number, address)?;
             client.probe(pb::ProbeRequest {}).await
         };
         match timeout(CHECK_TIMEOUT, probe).await {

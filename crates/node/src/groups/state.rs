@@ -9,7 +9,10 @@ use tokio::sync::watch;
 use trellis_queue::{Machine, RoutingTable};
 use trellis_types::GroupId;
 
-use super::{link::pool::LinkPool, notify::Notifier};
+use super::{
+    link::{group_client::GroupClient, pool::LinkPool},
+    notify::Notifier,
+};
 
 /// A node's sharding state.
 pub(crate) struct ShardingState {
@@ -17,6 +20,7 @@ pub(crate) struct ShardingState {
     pub(super) table: watch::Sender<Option<(GroupId, Arc<RoutingTable>)>>,
     pub(crate) notifier: Notifier,
     pub(super) links: LinkPool,
+    pub(crate) client: Arc<GroupClient>,
     /// The number of clients that have a router.
     pub(super) routed_clients: AtomicU64,
     /// The number of those clients that are waiting for a job in several groups.
@@ -29,6 +33,7 @@ impl Default for ShardingState {
             table: watch::Sender::new(None),
             notifier: Notifier::default(),
             links: LinkPool::default(),
+            client: Arc::default(),
             routed_clients: AtomicU64::new(0),
             multi_group_waiters: AtomicU64::new(0),
         }
@@ -49,6 +54,7 @@ impl ShardingState {
             let changed = version != Some(table.version);
             if changed {
                 is_first = current.is_none();
+                self.client.retain_listed(table);
                 *current = Some((group, Arc::new(table.clone())));
             }
             changed

@@ -8,7 +8,9 @@ use trellis_rpc::{
     codec::decode_routing_table,
     pb::{self, link_client::LinkClient},
 };
-use trellis_types::{GroupId, NodeId};
+use trellis_types::GroupId;
+
+use super::link::group_client::GroupClient;
 
 /// Reads the locally applied state.
 pub(super) fn with_machine<R>(
@@ -23,10 +25,7 @@ pub(super) fn link_client(
     context: &ClusterContext,
     address: &str,
 ) -> Result<LinkClient<PeerChannel>, Status> {
-    let channel = context
-        .peers
-        .channel(NodeId::default(), address, ChannelKind::Control)?;
-    Ok(LinkClient::new(channel))
+    GroupClient::dedicated(&context.peers, None, address, ChannelKind::Control)
 }
 
 pub(super) fn local_group_entry(

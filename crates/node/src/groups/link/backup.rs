@@ -16,12 +16,9 @@ use trellis_rpc::{
     ChannelKind, PeerChannel,
     pb::{self, link_client::LinkClient},
 };
-use trellis_types::{GroupId, NodeId};
+use trellis_types::GroupId;
 
-use super::{
-    forward::{is_unsupported, rotated_addresses},
-    peer_api::Backups,
-};
+use super::{forward::is_unsupported, group_client::GroupClient, peer_api::Backups};
 use crate::groups::Groups;
 
 /// The maximum number of bytes in one gRPC message.
@@ -74,16 +71,14 @@ impl Groups {
             )));
         };
         let mut errors = Vec::new();
-        for address in rotated_addresses(self.context.id(), &entry, 0) {
+        for address in self.addresses(&entry) {
             // A separate connection keeps the backup from delaying forwarded requests.
             let peers = &self.context.peers;
-            let result = match peers.channel(NodeId::default(), address, ChannelKind::Clients) {
-                Ok(channel) => {
-                    let client = LinkClient::new(channel.for_group(number));
-                    timeout(START_TIMEOUT, call(client)).await
-                }
-                Err(status) => Ok(Err(status)),
-            };
+            let result =
+                match GroupClient::dedicated(peers, Some(number), address, ChannelKind::Clients) {
+                    Ok(client) => timeout(START_TIMEOUT, call(client)).await,
+                    Err(status) => Ok(Err(status)),
+                };
             let cause = match result {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(status)) if is_unsupported(&status) => {

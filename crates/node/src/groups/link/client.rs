@@ -21,7 +21,6 @@ use trellis_types::GroupId;
 
 use super::{
     codec,
-    forward::rotated_addresses,
     pool::{Link, SessionCallbacks},
 };
 use crate::{
@@ -118,13 +117,13 @@ fn try_open(
 ) -> Option<RemoteSession> {
     let peers = data_plane.0.peers()?;
     let mut pool = data_plane.0.sharding.links.0.lock();
-    let rotation = pool
-        .rotations
-        .get(&group.number)
-        .copied()
-        .unwrap_or_default();
-    let address = rotated_addresses(data_plane.0.node_id, group, rotation).next()?;
-    if let Some(link) = pool.links.get(address)
+    let address = data_plane
+        .0
+        .sharding
+        .client
+        .addresses(data_plane.0.node_id, group)
+        .next()?;
+    if let Some(link) = pool.get(address)
         && let Some(session) = link.add_session(on_event)
     {
         let link = link.clone();
@@ -132,7 +131,7 @@ fn try_open(
     }
     let (link, queued) = Link::new(Some(SessionCallbacks::default()));
     let session = link.add_session(on_event)?;
-    pool.links.insert(address.to_owned(), link.clone());
+    pool.insert(address.to_owned(), link.clone());
     let task = LinkTask {
         data_plane: data_plane.clone(),
         group: group.number,
@@ -210,11 +209,15 @@ impl LinkTask {
     /// Stops new sessions from using this link. If it was lost, they go to another node.
     fn remove_from_pool(&self, is_lost: bool) {
         let mut pool = self.data_plane.0.sharding.links.0.lock();
-        let link = pool.links.get(&self.address);
+        let link = pool.get(&self.address);
         if link.is_some_and(|link| Arc::ptr_eq(link, &self.link)) {
-            pool.links.remove(&self.address);
+            pool.remove(&self.address);
             if is_lost {
-                *pool.rotations.entry(self.group).or_default() += 1;
+                self.data_plane
+                    .0
+                    .sharding
+                    .client
+                    .avoid(self.group, &self.address);
             }
         }
     }

@@ -1,13 +1,7 @@
 //! Forwards HTTP API requests and worker connections to the group that owns the resource. The
 //! receiving node handles them itself, so nothing is forwarded twice. See ADR 0014.
 
-use std::{
-    error::Error,
-    future::ready,
-    iter,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{error::Error, future::ready, iter, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use futures::{
@@ -21,16 +15,12 @@ use tokio::{
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::{Code, ConnectError, Status, Streaming};
 use trellis_cluster::DataPlaneControl;
-use trellis_queue::{GroupEntry, RoutingTable};
 use trellis_rpc::{
-    ChannelKind, GRPC_MESSAGE_BYTES_MAX, PeerChannel,
-    pb::{
-        ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream,
-        link_client::LinkClient,
-    },
+    GRPC_MESSAGE_BYTES_MAX,
+    pb::{ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream},
     responder_cluster,
 };
-use trellis_types::{GroupId, NodeId};
+use trellis_types::GroupId;
 
 use crate::groups::{Groups, PeerApi};
 
@@ -101,22 +91,20 @@ impl Groups {
     ) -> Result<ForwardedResponse, ForwardError> {
         let routing = self.routing().ok_or(ForwardError::Unreachable)?;
         let group = routing.1.group(to).ok_or(ForwardError::Unreachable)?;
-        let rotation = &self.forwarding.rotation;
         let is_read_only = matches!(&*request.method, "GET" | "HEAD");
         let mut last_error = ForwardError::Unreachable;
-        for address in rotated_addresses(self.context.id(), group, rotation.load(Ordering::Relaxed))
-        {
-            match send_request(self, &routing.1, to, address, request.clone()).await {
+        for address in self.addresses(group) {
+            match send_request(self, to, address, request.clone()).await {
                 Ok(response) if !response.head.not_serving => return Ok(response),
                 Ok(_) => {}
                 Err(status) if is_unsupported(&status) => last_error = ForwardError::Unsupported,
                 Err(status) if is_read_only || was_not_executed(&status) => {}
                 Err(_) => {
-                    rotation.fetch_add(1, Ordering::Relaxed);
+                    self.avoid(group.number, address);
                     return Err(ForwardError::OutcomeUnknown);
                 }
             }
-            rotation.fetch_add(1, Ordering::Relaxed);
+            self.avoid(group.number, address);
         }
         Err(last_error)
     }
@@ -130,10 +118,8 @@ impl Groups {
     ) -> Result<RemoteWorker, ForwardError> {
         let routing = self.routing().ok_or(ForwardError::Unreachable)?;
         let group = routing.1.group(group).ok_or(ForwardError::Unreachable)?;
-        let rotation = &self.forwarding.rotation;
         let mut last_error = ForwardError::Unreachable;
-        for address in rotated_addresses(self.context.id(), group, rotation.load(Ordering::Relaxed))
-        {
+        for address in self.addresses(group) {
             let (from_worker, frames) = mpsc::channel(FROM_WORKER_FRAMES);
             let first = WorkerUpstream {
                 caller: Some(caller.clone()),
@@ -141,7 +127,7 @@ impl Groups {
             };
             let frames = stream::iter([first]).chain(ReceiverStream::new(frames));
             let opened = async {
-                let mut client = forwarding_client(self, &routing.1, group.number, address)?;
+                let mut client = self.client(group.number, address)?;
                 client.work(frames).await
             };
             match timeout(WORKER_OPEN_TIMEOUT, opened).await {
@@ -159,34 +145,19 @@ impl Groups {
                 }
                 _ => {}
             }
-            rotation.fetch_add(1, Ordering::Relaxed);
+            self.avoid(group.number, address);
         }
         Err(last_error)
     }
 }
 
-/// Returns a group's addresses in the order in which to try them. The first one depends on this
-/// node's ID, which spreads the load.
-pub(crate) fn rotated_addresses(
-    node_id: NodeId,
-    group: &GroupEntry,
-    rotation: usize,
-) -> impl Iterator<Item = &str> {
-    let count = group.addresses.len();
-    let offset = usize::try_from(node_id.0 % 1_024).unwrap_or_default();
-    let first = offset.wrapping_add(rotation) % count.max(1);
-    let addresses = group.addresses.iter().map(String::as_str);
-    addresses.cycle().skip(first).take(count)
-}
-
 async fn send_request(
     groups: &Groups,
-    table: &RoutingTable,
     group: GroupId,
     address: &str,
     request: ForwardedRequest,
 ) -> Result<ForwardedResponse, Status> {
-    let mut client = forwarding_client(groups, table, group, address)?;
+    let mut client = groups.client(group, address)?;
     let response = async {
         let mut rest = client.pass(request).await?.into_inner();
         let head = rest.message().await?;
@@ -195,42 +166,6 @@ async fn send_request(
     };
     let result = timeout(RESPONSE_TIMEOUT, response).await;
     result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
-}
-
-pub(crate) fn forwarding_client(
-    groups: &Groups,
-    table: &RoutingTable,
-    group: GroupId,
-    address: &str,
-) -> Result<LinkClient<PeerChannel>, Status> {
-    let client = LinkClient::new(peer_channel(groups, table, address)?.for_group(group));
-    Ok(client
-        .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
-}
-
-/// Returns the connection to a node of another group, creating it if necessary.
-fn peer_channel(
-    groups: &Groups,
-    table: &RoutingTable,
-    address: &str,
-) -> Result<PeerChannel, Status> {
-    let mut channels = groups.forwarding.channels.lock();
-    if let Some(channel) = channels.get(address) {
-        return Ok(channel.clone());
-    }
-    let created = groups
-        .context
-        .peers
-        .channel(NodeId::default(), address, ChannelKind::Clients)?;
-    // Drop the connections to nodes that have left the routing table.
-    let is_listed = |address: &String| {
-        let mut entries = table.groups.iter();
-        entries.any(|group| group.addresses.contains(address))
-    };
-    channels.retain(|address, _| is_listed(address));
-    channels.insert(address.to_owned(), created.clone());
-    Ok(created)
 }
 
 /// Whether the peer runs a version that supports groups but not forwarding.
@@ -397,23 +332,5 @@ mod tests {
         assert!(was_not_executed(&Status::unavailable(
             "it is not serving clients"
         )));
-    }
-
-    #[test]
-    fn an_unresponsive_node_is_tried_last_next_time() {
-        let group = GroupEntry {
-            addresses: ["a", "b", "c"].map(str::to_owned).to_vec(),
-            ..GroupEntry::default()
-        };
-        let order =
-            |node, rotation| rotated_addresses(NodeId(node), &group, rotation).collect::<String>();
-        assert_eq!(
-            [order(0, 0), order(0, 1), order(1, 0), order(2, usize::MAX)],
-            ["abc", "bca", "bca", "bca"]
-        );
-        assert_eq!(
-            rotated_addresses(NodeId(1), &GroupEntry::default(), 0).count(),
-            0
-        );
     }
 }

@@ -1,18 +1,12 @@
-//! The interfaces to the higher layers that handle forwarded requests and backups, and the state
-//! that forwarding keeps.
+//! The interfaces to the higher layers that handle forwarded requests and backups.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, OnceLock, atomic::AtomicUsize},
-};
+use std::sync::{Arc, OnceLock};
 
 use futures::{future::BoxFuture, stream::BoxStream};
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use trellis_cluster::AdminError;
-use trellis_rpc::{
-    PeerChannel,
-    pb::{ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream},
+use trellis_rpc::pb::{
+    ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream,
 };
 
 /// Handles the HTTP API traffic that nodes of other groups forward to this node.
@@ -43,14 +37,9 @@ pub trait Backups: Send + Sync + 'static {
     fn record_stored(&self);
 }
 
-/// A node's state for sending and receiving forwarded requests.
+/// The handlers that the higher layers have registered.
 #[derive(Default)]
 pub(crate) struct Forwarding {
     pub(super) api: OnceLock<Arc<dyn PeerApi>>,
     pub(super) backups: OnceLock<Arc<dyn Backups>>,
-    /// Connections to nodes of other groups, by address. They are separate from those that carry
-    /// group sessions.
-    pub(super) channels: Mutex<HashMap<String, PeerChannel>>,
-    /// Incremented when a node does not respond, so that the next request starts with another node.
-    pub(super) rotation: AtomicUsize,
 }

@@ -7,7 +7,6 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use trellis_rpc::pb;
-use trellis_types::GroupId;
 
 use super::codec;
 use crate::{
@@ -15,17 +14,9 @@ use crate::{
     router::{EventCallback, GroupEvent, GroupSessionEnd},
 };
 
+/// The open links, by node address.
 #[derive(Default)]
-pub(crate) struct LinkPool(pub(super) Mutex<LinkPoolState>);
-
-#[derive(Default)]
-pub(super) struct LinkPoolState {
-    /// The open links, by node address.
-    pub(super) links: HashMap<String, Arc<Link>>,
-    /// For each group, an offset into its addresses. It is incremented when a node is lost or
-    /// drains, so that the next session uses another one.
-    pub(super) rotations: HashMap<GroupId, usize>,
-}
+pub(crate) struct LinkPool(pub(super) Mutex<HashMap<String, Arc<Link>>>);
 
 pub(super) struct Link {
     pub(super) requests: mpsc::UnboundedSender<pb::LinkRequest>,
