@@ -109,6 +109,13 @@ class Security(unittest.TestCase):
         self.assertEqual(settings({**SECURED, "config": {"admin_auth": "all"}})["TRELLIS_API_AUTH"], "all")
         self.assertEqual(settings({**SECURED, "config": {"api_auth": "none"}})["TRELLIS_API_AUTH"], "none")
 
+    def test_client_rights_need_an_access_file_and_the_test_puts_no_job(self) -> None:
+        restricted = {"config": {"listen_auth": "all"}}
+        with self.assertRaisesRegex(RefusedError, "accessSecret"):
+            render(restricted)
+        self.assertEqual(settings({**SECURED, **restricted})["TRELLIS_LISTEN_AUTH"], "all")
+        self.assertNotIn("put 0", str(render({**SECURED, **restricted})["Pod/trellis-test"]))
+
     def test_load_balancer_publishes_the_chosen_ports(self) -> None:
         for choice, expected in (({}, [11300, 11304]), ({"plaintext": False, "api": True}, [11304, 11303])):
             service = render({**SECURED, "loadBalancer": {"enabled": True, **choice}})["Service/trellis-external"]

@@ -26,6 +26,7 @@ mod nesting;
 mod openapi;
 mod operation;
 mod patch;
+pub mod permissions;
 pub mod queues;
 mod raw;
 pub mod routes;

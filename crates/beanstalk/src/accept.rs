@@ -5,6 +5,7 @@ use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::{net::TcpStream, runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
+use trellis_service::ClientOrigin;
 use trellis_tls::HandshakePool;
 
 use crate::{
@@ -19,6 +20,19 @@ use crate::{
 /// The pause after `accept` fails for lack of a resource such as file descriptors, so that the loop
 /// does not spin (edge 143).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// How long a connection over its client's limit stays open. Some libraries reconnect at once.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+
+/// Whose address a connection has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AddressOf {
+    DirectClient,
+    /// The client that a PROXY header names.
+    BalancedClient,
+    /// A load balancer whose header names no client. Its network's rights are not that client's.
+    Balancer,
+}
 
 /// Accepts connections until the future is dropped. Each connection runs in its own task, which
 /// ends when `closed` is canceled.
@@ -55,7 +69,7 @@ pub(crate) async fn run<B: NodeHandle>(
                     drop(permit);
                 });
             }
-            Ok((socket, address)) => admission.admit(socket, address),
+            Ok((socket, address)) => admission.admit(socket, address, AddressOf::DirectClient),
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 context.refusal_log.record(&error);
@@ -76,7 +90,7 @@ pub(crate) async fn run<B: NodeHandle>(
 }
 
 /// The steps between accepting a connection and serving it: PROXY header, allow list, TLS
-/// handshake.
+/// handshake, identity.
 #[derive(Clone)]
 struct Admission<B> {
     node: B,
@@ -91,7 +105,8 @@ impl<B: NodeHandle> Admission<B> {
     /// choose their address.
     async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
         match proxy_header::read_client_address(&mut stream).await {
-            Ok(client) => self.admit(Socket::Tcp(stream), client.or(Some(peer))),
+            Ok(None) => self.admit(Socket::Tcp(stream), Some(peer), AddressOf::Balancer),
+            Ok(client) => self.admit(Socket::Tcp(stream), client, AddressOf::BalancedClient),
             Err(HeaderError::Closed) => {}
             Err(error) => {
                 let reason = format_args!("{peer} is in proxy_protocol_from, but {error}");
@@ -100,7 +115,7 @@ impl<B: NodeHandle> Admission<B> {
         }
     }
 
-    fn admit(&self, socket: Socket, address: Option<IpAddr>) {
+    fn admit(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
         let address = address.map(|address| address.to_canonical());
         if let Some(address) = address.filter(|address| !self.context.allow.allows(*address)) {
             let reason = format_args!("{address} is not in listen_allow");
@@ -119,7 +134,7 @@ impl<B: NodeHandle> Admission<B> {
                     let handshake = handshakes.accept(stream);
                     match this.closed.run_until_cancelled(handshake).await {
                         Some(Ok(stream)) => {
-                            this.start_session(Socket::Tls(Box::new(stream)), address)
+                            this.start_session(Socket::Tls(Box::new(stream)), address, address_of)
                         }
                         Some(Err(reason)) => {
                             let prefix =
@@ -132,14 +147,39 @@ impl<B: NodeHandle> Admission<B> {
                     }
                 });
             }
-            (_, socket) => self.start_session(socket, address),
+            (_, socket) => self.start_session(socket, address, address_of),
+        }
+    }
+
+    fn close_later(&self, socket: Socket) {
+        if let Ok(permit) = Arc::clone(&self.context.delayed_closes).try_acquire_owned() {
+            tokio::spawn(async move {
+                sleep(REFUSAL_DELAY).await;
+                drop((socket, permit));
+            });
         }
     }
 
     /// Opens a session and spawns the connection's task. The session comes first, so that a
     /// connection over the limit is closed at once and does not keep its descriptor.
-    fn start_session(&self, socket: Socket, address: Option<IpAddr>) {
-        if let Some(connection) = Connection::open(&self.node, socket, address, &self.context) {
+    fn start_session(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
+        let admitted = self.context.clients.get().map_or(Ok(None), |clients| {
+            clients.admit(ClientOrigin {
+                address: address.filter(|_| address_of != AddressOf::Balancer),
+                certificate_names: socket.certificate_names(),
+                is_local: address_of == AddressOf::DirectClient && socket.is_local(),
+            })
+        });
+        let identity = match admitted {
+            Ok(identity) => identity,
+            Err(error) => {
+                self.context.refusal_log.record(&error);
+                return self.close_later(socket);
+            }
+        };
+        if let Some(connection) =
+            Connection::open(&self.node, socket, address, identity, &self.context)
+        {
             tracing::debug!(
                 client = address.map(tracing::field::display),
                 "client connected"

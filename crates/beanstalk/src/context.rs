@@ -13,6 +13,7 @@ use trellis_types::AllowList;
 use crate::{
     connection::outbox::Outbox,
     error_replies::ErrorReplies,
+    identity::Clients,
     limits::{
         allowance::AllowancePool, large_bodies::LargeBodyLimiter, memory_budget::MemoryBudget,
     },
@@ -27,6 +28,9 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 /// accept loop pauses.
 const PENDING_HEADERS_MAX: usize = 256;
 
+/// The number of refused connections that may wait to be closed. Further ones are closed at once.
+const DELAYED_CLOSES_MAX: usize = 64;
+
 /// The settings, budgets and logs that all connections share.
 pub(crate) struct FrontendContext {
     /// See [`FrontendSettings::allow`].
@@ -35,6 +39,10 @@ pub(crate) struct FrontendContext {
     pub proxies: AllowList,
     /// See [`PENDING_HEADERS_MAX`].
     pub pending_headers: Arc<Semaphore>,
+    /// See [`Frontend::with_access`](crate::Frontend::with_access).
+    pub clients: OnceLock<Arc<Clients>>,
+    /// See [`DELAYED_CLOSES_MAX`].
+    pub delayed_closes: Arc<Semaphore>,
     /// See [`Frontend::with_tls`](crate::Frontend::with_tls).
     pub tls: OnceLock<HandshakePool>,
     /// See [`Frontend::with_tls_runtime`](crate::Frontend::with_tls_runtime).
@@ -70,6 +78,8 @@ impl FrontendContext {
             allow: settings.allow.clone(),
             proxies: settings.proxies.clone(),
             pending_headers: Arc::new(Semaphore::new(PENDING_HEADERS_MAX)),
+            clients: OnceLock::new(),
+            delayed_closes: Arc::new(Semaphore::new(DELAYED_CLOSES_MAX)),
             tls: OnceLock::new(),
             tls_runtime: OnceLock::new(),
             body_bytes_max: settings.body_bytes_max,

@@ -19,6 +19,7 @@ use std::{
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 use tokio_util::sync::CancellationToken;
 use trellis_node::ServingState;
+use trellis_service::ClientAccess;
 use trellis_tls::HandshakePool;
 
 use crate::{
@@ -26,6 +27,7 @@ use crate::{
     connection::{self, Connection},
     context::FrontendContext,
     error_replies::ErrorReplies,
+    identity::Clients,
     listener::{BindError, BoundSocket, ListenAddress},
     node_handle::NodeHandle,
     settings::FrontendSettings,
@@ -65,7 +67,7 @@ pub async fn serve_streams<B: NodeHandle>(
                     continue;
                 }
                 let socket = Socket::Simulated(stream);
-                if let Some(connection) = Connection::open(&node, socket, None, &context) {
+                if let Some(connection) = Connection::open(&node, socket, None, None, &context) {
                     let (context, closed) = (Arc::clone(&context), closed.clone());
                     tokio::spawn(connection::serve(connection, context, closed));
                 }
@@ -119,6 +121,14 @@ impl Frontend {
         if let Some(tls) = tls {
             // If a pool is already set, it is kept.
             let _ = self.context.tls.set(tls);
+        }
+        self
+    }
+
+    /// Restricts clients to their rights in the access file. Only the first call has an effect.
+    pub fn with_access(self, access: Option<ClientAccess>) -> Self {
+        if let Some(access) = access {
+            self.context.clients.get_or_init(|| Clients::new(access));
         }
         self
     }

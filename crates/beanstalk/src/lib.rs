@@ -17,6 +17,7 @@ mod context;
 mod encode;
 mod error_replies;
 mod frontend;
+mod identity;
 mod limits;
 mod listener;
 mod node_handle;

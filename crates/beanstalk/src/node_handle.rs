@@ -4,8 +4,8 @@ use std::{future::Future, sync::Arc};
 
 use tokio::{sync::watch, time::Instant};
 use trellis_node::{
-    Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session, SessionJobs,
-    SessionRequest,
+    ClientRights, Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session,
+    SessionJobs, SessionRequest,
 };
 use trellis_types::{ResumeRequest, SessionKey};
 use trellis_wire::beanstalk::proxy::Heartbeat;
@@ -39,6 +39,9 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
 pub trait SessionHandle: Send + Sync + 'static {
     /// Submits requests in order.
     fn submit(&self, requests: &mut Vec<SessionRequest>);
+
+    /// Restricts the requests that have not started, and a blocked reserve.
+    fn set_rights(&self, rights: Arc<ClientRights>);
 
     /// Returns whether the frontend may read more requests from this connection.
     fn may_read(&self) -> bool;
@@ -99,6 +102,10 @@ impl NodeHandle for Node {
 impl SessionHandle for Session {
     fn submit(&self, requests: &mut Vec<SessionRequest>) {
         Session::submit(self, requests);
+    }
+
+    fn set_rights(&self, rights: Arc<ClientRights>) {
+        Session::set_rights(self, rights);
     }
 
     fn may_read(&self) -> bool {

@@ -76,6 +76,27 @@ impl Socket {
         socket.set_tcp_user_timeout(Some(keep_alive.disconnect_timeout()))
     }
 
+    /// Returns whether this is a Unix socket, or both of its ends are loopback addresses. The
+    /// client's alone proves nothing, because a sidecar connects from one for other machines.
+    pub(crate) fn is_local(&self) -> bool {
+        let stream = match self {
+            Self::Tcp(stream) => stream,
+            Self::Tls(stream) => stream.tcp(),
+            Self::Unix(_) => return true,
+            Self::Simulated(_) => return false,
+        };
+        [stream.peer_addr(), stream.local_addr()]
+            .into_iter()
+            .all(|end| end.is_ok_and(|end| end.ip().to_canonical().is_loopback()))
+    }
+
+    pub(crate) fn certificate_names(&self) -> Vec<String> {
+        match self {
+            Self::Tls(stream) => stream.client_names(),
+            Self::Tcp(_) | Self::Unix(_) | Self::Simulated(_) => Vec::new(),
+        }
+    }
+
     /// Returns whether writes involve encryption, which is too slow to run on the apply task that
     /// delivers replies.
     pub(crate) fn encrypts(&self) -> bool {

@@ -12,7 +12,7 @@ use std::{
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use trellis_consensus::{ApplyObserver, Membership, Position};
-use trellis_queue::{BatchStatus, Event, Key, Machine, Outcome, Row};
+use trellis_queue::{BatchStatus, Change, Event, Key, Machine, Outcome, Row};
 use trellis_types::{NodeId, Timestamp};
 
 use crate::health::digests::RecentDigests;
@@ -54,6 +54,10 @@ pub(crate) struct EntryObserver {
 }
 
 impl ApplyObserver for EntryObserver {
+    fn on_changes(&mut self, changes: &[Change], machine: &Machine) {
+        self.inner.on_changes(changes, machine);
+    }
+
     fn on_applied(
         &mut self,
         position: Position,

@@ -1,6 +1,6 @@
 //! The callbacks through which a node learns the results of applied entries.
 
-use trellis_queue::{Machine, Outcome};
+use trellis_queue::{Change, Machine, Outcome};
 use trellis_types::Timestamp;
 
 use crate::{Membership, Position};
@@ -8,6 +8,9 @@ use crate::{Membership, Position};
 /// Receives the results of applied entries, in log order. The apply task calls these methods, so
 /// they must not block.
 pub trait ApplyObserver: Send + 'static {
+    /// Shows an entry's changes before the state store takes them. [`Self::on_applied`] follows.
+    fn on_changes(&mut self, changes: &[Change], machine: &Machine);
+
     /// Called after an entry with commands has been applied. `machine` is at exactly that entry.
     /// `outcome.changes` is empty, because the changes have been passed to the state store.
     fn on_applied(
@@ -40,6 +43,8 @@ pub trait ApplyObserver: Send + 'static {
 
 /// An observer that ignores all events.
 impl ApplyObserver for () {
+    fn on_changes(&mut self, _: &[Change], _: &Machine) {}
+
     fn on_applied(&mut self, _: Position, _: Timestamp, _: Outcome, _: &Machine) {}
     fn on_membership(&mut self, _: &Membership) {}
     fn on_state_replaced(&mut self, _: &Machine, _: Option<Position>) {}

@@ -1,10 +1,11 @@
-//! Prometheus metrics of commit latency, entry size and read index requests.
+//! Prometheus metrics of commit latency, entry size, read index requests and refused commands.
 
 use std::time::Duration;
 
 use prometheus_client::{
     metrics::{
         counter::Counter,
+        family::Family,
         histogram::{Histogram, exponential_buckets},
     },
     registry::Registry,
@@ -24,6 +25,8 @@ pub struct NodeMetrics {
     /// The number of times that this node has asked the leader, which may be itself, for a read
     /// index.
     pub read_index_requests: Counter,
+    /// The beanstalkd commands that lacked a permission, by client and permission.
+    pub refused_commands: Family<[(&'static str, String); 2], Counter>,
     set: MetricSet,
 }
 
@@ -44,6 +47,10 @@ impl Default for NodeMetrics {
             read_index_requests: set.counter(
                 "read_index_requests",
                 "Requests for a read index that this node has made",
+            ),
+            refused_commands: set.family(
+                "refused_commands",
+                "beanstalkd commands that lacked a permission",
             ),
             set,
         }

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use trellis_queue::{Protocol, WorkerInfo};
 
-use crate::{SessionReply, spare_capacity::SpareCapacity as _};
+use crate::{ClientRights, SessionReply, spare_capacity::SpareCapacity as _};
 
 /// Receives the replies of one session. Each frontend implements it.
 pub trait ReplySink: Send + Sync {
@@ -75,6 +75,8 @@ pub enum CloseReason {
 /// Buffers a session's replies between the session table and the [`ReplySink`].
 pub(crate) struct ReplyQueue {
     sink: Arc<dyn ReplySink>,
+    /// Names a restricted client as a worker.
+    client: Mutex<Option<Arc<ClientRights>>>,
     pending: Mutex<PendingReplies>,
     /// Locked for the duration of a delivery. It is swapped with the pending replies, so that both
     /// allocations are reused.
@@ -97,6 +99,7 @@ impl ReplyQueue {
     pub(crate) fn new(sink: Arc<dyn ReplySink>) -> Arc<Self> {
         Arc::new(Self {
             sink,
+            client: Mutex::default(),
             pending: Mutex::default(),
             delivery_buffer: Mutex::default(),
             full: AtomicBool::new(false),
@@ -162,7 +165,21 @@ impl ReplyQueue {
     /// Describes the session's client as a beanstalkd worker.
     pub(crate) fn worker(&self) -> Arc<WorkerInfo> {
         let address = self.address().map(|address| address.to_string());
-        WorkerInfo::from_address(Protocol::Beanstalk, address.unwrap_or_default())
+        let client = self
+            .client
+            .lock()
+            .as_ref()
+            .map(|client| client.name.clone());
+        Arc::new(WorkerInfo {
+            protocol: Protocol::Beanstalk,
+            address: address.unwrap_or_default(),
+            name: String::new(),
+            token: client.unwrap_or_default(),
+        })
+    }
+
+    pub(crate) fn set_client(&self, client: Arc<ClientRights>) {
+        *self.client.lock() = Some(client);
     }
 
     pub(crate) fn set_full(&self, full: bool) {

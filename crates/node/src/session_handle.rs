@@ -11,7 +11,7 @@ use trellis_queue::{Command, ResumeCommand};
 use trellis_types::{ConnectionId, ResumeRequest, SessionKey};
 
 use crate::{
-    OpenSessionError, ReplySink, SessionRequest,
+    ClientRights, OpenSessionError, ReplySink, SessionRequest,
     context::NodeContext,
     reply_queue::ReplyQueue,
     router::{RouterHandle, RouterInput},
@@ -99,6 +99,18 @@ impl Session {
         let now = time::now();
         self.context
             .with_sessions(|table| table.submit(self.id, requests, now));
+    }
+
+    /// Restricts the session to `rights`, in every group. This applies to a blocked reserve and to
+    /// all requests that have not started. Until the first call, a session may do everything.
+    pub fn set_rights(&self, rights: Arc<ClientRights>) {
+        self.reply_queue.set_client(rights.clone());
+        match &self.routing {
+            Some(routing) => routing.send(RouterInput::Rights(rights)),
+            None => self
+                .context
+                .with_sessions(|table| table.set_rights(self.id, rights)),
+        }
     }
 
     /// Records that the client is `trellis proxy`. Unless [`Self::on_input_ended`] is called,

@@ -179,6 +179,8 @@ features! {
     GuardedKeys = 6,
     /// A failure report covers only the attempts in its own queue.
     ScopedReports = 6,
+    /// Every node can check the rights of beanstalkd clients (ADR 0035). `apply` is unchanged.
+    ClientRights = 6,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -33,7 +33,8 @@ pub use audit::AuditEntry;
 pub use auth::{
     access::{AccessControl, Caller, Endpoints, PermissionError, TokenPolicy},
     authenticator::{Authenticator, VERIFY_INTERVAL},
-    permissions::{Permission, Permissions},
+    client_access::ClientAccess,
+    client_list::{ClientOrigin, ListedClient},
     token_file::{AccessFile, GeneratedToken},
     tokens::earliest_token_expiry,
 };
@@ -63,6 +64,7 @@ pub use routing::fan_out::{GROUP_TIMEOUT, query_other_groups};
 pub use routing::forward::{Forwarding, RequestKind};
 pub use routing::placement::{check_owner, check_same_group, is_final_without_routing};
 pub use stats::health::QueueHealth;
+pub use trellis_api::permissions::{Permission, Permissions};
 pub use worker::{
     auth::WorkerAuth,
     batch::pull_until,

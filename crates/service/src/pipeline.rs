@@ -9,6 +9,7 @@ use trellis_api::{
     delivery::{Lease, Pull, PulledMessages},
     fields::{parse_id, parse_json},
     parse_response,
+    permissions::Permission,
     routes::{self, OperationId},
     schedules::ScheduleName,
 };
@@ -21,7 +22,6 @@ use crate::{
     auth::{
         access::Caller,
         authenticator::{Authenticator, VERIFY_INTERVAL},
-        permissions::Permission,
     },
     budget::{Capacity, Permit},
     context::Context,

@@ -16,6 +16,7 @@ use std::{
 };
 
 use parking_lot::RwLock;
+use tokio::sync::watch;
 use trellis_types::limits;
 
 /// How often the files are read. They are small, and the removal of a token or a CA should take
@@ -35,6 +36,7 @@ struct Inner<T> {
     label: &'static str,
     current: RwLock<Arc<T>>,
     reload_error: RwLock<Option<String>>,
+    reloads: watch::Sender<()>,
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
@@ -53,6 +55,7 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
             label,
             current: RwLock::new(Arc::new(parse(&contents)?)),
             reload_error: RwLock::new(None),
+            reloads: watch::Sender::new(()),
         }));
         let inner = Arc::downgrade(&reloadable.0);
         thread::Builder::new()
@@ -65,6 +68,11 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     /// Returns the value from the latest valid version of the files.
     pub fn get(&self) -> Arc<T> {
         Arc::clone(&self.0.current.read())
+    }
+
+    /// Returns a receiver that is notified after each later change of the value.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.reloads.subscribe()
     }
 
     /// Returns the reason why the files on disk cannot be loaded. This is `None` if they are valid,
@@ -114,6 +122,7 @@ fn poll_files<T>(
                 if let Some((contents, value)) = update {
                     loaded = contents;
                     *inner.current.write() = Arc::new(value);
+                    inner.reloads.send_replace(());
                     tracing::info!("{label}: reloaded the changed files");
                 } else if had_error {
                     tracing::info!("{label}: the files match the loaded ones again");

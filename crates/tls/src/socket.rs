@@ -19,6 +19,8 @@ use parking_lot::Mutex;
 use rustls::ServerConnection;
 use tokio::{net::TcpStream, task::yield_now};
 
+use crate::certificates::describe;
+
 /// The maximum plaintext size of one TLS record.
 const RECORD_BYTES_MAX: usize = 16 * 1024;
 
@@ -63,6 +65,16 @@ impl TlsSocket {
     /// would corrupt the TLS stream.
     pub fn tcp(&self) -> &TcpStream {
         &self.tcp
+    }
+
+    /// Returns the DNS and URI names of the client's certificate, which the handshake has verified.
+    pub fn client_names(&self) -> Vec<String> {
+        let session = self.session.lock();
+        let chain = session.tls.peer_certificates().unwrap_or_default();
+        chain
+            .first()
+            .map(describe::client_names)
+            .unwrap_or_default()
     }
 
     /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once

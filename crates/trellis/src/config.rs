@@ -48,11 +48,15 @@ pub(crate) struct Config {
     /// Who needs a token to make changes through the admin port: `none`, `remote` (all clients
     /// except those that connect to a loopback address) or `all`.
     pub admin_auth: String,
-    /// Token file written by `trellis token create`; reloaded on change. Empty: no token file.
+    /// Access file, with tokens from `trellis token create` and beanstalkd clients; reloaded on
+    /// change. Empty: none.
     pub admin_access: PathBuf,
     /// Networks from which beanstalkd clients may connect, such as `10.0.0.0/8` or `::1`. Empty:
     /// all.
     pub listen_allow: Vec<String>,
+    /// Which beanstalkd clients have only the rights of their entry in `admin_access`: `none`,
+    /// `remote` (all except those that connect over loopback or a Unix socket) or `all`.
+    pub listen_auth: String,
     /// Networks of load balancers, whose connections to `listen` must start with a PROXY header.
     /// Empty: none.
     pub proxy_protocol_from: Vec<String>,
@@ -208,6 +212,7 @@ impl Default for Config {
             admin_auth: "none".to_owned(),
             admin_access: PathBuf::new(),
             listen_allow: Vec::new(),
+            listen_auth: "none".to_owned(),
             proxy_protocol_from: Vec::new(),
             peer_allow: Vec::new(),
             admin_allow: Vec::new(),

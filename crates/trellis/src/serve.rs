@@ -123,7 +123,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     // user.
     let security = PortSecurity::open(&settings)?;
     security::warn_if_admin_is_open(&settings);
-    let frontend = frontend.with_tls(security.client_handshakes.clone());
+    let frontend = frontend
+        .with_tls(security.client_handshakes.clone())
+        .with_access(security.client_access.clone());
     let mut capacity = Capacity::for_memory(settings.memory_bytes_max);
     capacity.connections =
         api_connections(descriptors, settings.connections_max).min(capacity.connections);

@@ -101,6 +101,7 @@ tls:
   certificate: {}
 
 # A Secret with access.toml, as written by `trellis token create`. Its tokens are valid on the admin port and the HTTP API.
+# With config.listen_auth, its [[client]] entries give beanstalkd clients their rights: see docs/operations/sharing-a-cluster.md.
 accessSecret: ""
 
 spread:

@@ -3,6 +3,7 @@
 mod failover;
 mod operation;
 mod resets;
+pub(crate) mod teams;
 
 use std::{fmt::Display, net::SocketAddr};
 

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     context::FrontendContext,
+    identity::Identity,
     limits::{
         large_bodies::{LargeBodyLimiter, LargeBodyPermit},
         memory_budget::BudgetEntry,
@@ -53,6 +54,8 @@ pub(crate) struct Connection<B: NodeHandle> {
     session: B::Session,
     /// The client's address, for the log.
     address: Option<IpAddr>,
+    /// Set if the client is restricted.
+    identity: Option<Box<Identity>>,
 }
 
 impl<B: NodeHandle> Connection<B> {
@@ -62,6 +65,7 @@ impl<B: NodeHandle> Connection<B> {
         node: &B,
         socket: Socket,
         address: Option<IpAddr>,
+        identity: Option<Box<Identity>>,
         context: &FrontendContext,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
@@ -84,6 +88,7 @@ impl<B: NodeHandle> Connection<B> {
                 outbox,
                 session,
                 address,
+                identity,
             }),
             Err(error) => {
                 context.refusal_log.record(&error);
@@ -105,7 +110,11 @@ pub(crate) async fn serve<B: NodeHandle>(
         outbox,
         session,
         address,
+        identity,
     } = connection;
+    if let Some(identity) = &identity {
+        session.set_rights(identity.rights());
+    }
     let mut decoder = Decoder::new(context.body_bytes_max);
     decoder.allow_hello();
     let reader = Reader {
@@ -128,10 +137,20 @@ pub(crate) async fn serve<B: NodeHandle>(
     let write_end = {
         let reading = reader.run();
         let writing = outbox.run_writer(&socket);
-        tokio::pin!(writing);
+        let following = async {
+            match identity {
+                // Boxed, so that an unrestricted connection needs no memory for it.
+                Some(identity) => {
+                    Box::pin(identity.follow(|rights| session.set_rights(rights))).await
+                }
+                None => std::future::pending().await,
+            }
+        };
+        tokio::pin!(writing, following);
         tokio::select! {
             biased;
             () = closed.cancelled() => WriteEnd::Broken,
+            () = &mut following => WriteEnd::Broken,
             write_end = &mut writing => write_end,
             read_end = reading => match read_end {
                 ReadEnd::Broken => WriteEnd::Broken,
@@ -143,6 +162,7 @@ pub(crate) async fn serve<B: NodeHandle>(
                 // reserve.
                 ReadEnd::Quit => tokio::select! {
                     () = closed.cancelled() => WriteEnd::Broken,
+                    () = following => WriteEnd::Broken,
                     write_end = writing => write_end,
                     () = wait_for_disconnect(&socket, &session) => WriteEnd::Broken,
                 },

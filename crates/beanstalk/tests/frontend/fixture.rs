@@ -334,6 +334,10 @@ impl NodeHandle for Fixture {
 }
 
 impl SessionHandle for FakeSession {
+    fn set_rights(&self, _: Arc<trellis_node::ClientRights>) {
+        unreachable!("the fixture has no access file");
+    }
+
     fn make_resumable(&self) -> trellis_node::SessionJobs {
         unreachable!("the fixture accepts no proxy");
     }

@@ -189,6 +189,7 @@ impl StateMachine {
                         tokio::spawn(free(std::mem::take(&mut outcome.garbage)));
                     }
                     let changes = std::mem::take(&mut outcome.changes);
+                    observer.on_changes(&changes, &machine);
                     self.store.record(position, None, &machine, changes)?;
                     let machine = RwLockWriteGuard::downgrade(machine);
                     observer.on_applied(position, timestamp, outcome, &machine);

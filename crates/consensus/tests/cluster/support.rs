@@ -53,6 +53,8 @@ pub(crate) struct ObservedEvents {
 pub(crate) struct RecordingObserver(pub(crate) Arc<Mutex<ObservedEvents>>);
 
 impl ApplyObserver for RecordingObserver {
+    fn on_changes(&mut self, _: &[trellis_queue::Change], _: &Machine) {}
+
     fn on_applied(&mut self, position: Position, _: Timestamp, outcome: Outcome, _: &Machine) {
         self.0.lock().applied.push((position, outcome));
     }

@@ -195,6 +195,7 @@ impl RouterTask {
     fn on_input(&mut self, input: RouterInput, now: Instant) {
         match input {
             RouterInput::Requests(requests) => self.router.enqueue(requests, now),
+            RouterInput::Rights(rights) => self.router.set_rights(rights),
             RouterInput::ProxyLost => self.is_proxy_lost = true,
             RouterInput::HungUp => self.router.on_hang_up(),
             RouterInput::CheckRemoteJobs(reply) => {

@@ -70,16 +70,15 @@ impl Router {
     /// Returns the groups involved in a reserve: the owners of the watched tubes, and those in
     /// which the client has a reservation, which may cause `DEADLINE_SOON`.
     pub(super) fn reserve_groups(&self) -> BTreeSet<GroupId> {
-        let owners = self.watched.iter().map(|tube| self.table.owner(tube));
+        let owners = self.consumable().map(|tube| self.table.owner(tube));
         owners
             .chain(self.reserved_jobs.iter().map(|job| self.group_of_job(*job)))
             .collect()
     }
 
-    /// Returns the watched tubes that this group owns.
+    /// Returns the watched tubes that this group owns, and from which the client may reserve.
     pub(super) fn watched_in(&self, group: GroupId) -> Vec<TubeName> {
-        let watched = self.watched.iter();
-        watched
+        self.consumable()
             .filter(|tube| self.table.owner(tube) == group)
             .cloned()
             .collect()
@@ -129,6 +128,7 @@ impl Router {
         self.reopen_at.remove(&group);
         self.sessions.insert(group, VecDeque::new());
         self.actions.push(RouterAction::Open(group));
+        self.send_rights(group);
         for (tube, is_watch) in self.tube_references() {
             if self.table.owner(&tube) == group {
                 self.send_reference(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use trellis_types::{GroupId, Priority};
 
-use crate::{CloseReason, SessionReply, SessionRequest};
+use crate::{ClientRights, CloseReason, SessionReply, SessionRequest};
 
 /// A group's response to a poll: its ready jobs and reservations, as they concern one client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub(crate) enum GroupRequest {
     EndWait,
     /// The client has closed its sending side, so reserves no longer block.
     HalfClose,
+    /// Restricts the requests that follow.
+    Rights(Arc<ClientRights>),
 }
 
 /// A message from a group session to its router.
@@ -70,6 +72,7 @@ pub(crate) type EventCallback = Arc<dyn Fn(GroupEvent) + Send + Sync>;
 /// An input to a router's task.
 pub(crate) enum RouterInput {
     Requests(Vec<SessionRequest>),
+    Rights(Arc<ClientRights>),
     /// The client has closed its sending side, but some of its input may still be unread.
     HungUp,
     /// The client has closed its sending side, and all its input has been read.

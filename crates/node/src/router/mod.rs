@@ -28,6 +28,7 @@ mod pending;
 mod plan;
 mod reserve;
 mod resumable;
+mod rights;
 #[cfg(test)]
 mod tests;
 
@@ -46,8 +47,8 @@ use self::{
     pending::{Confirmation, MultiGroupReserve},
 };
 use crate::{
-    CloseReason, SessionReply, SessionRequest, TubeRefChange, WriteTag, request::RequestStats,
-    spare_capacity::SpareCapacity as _,
+    ClientRights, CloseReason, SessionReply, SessionRequest, TubeRefChange, WriteTag,
+    request::RequestStats, spare_capacity::SpareCapacity as _,
 };
 
 pub(crate) use messages::{
@@ -86,6 +87,8 @@ pub(crate) struct Router {
     group_timeout: Duration,
     used: TubeName,
     watched: Vec<TubeName>,
+    /// Set if the client is restricted.
+    rights: Option<Arc<ClientRights>>,
     /// The requests that have not been answered to the client, oldest first.
     slots: VecDeque<Slot>,
     /// The total size of the requests in `slots`.
@@ -143,8 +146,8 @@ struct Slot {
     started_at: Option<Instant>,
     /// When the request was last sent to a group.
     sent_at: Option<Instant>,
-    /// A change of the routing table or a dismissal interrupted this reserve. Its `TIMED_OUT` means
-    /// that it must be routed again.
+    /// A dismissal, or a change of the routing table or the rights, interrupted this reserve. Its
+    /// `TIMED_OUT` means that it must be routed again.
     rerouted: bool,
 }
 
@@ -218,6 +221,7 @@ impl Router {
             group_timeout,
             used: default.clone(),
             watched: vec![default],
+            rights: None,
             slots: VecDeque::new(),
             bytes: 0,
             first_number: 0,

@@ -215,6 +215,12 @@ impl Router {
             Request::Reserve | Request::ReserveWithTimeout(_) if self.quiet_since.is_some() => {
                 Plan::Reply(SessionReply::TimedOut)
             }
+            // The home group refuses it.
+            Request::Reserve | Request::ReserveWithTimeout(_)
+                if self.consumable().next().is_none() =>
+            {
+                Plan::Send(self.home, self.with_tubes(request, self.watched.clone()))
+            }
             Request::Reserve | Request::ReserveWithTimeout(_) => {
                 let groups = self.reserve_groups();
                 let mut groups = groups.iter();

@@ -307,6 +307,8 @@ impl Router {
         }
         match reply {
             SessionReply::Reserved { .. } => self.complete(0, group, reply, now),
+            // The group has refused the client, and would do so again.
+            SessionReply::Invalid(_) => self.finish_reserve(reply),
             // Usually another client has reserved the job first.
             _ => self.poll_all(now),
         }

@@ -234,6 +234,9 @@ impl SessionTable {
                 && (session.has_hung_up || session.reply_queue.has_hung_up())
             {
                 session.on_job_after_hang_up(index, job);
+            } else if matches!(command_reply, CommandReply::TimedOut) {
+                session.complete(index, SessionReply::TimedOut);
+                session.repeat_if_interrupted(index, entry.now, &mut self.outbound);
             } else {
                 let reply = to_session_reply(command_reply, entry);
                 self.complete(id, index, reply, command_reply, entry.machine);
@@ -266,6 +269,16 @@ impl SessionTable {
         let Some(session) = self.sessions.get_mut(&id) else {
             return;
         };
+        if session.rights.is_some()
+            && let SessionReply::Reserved { job, .. } = &reply
+            && let Phase::Open(incarnation) = self.phase
+        {
+            let holder = SessionId {
+                incarnation,
+                connection: id,
+            };
+            self.held_jobs.insert(*job, holder, machine);
+        }
         let had_jobs = session.may_have_jobs();
         session.complete(index, reply);
         let job = first_delivered_job(command_reply);

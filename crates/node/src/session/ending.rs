@@ -105,10 +105,10 @@ impl SessionTable {
                 self.outbound.remove_tube_ref(tube, kind)
             }
         };
-        for (tube, kind) in &session.routed_tube_refs {
+        for (tube, kind) in &session.listed_tube_refs {
             remove_ref(tube, *kind);
         }
-        if session.kind == SessionKind::Beanstalk {
+        if !session.lists_tube_refs() {
             remove_ref(&session.used, TubeRefKind::Use);
             for tube in &session.watched {
                 remove_ref(tube, TubeRefKind::Watch);

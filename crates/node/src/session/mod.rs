@@ -43,6 +43,7 @@ mod dismissal;
 mod drain;
 mod effects;
 mod ending;
+mod held_jobs;
 #[cfg(feature = "model")]
 pub(crate) mod model;
 mod outbound;
@@ -52,6 +53,7 @@ mod pipeline;
 mod pollers;
 mod read;
 mod recent_polls;
+mod restricted;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -64,6 +66,6 @@ pub(crate) use effects::Effects;
 pub(crate) use outbound::Outbound;
 pub(crate) use phase::Phase;
 pub(crate) use pipeline::SessionKind;
-pub(crate) use read::{PendingRead, ReadQuery};
+pub(crate) use read::{PendingRead, ReadQuery, RightsCheck};
 pub use table::OpenSessionError;
 pub(crate) use table::SessionTable;

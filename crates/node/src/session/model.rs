@@ -464,6 +464,7 @@ impl Clone for ModelSessionTable {
             sessions,
             last_connection_id: old.last_connection_id,
             outbound,
+            held_jobs: super::held_jobs::HeldJobs::default(),
             counters: old.counters,
             metrics: old.metrics.clone(),
             undelivered_message_queues: old.undelivered_message_queues.clone(),

@@ -7,11 +7,17 @@ use crate::SessionReply;
 
 impl SessionTable {
     /// Replies to a read, unless it has timed out or its session has ended.
-    pub(crate) fn complete_read(&mut self, read: &PendingRead, reply: SessionReply, now: Instant) {
+    pub(crate) fn complete_read(
+        &mut self,
+        read: &PendingRead,
+        mut reply: SessionReply,
+        now: Instant,
+    ) {
         if let Some(session) = self.sessions.get_mut(&read.connection)
             && let Some(index) = session.slot_index(read.slot)
             && matches!(session.slots[index].state, RequestState::Reading)
         {
+            session.hide_foreign_tubes(&mut reply, &self.outbound);
             session.slots[index].state = RequestState::Done(reply);
             self.remove_active_read(read);
             self.drive(read.connection, now, None);

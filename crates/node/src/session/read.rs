@@ -1,8 +1,10 @@
 //! Reads that sessions ask the node to perform. They do not enter the log (design 8).
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use trellis_types::{ConnectionId, JobId, SessionId, TubeName};
+
+use crate::ClientRights;
 
 /// A read that a session is waiting for.
 #[derive(Clone, Debug)]
@@ -33,12 +35,30 @@ pub(crate) enum ReadQuery {
     /// Whether the session that has reserved this job still exists. If it does not, the claim is
     /// submitted again.
     Holder(JobId, SessionId),
+    Rights(RightsCheck),
+}
+
+/// What a request of a restricted session waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RightsCheck {
+    /// The [`JobLocation`] of this job.
+    Job(JobId),
+    /// Whether this tube exists, or the client's share has room for it.
+    Share(TubeName, Arc<ClientRights>),
+    /// The delay before a reserve is refused.
+    RefusedReserve,
+}
+
+pub(crate) struct JobLocation {
+    pub(crate) tube: TubeName,
+    /// Whether the asking session has reserved the job.
+    pub(crate) is_held: bool,
 }
 
 impl ReadQuery {
     /// Returns whether this read decides the outcome of a command. It then needs a read index even
     /// if reads are local.
     pub(crate) fn is_for_command(&self) -> bool {
-        matches!(self, Self::Poll(_) | Self::BeforePause(_))
+        matches!(self, Self::Poll(_) | Self::BeforePause(_) | Self::Rights(_))
     }
 }

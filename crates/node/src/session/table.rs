@@ -15,6 +15,7 @@ use trellis_types::{ConnectionId, IncarnationId, SessionId, Timestamp, TubeName,
 use super::{
     DeliveryLease, Effects, Outbound, Phase, SessionKind,
     delivery_lease::DeliveryState,
+    held_jobs::HeldJobs,
     pipeline::{DriveContext, DriveOutcome, SessionState},
     tube_refs::TubeRefKind,
 };
@@ -49,6 +50,7 @@ pub(crate) struct SessionTable {
     pub(crate) outbound: Outbound,
     pub(crate) counters: Counters,
     pub(crate) metrics: NodeMetrics,
+    pub(crate) held_jobs: HeldJobs,
     /// The queues in which a pull leased messages that its client never received, because the
     /// session ended first. They stay here until they are reported as incidents (ADR 0015).
     pub(crate) undelivered_message_queues: BTreeSet<TubeName>,
@@ -113,6 +115,7 @@ impl SessionTable {
             outbound: Outbound::new(budget),
             counters: Counters::default(),
             metrics: NodeMetrics::default(),
+            held_jobs: HeldJobs::default(),
             undelivered_message_queues: BTreeSet::new(),
             drain_mode: false,
             puts_refused: false,
@@ -211,6 +214,7 @@ impl SessionTable {
         self.counters.workers = 0;
         self.outbound.reset();
         self.active_reads.clear();
+        self.held_jobs = HeldJobs::default();
         self.dirty_sessions.clear();
         self.clear_pending_closes();
         self.stream_resets += 1;
@@ -375,6 +379,8 @@ impl SessionTable {
             outbound: &mut self.outbound,
             counters: &mut self.counters,
             reads: &mut self.effects.reads,
+            held_jobs: &self.held_jobs,
+            metrics: &self.metrics,
             drain_mode: self.drain_mode,
             puts_refused: self.puts_refused,
             now,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use trellis_consensus::{ApplyObserver, Membership, Position, time};
-use trellis_queue::{Machine, Outcome, managed::Totals};
+use trellis_queue::{Change, Machine, Outcome, managed::Totals};
 use trellis_types::Timestamp;
 
 use super::unrouted::close_unrouted_clients;
@@ -25,6 +25,8 @@ pub struct DataPlaneObserver {
     effects: Effects,
     puts_refused: bool,
     level: u32,
+    /// False if no restricted session has a job, which saves locking the table for each entry.
+    has_held_jobs: bool,
 }
 
 impl DataPlaneObserver {
@@ -34,6 +36,7 @@ impl DataPlaneObserver {
             effects: Effects::default(),
             puts_refused: false,
             level: 0,
+            has_held_jobs: false,
         }
     }
 
@@ -69,6 +72,16 @@ impl DataPlaneObserver {
 }
 
 impl ApplyObserver for DataPlaneObserver {
+    fn on_changes(&mut self, changes: &[Change], machine: &Machine) {
+        if self.has_held_jobs {
+            self.context
+                .sessions
+                .lock()
+                .held_jobs
+                .remove_ended(changes, machine);
+        }
+    }
+
     fn on_applied(
         &mut self,
         position: Position,
@@ -129,6 +142,7 @@ impl ApplyObserver for DataPlaneObserver {
             now,
         };
         sessions.on_entry_applied(&outcome.events, &entry);
+        self.has_held_jobs = !sessions.held_jobs.is_empty();
         self.effects.merge(sessions.take_effects());
     }
 

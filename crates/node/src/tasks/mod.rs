@@ -16,6 +16,7 @@ pub(crate) mod leader;
 pub(crate) mod notifier;
 pub(crate) mod read_index;
 pub(crate) mod reads;
+mod rights_checks;
 pub(crate) mod sample_tubes;
 pub(crate) mod stats;
 pub(crate) mod unrouted;

@@ -24,7 +24,10 @@ use trellis_consensus::{BodyStore, time};
 use trellis_queue::{Machine, TubeCursor, TubeView};
 use trellis_types::{JobId, Timestamp, TubeName, limits};
 
-use super::{claims::await_holder, read_index::read_index, stats, unused_tubes::find_unused_tubes};
+use super::{
+    claims::await_holder, read_index::read_index, rights_checks, stats,
+    unused_tubes::find_unused_tubes,
+};
 use crate::{
     ReadConsistency, SessionReply, TubeStats,
     context::{NodeContext, RunningParts, submit_ready_polls, wait_for_closing_sessions},
@@ -67,8 +70,9 @@ pub(crate) async fn serve_reads(context: Arc<NodeContext>, running: RunningParts
 fn serve_local_reads(
     context: &Arc<NodeContext>,
     running: &RunningParts,
-    reads: Vec<PendingRead>,
+    mut reads: Vec<PendingRead>,
 ) -> Vec<PendingRead> {
+    rights_checks::start_local_checks(context, running, &mut reads);
     let now = time::now();
     if context.settings.reads == ReadConsistency::Local {
         let (polls, others): (Vec<_>, Vec<_>) = reads
@@ -145,6 +149,7 @@ fn execute_reads(
     timestamp: Timestamp,
 ) {
     submit_ready_polls(context, running, &mut reads);
+    rights_checks::check_jobs(context, running, &mut reads);
     reads.retain(|pending| {
         let ReadQuery::Holder(job, holder) = pending.query else {
             return true;
@@ -239,11 +244,12 @@ fn read_machine(
             .map_or(SessionReply::NotFound, |view| {
                 SessionReply::JobStats(Box::new(view))
             }),
-        // These need other nodes, so `execute_reads` handles them separately.
+        // These need other nodes or the session, so `execute_reads` handles them separately.
         ReadQuery::ListTubes
         | ReadQuery::Stats
         | ReadQuery::StatsTube(_)
         | ReadQuery::BeforePause(_)
+        | ReadQuery::Rights(_)
         | ReadQuery::Holder(..) => SessionReply::InternalError,
     }
 }

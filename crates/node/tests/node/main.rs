@@ -6,6 +6,8 @@ mod health;
 mod leadership;
 mod membership;
 mod queues;
+mod rights;
+mod rights_table;
 mod serving;
 mod shards;
 mod startup;

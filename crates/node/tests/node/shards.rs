@@ -14,9 +14,14 @@ use trellis_wire::beanstalk::Request;
 
 const CLOSED: &str = "closed: Drained";
 
-/// Starts group 0 with the node `home`, and group 1 with `names`. Group 1 owns the tube `far`.
-fn two_groups(names: &[&str]) -> (Cluster, Cluster) {
-    let (mut near, mut far) = (Cluster::new(&["home"]), Cluster::new(names));
+/// Starts group 0 with the node `home`, and group 1 with `names`. Group 1 owns the tubes `far*`.
+pub(crate) fn two_groups(names: &[&str]) -> (Cluster, Cluster) {
+    join_groups(Cluster::new(names), names)
+}
+
+/// As [`two_groups`], with hosts for group 1 that the test has prepared.
+pub(crate) fn join_groups(mut far: Cluster, names: &[&str]) -> (Cluster, Cluster) {
+    let mut near = Cluster::new(&["home"]);
     near.start_all();
     far.start_all();
     near.wait_ready(&["home"]);
@@ -25,7 +30,7 @@ fn two_groups(names: &[&str]) -> (Cluster, Cluster) {
     let address = far.address(names[0]);
     let added = near.block_on("home", home.groups().add_group(&address));
     added.expect("a second group");
-    let placed = near.block_on("home", home.groups().place_tubes("far", &[1], 0));
+    let placed = near.block_on("home", home.groups().place_tubes("far*", &[1], 0));
     placed.expect("a placement");
     for node in names.iter().map(|name| far.node(name)).chain([home]) {
         near.wait("the routing table", |_| {
@@ -46,7 +51,7 @@ async fn worker(near: &Cluster, tubes: &[&str]) -> Client {
     client
 }
 
-fn wait_for_waiters(cluster: &Cluster, name: &str, count: u64) {
+pub(crate) fn wait_for_waiters(cluster: &Cluster, name: &str, count: u64) {
     cluster.wait("the waiters", |cluster| {
         let waiting =
             (cluster.node(name).data_plane()).with_machine(|machine| machine.server().waiting);
@@ -54,7 +59,7 @@ fn wait_for_waiters(cluster: &Cluster, name: &str, count: u64) {
     });
 }
 
-fn job_of(reply: &str) -> JobId {
+pub(crate) fn job_of(reply: &str) -> JobId {
     let id = reply.split(' ').nth(1).and_then(|id| id.parse().ok());
     JobId(id.expect(reply))
 }

@@ -9,8 +9,8 @@ use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Setting};
 use trellis_rpc::{ClusterId, codec::encode_leader_command};
 use trellis_types::Timestamp;
 
-/// Writes the data directory of a single-node cluster at feature level 1 to the host `name`.
-fn write_level_1_dir(cluster: &Cluster, name: &str) {
+/// Writes the data directory of a single-node cluster at this feature level to the host `name`.
+pub(crate) fn write_dir_at_level(cluster: &Cluster, name: &str, level: u32) {
     let dir = cluster.dir(name);
     let id = dir.identity.get().node;
     dir.identity
@@ -42,7 +42,7 @@ fn write_level_1_dir(cluster: &Cluster, name: &str) {
             .wait_for(|role| role.leader_term().is_some())
             .await
             .expect("raft runs");
-        let raise = LeaderCommand::Set(Setting::FeatureLevel(1));
+        let raise = LeaderCommand::Set(Setting::FeatureLevel(level));
         let payload = Payload {
             timestamp: Timestamp(1),
             leader_commands: vec![encode_leader_command(&raise)],
@@ -66,7 +66,7 @@ fn write_level_1_dir(cluster: &Cluster, name: &str) {
 #[test]
 fn an_upgraded_cluster_keeps_its_level_until_the_upgrade_is_finished() {
     let mut cluster = Cluster::new(&["n1"]);
-    write_level_1_dir(&cluster, "n1");
+    write_dir_at_level(&cluster, "n1", 1);
     cluster.add_joining_host("n2", &["n1"]);
     cluster.start_all();
     cluster.wait_ready(&["n1", "n2"]);

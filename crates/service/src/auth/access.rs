@@ -9,17 +9,19 @@ use std::{
 
 use http::HeaderMap;
 use tokio::time::Instant;
-use trellis_api::{Code, Problem, tokens::Access, workers::WORKER_NAME};
+use trellis_api::{
+    Code, Problem,
+    permissions::{Permission, Permissions},
+    tokens::Access,
+    workers::WORKER_NAME,
+};
 use trellis_node::ForwardedCaller;
 use trellis_push::is_webhook_delivery;
 use trellis_queue::{Protocol, WorkerInfo};
 use trellis_tls::RateLimitedLog;
 use trellis_types::{AllowList, limits};
 
-use super::{
-    permissions::{Permission, Permissions},
-    token_file::{self, AccessFile, TokenError, TokenRecord},
-};
+use super::token_file::{self, AccessFile, TokenError, TokenRecord};
 
 /// The identity of a caller without a token.
 const ANONYMOUS: &str = "-";

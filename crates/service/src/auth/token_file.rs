@@ -1,19 +1,26 @@
-//! The access file, a TOML list of tokens. Replicated tokens are stored in the same syntax.
+//! The access file, a TOML list of tokens and beanstalkd clients. Replicated tokens are stored in
+//! the same syntax.
 
 use std::{collections::HashMap, fmt, path::PathBuf, sync::Arc};
 
 use http::{HeaderMap, header};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
+use tokio::sync::watch;
 use toml::value::Datetime;
-use trellis_api::tokens::TokenKind;
+use trellis_api::{permissions::Permissions, tokens::TokenKind};
 use trellis_tls::{Reloadable, constant_time_eq, hmac_sha256, sha256};
 
-use super::permissions::Permissions;
+use super::client_list::{ClientEntry, ClientList, ClientOrigin, ListedClient};
 
-/// A file of tokens that is reloaded when it changes.
+/// A file of tokens and clients that is reloaded when it changes.
 #[derive(Clone, Debug)]
-pub struct AccessFile(Reloadable<Tokens>);
+pub struct AccessFile(Reloadable<Entries>);
+
+struct Entries {
+    tokens: Tokens,
+    clients: ClientList,
+}
 
 /// Tokens by ID.
 type Tokens = HashMap<String, Arc<TokenRecord>>;
@@ -64,6 +71,8 @@ pub(super) enum TokenError {
 struct FileContents {
     #[serde(default)]
     token: Vec<FileEntry>,
+    #[serde(default)]
+    client: Vec<ClientEntry>,
 }
 
 #[derive(Deserialize)]
@@ -82,7 +91,7 @@ impl AccessFile {
     pub fn open(path: PathBuf) -> Result<Self, String> {
         let display_path = path.display().to_string();
         let read = move |files: &[Vec<u8>]| {
-            parse(&files[0]).map_err(|reason| format!("{display_path}{reason}"))
+            parse_file(&files[0]).map_err(|reason| format!("{display_path}{reason}"))
         };
         Reloadable::new("access file", vec![path], read).map(Self)
     }
@@ -93,18 +102,26 @@ impl AccessFile {
         parse(text.as_bytes()).map(drop)
     }
 
+    pub(super) fn client(&self, origin: &ClientOrigin) -> Option<ListedClient> {
+        self.0.get().clients.find(origin).cloned()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.subscribe()
+    }
+
     /// Verifies `Authorization: Bearer trl_ID_SECRET`.
     pub(super) fn bearer(&self, headers: &HeaderMap) -> Result<Arc<TokenRecord>, TokenError> {
-        find(&self.0.get(), bearer(headers)?, Timestamp::now())
+        find(&self.0.get().tokens, bearer(headers)?, Timestamp::now())
     }
 
     pub(super) fn earliest_expiry(&self) -> Option<Timestamp> {
-        earliest_expiry(&self.0.get())
+        earliest_expiry(&self.0.get().tokens)
     }
 
     /// Looks up an access key.
     pub(super) fn access_key(&self, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
-        find_key(&self.0.get(), key_id)
+        find_key(&self.0.get().tokens, key_id)
     }
 }
 
@@ -195,9 +212,9 @@ fn verify(
     Ok(Arc::clone(entry))
 }
 
-/// Parses an access file. An error names the line or the token, if any, and is worded to be
+/// Parses an access file. An error names the line or the entry, if any, and is worded to be
 /// appended to the file's name.
-fn parse(bytes: &[u8]) -> Result<Tokens, String> {
+fn parse_file(bytes: &[u8]) -> Result<Entries, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| " is not valid UTF-8".to_owned())?;
     let contents: FileContents = toml::from_str(text).map_err(|error| {
         let before = error.span().and_then(|span| text.get(..span.start));
@@ -236,7 +253,15 @@ fn parse(bytes: &[u8]) -> Result<Tokens, String> {
             return Err(invalid("another token has the same id"));
         }
     }
-    Ok(tokens)
+    Ok(Entries {
+        tokens,
+        clients: ClientList::parse(contents.client)?,
+    })
+}
+
+/// As [`parse_file`], but returns only the tokens.
+fn parse(bytes: &[u8]) -> Result<Tokens, String> {
+    parse_file(bytes).map(|entries| entries.tokens)
 }
 
 fn parse_expiry(until: &Datetime) -> Option<Timestamp> {
@@ -344,8 +369,9 @@ impl fmt::Display for TokenError {
 
 #[cfg(test)]
 mod tests {
+    use trellis_api::permissions::Permission;
+
     use super::*;
-    use crate::auth::permissions::Permission;
 
     fn token(name: &str, permissions: &str, days: Option<u32>) -> GeneratedToken {
         GeneratedToken::new(name, &[permissions.to_owned()], days).expect("a token")

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use trellis_api::{
     Code, Problem, Request,
     fields::check_range,
+    permissions::Permissions,
     routes,
     tokens::{MadeToken, Token, TokenKind, Tokens},
 };
@@ -14,10 +15,7 @@ use trellis_queue::{
     managed::{DocumentKind, QueueError},
 };
 
-use super::{
-    permissions::Permissions,
-    token_file::{AccessFile, GeneratedToken, expiry_in},
-};
+use super::token_file::{AccessFile, GeneratedToken, expiry_in};
 use crate::{
     context::Context,
     local::{LocalQueues, StateView},

@@ -6,6 +6,7 @@ use trellis_api::{
     Code, Problem, Request,
     fields::{message_id, parse_id},
     history::RESENT_FROM,
+    permissions::Permission,
     routes,
     send::SentMessages,
     tokens::Access,
@@ -20,7 +21,6 @@ use super::{
     timeline::{never_assigned, was_assigned},
 };
 use crate::{
-    auth::permissions::Permission,
     context::Context,
     failed_jobs::resolve::resolve_id,
     idempotency::request_id,

@@ -9,6 +9,7 @@ use trellis_api::{
     fields::{message_id, parse_id},
     history::{Timeline, TimelineStatus},
     messages::{Message, MessageState},
+    permissions::Permission,
     routes,
     tokens::Access,
 };
@@ -21,7 +22,7 @@ use super::{
     report::{amend, report_in},
 };
 use crate::{
-    auth::{access::Caller, permissions::Permission},
+    auth::access::Caller,
     context::{Context, Reply},
     local::StateView,
     messages::{self, render::with_details},

@@ -4,15 +4,14 @@ use crate::{QueueFilter, QueueOrder, QueuePage, list_page, pool::Work};
 use trellis_api::{
     Problem, Request,
     fields::check_range,
+    permissions::Permission,
     queues::{QueueSummary, Queues, Sort},
     routes,
     tokens::Access,
 };
 
 use super::status::add_statuses;
-use crate::{
-    auth::permissions::Permission, context::Context, routing::fan_out::GROUP_TIMEOUT, stats::series,
-};
+use crate::{context::Context, routing::fan_out::GROUP_TIMEOUT, stats::series};
 
 const LIMIT_MAX: u32 = 100;
 

@@ -2,6 +2,7 @@
 
 use trellis_api::{
     consumer::{Consumer, ConsumerKind},
+    permissions::Permission,
     queues::Queue,
     settings::Settings,
     tokens::Access,
@@ -14,10 +15,7 @@ use super::{
     change::sqs_settings,
     status::{last_failure, receiver_error, statuses},
 };
-use crate::{
-    auth::{access::Caller, permissions::Permission},
-    local::LocalQueues,
-};
+use crate::{auth::access::Caller, local::LocalQueues};
 
 pub(crate) fn queue(
     local: &LocalQueues,

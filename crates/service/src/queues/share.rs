@@ -1,13 +1,10 @@
 //! Limits the tubes and queues of a client whose permissions cover only some names.
 
-use trellis_api::{Code, Problem, tokens::Access};
+use trellis_api::{Code, Problem, permissions::Permission, tokens::Access};
 use trellis_node::TubeKind;
 use trellis_types::TubeName;
 
-use crate::{
-    auth::{access::Caller, permissions::Permission},
-    local::LocalQueues,
-};
+use crate::{auth::access::Caller, local::LocalQueues};
 
 /// Refuses to create a tube beyond the caller's share, with the code of a put at any other limit.
 pub(crate) async fn claim_tube(

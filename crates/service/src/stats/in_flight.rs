@@ -5,6 +5,7 @@ use trellis_api::{
     fields::check_range,
     job,
     messages::{InFlight, Message},
+    permissions::Permission,
     routes,
     tokens::Access,
 };
@@ -12,7 +13,7 @@ use trellis_queue::managed::Phase;
 use trellis_types::JobId;
 
 use crate::{
-    auth::{access::Caller, permissions::Permission},
+    auth::access::Caller,
     context::Context,
     local::LocalQueues,
     messages::{render, scan::examine_bodies},

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 use trellis_api::{
     Problem, Request,
     fields::check_range,
+    permissions::Permission,
     routes,
     stats::{Usage, UsedDay, UsedQueue},
     tokens::Access,
@@ -13,12 +14,7 @@ use trellis_queue::managed::Resolution;
 use trellis_types::TubeName;
 
 use super::counters::queue_steps;
-use crate::{
-    auth::{access::Caller, permissions::Permission},
-    calendar::format_day,
-    context::Context,
-    local::LocalQueues,
-};
+use crate::{auth::access::Caller, calendar::format_day, context::Context, local::LocalQueues};
 
 /// The number of queues per read, which limits how long a read blocks `apply`.
 const QUEUES_PER_READ: usize = 5_000;

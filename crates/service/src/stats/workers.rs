@@ -9,6 +9,7 @@ use std::{
 use trellis_api::{
     Problem, Request,
     fields::{check_range, message_id, parse_queue},
+    permissions::Permission,
     routes,
     tokens::Access,
     workers::{ActiveWorker, HeldMessage, Worker, Workers},
@@ -17,10 +18,7 @@ use trellis_queue::{Protocol, WorkerInfo};
 use trellis_types::{JobId, SessionId, Timestamp, TubeName};
 
 use super::in_flight::{EXAMINED_MAX, EXAMINED_PER_READ};
-use crate::{
-    auth::permissions::Permission, calendar::Calendar, context::Context,
-    routing::fan_out::GROUP_TIMEOUT,
-};
+use crate::{calendar::Calendar, context::Context, routing::fan_out::GROUP_TIMEOUT};
 
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1_000;

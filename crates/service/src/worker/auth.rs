@@ -1,13 +1,12 @@
 //! The identity of a worker.
 
 use http::{HeaderMap, header::AUTHORIZATION};
-use trellis_api::{Problem, tokens::Access};
+use trellis_api::{Problem, permissions::Permission, tokens::Access};
 
 use crate::{
     auth::{
         access::{Caller, Endpoints},
         authenticator::Authenticator,
-        permissions::Permission,
     },
     budget::Permit,
 };

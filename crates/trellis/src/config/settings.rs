@@ -135,7 +135,8 @@ impl Settings {
     pub(crate) fn unprotected_ports(&self) -> Vec<String> {
         let has_tokens =
             (self.api.as_ref()).is_some_and(|api| api.token_policy != TokenPolicy::Nobody);
-        if !has_tokens || !self.security.listen_allow.is_open() {
+        if !has_tokens || !self.security.listen_allow.is_open() || self.security.restricts_clients()
+        {
             return Vec::new();
         }
         let checks_certificates = matches!(
@@ -192,6 +193,7 @@ impl Settings {
         let adf = AdfPortSettings::check(config, &listen, others)?;
 
         let security = SecuritySettings::check(config, &listen)?;
+        security.check_adf(adf.as_ref().map(|adf| adf.address))?;
 
         let mut initial_members: BTreeMap<String, String> = BTreeMap::new();
         for text in &config.initial_members {

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use trellis_http::{AdminPort, ApiPort};
 use trellis_rpc::{Network, TcpNetwork, TlsNetwork};
-use trellis_service::{AccessControl, AccessFile, TokenPolicy};
+use trellis_service::{AccessControl, AccessFile, ClientAccess, TokenPolicy};
 use trellis_tls::{ClientCertificates, HandshakePool, PeerTls, PortMonitor, ServerTls};
 use trellis_types::AllowList;
 
@@ -23,6 +23,8 @@ pub(crate) struct PortSecurity {
     /// The sources of metrics for the ports that use TLS.
     pub tls_monitors: Vec<PortMonitor>,
     pub access_file: Option<AccessFile>,
+    /// `None` without `listen_auth`.
+    pub client_access: Option<ClientAccess>,
     pub api_access: AccessControl,
     /// Checks only `listen_allow`, because Adf.QueueServer clients do not support tokens.
     pub adf_access: AccessControl,
@@ -94,6 +96,9 @@ impl PortSecurity {
             network,
             client_handshakes,
             tls_monitors,
+            client_access: file
+                .clone()
+                .and_then(|file| ClientAccess::new(security.listen_policy, file)),
             access_file: file,
             api_access,
             adf_access,

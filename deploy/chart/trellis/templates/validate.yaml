@@ -16,6 +16,11 @@
 {{- fail "tls.required closes the plaintext client port, so it needs tls.clients=true" }}
 {{- end }}
 
+{{- $hasAccessFile := or .Values.accessSecret .Values.config.admin_access (has "TRELLIS_ADMIN_ACCESS" (include "trellis.envNames" . | fromJsonArray)) }}
+{{- if and (ne (.Values.config.listen_auth | default "none") "none") (not $hasAccessFile) }}
+{{- fail "config.listen_auth needs accessSecret, whose [[client]] entries give the clients their rights" }}
+{{- end }}
+
 {{- $balancer := .Values.loadBalancer }}
 {{- $apiIsOpen := eq (get (include "trellis.settings" . | fromJson) "api_auth") "none" }}
 {{- range $value, $isSet := dict "ingress.enabled" (.Values.ingress).enabled "loadBalancer.api" (and $balancer.enabled $balancer.api) }}

@@ -2,20 +2,23 @@
 //! in its usual text form. Decoding returns `None` for a message that this version does not
 //! understand.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
+use trellis_api::permissions::Permissions;
 use trellis_queue::{JobView, ServerView, TubeView};
 use trellis_rpc::pb::{self, group_event, group_request, session_reply as wire};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
-use trellis_wire::beanstalk::{DecodeStep, Decoder, client::encode_request};
+use trellis_wire::beanstalk::{DecodeStep, Decoder, ProtocolError, client::encode_request};
 
 use crate::{
-    CloseReason, Counters, PinnedBody, RoutedRequest, ServerStats, SessionReply, SessionRequest,
-    TubeRefChange, TubeStats,
+    ClientRights, CloseReason, Counters, PinnedBody, RoutedRequest, ServerStats, SessionReply,
+    SessionRequest, TubeRefChange, TubeStats,
     router::{GroupEvent, GroupRequest, GroupSessionEnd, JobAvailability},
 };
 
 /// The replies that carry no data. Their indexes are part of the wire format and must not change.
-const PLAIN_REPLIES: [fn() -> SessionReply; 14] = [
+const PLAIN_REPLIES: [fn() -> SessionReply; 15] = [
     || SessionReply::InternalError,
     || SessionReply::DeadlineSoon,
     || SessionReply::TimedOut,
@@ -30,6 +33,7 @@ const PLAIN_REPLIES: [fn() -> SessionReply; 14] = [
     || SessionReply::Draining,
     || SessionReply::WrongGroup,
     || SessionReply::NotIgnored,
+    || SessionReply::Invalid(ProtocolError::UnknownCommand),
 ];
 const INSERTED: u32 = 100;
 const USING: u32 = 101;
@@ -82,6 +86,11 @@ pub(super) fn encode_group_request(request: GroupRequest) -> pb::GroupRequest {
         GroupRequest::CancelPoll => Wire::CancelPoll(true),
         GroupRequest::EndWait => Wire::EndWait(true),
         GroupRequest::HalfClose => Wire::HalfClose(true),
+        GroupRequest::Rights(rights) => Wire::Rights(group_request::Rights {
+            name: rights.name.clone(),
+            origin: rights.origin.clone(),
+            permissions: rights.permissions.names(),
+        }),
     };
     pb::GroupRequest {
         kind: Some(request),
@@ -129,6 +138,12 @@ pub(super) fn decode_group_request(request: pb::GroupRequest) -> Option<GroupReq
         Wire::CancelPoll(_) => GroupRequest::CancelPoll,
         Wire::EndWait(_) => GroupRequest::EndWait,
         Wire::HalfClose(_) => GroupRequest::HalfClose,
+        Wire::Rights(rights) => GroupRequest::Rights(Arc::new(ClientRights {
+            name: rights.name,
+            origin: rights.origin,
+            // An empty list, or one that this release cannot read, grants nothing.
+            permissions: Permissions::parse(&rights.permissions).unwrap_or_default(),
+        })),
     })
 }
 
@@ -282,6 +297,7 @@ fn encode_reply(reply: SessionReply) -> pb::SessionReply {
         SessionReply::Draining => code(11),
         SessionReply::WrongGroup => code(12),
         SessionReply::NotIgnored => code(13),
+        SessionReply::Invalid(ProtocolError::UnknownCommand) => code(14),
         // These never answer a request of another group.
         SessionReply::Watching(_)
         | SessionReply::Managed(_)

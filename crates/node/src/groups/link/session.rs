@@ -78,6 +78,7 @@ impl GroupSession {
                     .0
                     .with_sessions(|sessions| sessions.cancel_wait(id, now));
             }
+            GroupRequest::Rights(rights) => self.session.set_rights(rights),
             GroupRequest::HalfClose => self.session.on_hang_up(),
             GroupRequest::CancelPoll => self.cancel_poll(),
             GroupRequest::Poll {

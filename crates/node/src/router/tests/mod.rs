@@ -267,6 +267,9 @@ impl ShardedFixture {
                         GroupRequest::CancelPoll => session.long_poll = None,
                         GroupRequest::EndWait => group_fixture.table.cancel_wait(session.id, now),
                         GroupRequest::HalfClose => group_fixture.table.on_hang_up(session.id, now),
+                        GroupRequest::Rights(rights) => {
+                            group_fixture.table.set_rights(session.id, rights)
+                        }
                         GroupRequest::Requests(_) => {
                             unreachable!("requests are sent with a separate action")
                         }

@@ -7,7 +7,7 @@ use trellis_types::{Seconds, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use super::{RequestState, SessionState, Slot, Undo, undo::undo_swap_remove};
-use crate::{SessionReply, SessionRequest, TubeRefChange, session::ReadQuery};
+use crate::{SessionReply, SessionRequest, TubeRefChange, rights::consumable, session::ReadQuery};
 
 /// What a session must do to execute a request.
 pub(super) enum SlotAction {
@@ -83,7 +83,10 @@ impl SessionState {
     ) -> SlotAction {
         let reserve = |timeout| {
             SlotAction::Submit(Command::Reserve {
-                tubes: watched.to_vec(),
+                tubes: match &self.rights {
+                    None => watched.to_vec(),
+                    Some(rights) => consumable(Some(rights), watched).cloned().collect(),
+                },
                 timeout: if self.has_hung_up {
                     Some(Seconds(0))
                 } else {

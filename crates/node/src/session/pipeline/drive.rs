@@ -10,7 +10,10 @@ use trellis_queue::{
 use trellis_types::{Seconds, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
-use super::{DriveContext, DriveOutcome, RequestState, SessionState, Undo, commands::SlotAction};
+use super::{
+    DriveContext, DriveOutcome, RequestState, SessionState, Undo, authorize::Verdict,
+    commands::SlotAction,
+};
 use crate::{
     CloseReason, Counters, SessionReply, SessionRequest, TubeRefChange,
     request::RequestStats,
@@ -67,6 +70,7 @@ impl SessionState {
 
     /// Starts the first queued request, which is at `index`. Returns false if it must stay queued.
     fn advance(&mut self, index: usize, fails_held: bool, context: &mut DriveContext<'_>) -> bool {
+        let has_passed_check = std::mem::take(&mut self.has_passed_check);
         let slot = &self.slots[index];
         let timed_out = match (slot.waiting_since, context.timeout_cutoff) {
             (Some(since), Some(cutoff)) => since <= cutoff,
@@ -89,7 +93,19 @@ impl SessionState {
             self.is_held = true;
             return false;
         }
-        let state = match self.action(index) {
+        let action = match &self.rights {
+            Some(rights) if !has_passed_check => match self.authorize(index, rights, context) {
+                Verdict::Allowed => self.action(index),
+                Verdict::Refused(reply) => SlotAction::Reply(reply),
+                Verdict::Check(_) | Verdict::Wait if timed_out => {
+                    SlotAction::Reply(SessionReply::InternalError)
+                }
+                Verdict::Check(query) => SlotAction::Read(query),
+                Verdict::Wait => return false,
+            },
+            _ => self.action(index),
+        };
+        let state = match action {
             SlotAction::Quit => return false,
             SlotAction::Reply(reply) => RequestState::Done(reply),
             SlotAction::Use(tube) => self.use_tube(index, tube, timed_out, context),
@@ -287,11 +303,9 @@ impl SessionState {
             return RequestState::Done(SessionReply::InternalError);
         }
         let previous = std::mem::replace(&mut self.used, tube.clone());
-        context.outbound.tubes.add(&tube, TubeRefKind::Use);
+        self.add_tube_ref(&tube, TubeRefKind::Use, context.outbound);
         let state = self.ensure_tube_ref(index, &tube, SessionReply::Using(tube.clone()), context);
-        context
-            .outbound
-            .remove_tube_ref(&previous, TubeRefKind::Use);
+        self.remove_tube_ref(&previous, TubeRefKind::Use, context.outbound);
         self.slots[index].undo = Some(Undo::Use { previous });
         state
     }
@@ -314,7 +328,7 @@ impl SessionState {
         }
         if added {
             self.watched.push(tube.clone());
-            context.outbound.tubes.add(&tube, TubeRefKind::Watch);
+            self.add_tube_ref(&tube, TubeRefKind::Watch, context.outbound);
         }
         let watch_count = self.watched.len();
         let state =
@@ -342,8 +356,7 @@ impl SessionState {
         if timed_out && !context.outbound.tubes.is_confirmed(tube) {
             return RequestState::Done(SessionReply::InternalError);
         }
-        self.routed_tube_refs.push((tube.clone(), kind));
-        context.outbound.tubes.add(tube, kind);
+        self.add_tube_ref(tube, kind, context.outbound);
         let state = self.ensure_tube_ref(index, tube, reply, context);
         self.slots[index].undo = Some(Undo::TubeRef);
         state
@@ -358,7 +371,7 @@ impl SessionState {
         reply: SessionReply,
         context: &mut DriveContext<'_>,
     ) -> RequestState {
-        if context.outbound.tubes.is_confirmed(tube) {
+        if context.outbound.tubes.is_confirmed(tube) || self.lacks_tube_ref(tube) {
             return RequestState::Done(reply);
         }
         let waiting_since = *self.slots[index].waiting_since.get_or_insert(context.now);
@@ -381,7 +394,7 @@ impl SessionState {
         }
         if let Some(position) = self.watched.iter().position(|name| *name == tube) {
             self.watched.swap_remove(position);
-            context.outbound.remove_tube_ref(&tube, TubeRefKind::Watch);
+            self.remove_tube_ref(&tube, TubeRefKind::Watch, context.outbound);
             self.slots[index].undo = Some(Undo::Ignore {
                 index: position,
                 tube,

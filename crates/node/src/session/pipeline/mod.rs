@@ -19,6 +19,7 @@
 //! `use`, `watch` and `ignore` change the session as soon as they are started, so each records an
 //! [`Undo`] in case it is requeued.
 
+mod authorize;
 mod claims;
 mod commands;
 mod drain;
@@ -27,6 +28,7 @@ mod kick;
 mod kick_progress;
 #[cfg(feature = "model")]
 mod model;
+mod restrict;
 mod undelivered;
 mod undo;
 
@@ -43,12 +45,13 @@ use self::kick_progress::KickProgress;
 use super::{
     DeliveryLease, Outbound, PendingRead,
     batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
+    held_jobs::HeldJobs,
     recent_polls::RecentPolls,
     tube_refs::TubeRefKind,
 };
 use crate::{
-    CloseReason, Counters, SessionReply, SessionRequest, WriteTag, reply_queue::ReplyQueue,
-    spare_capacity::SpareCapacity as _,
+    ClientRights, CloseReason, Counters, NodeMetrics, SessionReply, SessionRequest, WriteTag,
+    reply_queue::ReplyQueue, spare_capacity::SpareCapacity as _,
 };
 
 pub(crate) use undelivered::RevokeOutcome;
@@ -118,9 +121,13 @@ pub(crate) struct SessionState {
     /// Whether the session is on the table's list of sessions to drive after the current entry.
     pub(crate) dirty: bool,
     pub(crate) kind: SessionKind,
-    /// The tube references that a router has added for its client. Routed and remote sessions have
-    /// these instead of [`Self::used`] and [`Self::watched`].
-    pub(crate) routed_tube_refs: Vec<(TubeName, TubeRefKind)>,
+    /// Set if the session is restricted.
+    pub(crate) rights: Option<Arc<ClientRights>>,
+    /// The first request has just passed its [`RightsCheck`](super::read::RightsCheck).
+    has_passed_check: bool,
+    /// The tube references of a routed, remote or restricted session. Those of any other are
+    /// [`Self::used`] and [`Self::watched`].
+    pub(crate) listed_tube_refs: Vec<(TubeName, TubeRefKind)>,
 }
 
 /// The kind of client that a session serves.
@@ -159,6 +166,8 @@ pub(crate) struct Slot {
     may_block: bool,
     /// The request is a submitted claim, and is counted in [`SessionState::inflight_claims`].
     is_claim: bool,
+    /// The request is a reserve whose wait is being canceled, because the rights have changed.
+    is_interrupted: bool,
     /// The session that had the job when the claim was applied.
     pub(crate) holder: Option<SessionId>,
     undo: Option<Undo>,
@@ -196,6 +205,8 @@ pub(crate) struct DriveContext<'a> {
     pub(crate) outbound: &'a mut Outbound,
     pub(crate) counters: &'a mut Counters,
     pub(crate) reads: &'a mut Vec<PendingRead>,
+    pub(crate) held_jobs: &'a HeldJobs,
+    pub(crate) metrics: &'a NodeMetrics,
     pub(crate) drain_mode: bool,
     pub(crate) puts_refused: bool,
     pub(crate) now: Instant,
@@ -245,7 +256,9 @@ impl SessionState {
             ready_replies: Vec::new(),
             dirty: false,
             kind: SessionKind::Beanstalk,
-            routed_tube_refs: Vec::new(),
+            rights: None,
+            has_passed_check: false,
+            listed_tube_refs: Vec::new(),
         }
     }
 
@@ -261,6 +274,7 @@ impl SessionState {
             stats_recorded: false,
             may_block: false,
             is_claim: false,
+            is_interrupted: false,
             holder: None,
             undo: None,
             kick_progress: KickProgress::default(),
@@ -450,7 +464,7 @@ impl SessionState {
         self.ready_replies.release_spare();
         self.slots.release_spare();
         self.watched.release_spare();
-        self.routed_tube_refs.release_spare();
+        self.listed_tube_refs.release_spare();
         must_deliver
     }
 

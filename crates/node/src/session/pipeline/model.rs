@@ -54,7 +54,9 @@ impl SessionState {
             ready_replies: Vec::new(),
             dirty: self.dirty,
             kind: self.kind,
-            routed_tube_refs: self.routed_tube_refs.clone(),
+            rights: self.rights.clone(),
+            has_passed_check: self.has_passed_check,
+            listed_tube_refs: self.listed_tube_refs.clone(),
         }
     }
 
@@ -160,6 +162,7 @@ impl Slot {
             stats_recorded: self.stats_recorded,
             may_block: self.may_block,
             is_claim: self.is_claim,
+            is_interrupted: self.is_interrupted,
             holder: self.holder,
             undo: self.undo.clone(),
             kick_progress: self.kick_progress,

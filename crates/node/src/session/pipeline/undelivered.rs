@@ -109,6 +109,12 @@ impl SessionState {
         if index > 0 || self.slots.len() - self.queued > 1 {
             return RevokeOutcome::MustClose;
         }
+        self.repeat_reserve(index, now, outbound);
+        RevokeOutcome::Requeued
+    }
+
+    /// Requeues the reserve or pull at `index` with the remainder of its timeout.
+    pub(super) fn repeat_reserve(&mut self, index: usize, now: Instant, outbound: &mut Outbound) {
         self.requeue_from(index, outbound);
         let slot = &mut self.slots[index];
         let waited = slot.waiting_since.take();
@@ -132,7 +138,6 @@ impl SessionState {
                     .saturating_sub(u32::try_from(waited).unwrap_or(u32::MAX)),
             );
         }
-        RevokeOutcome::Requeued
     }
 }
 

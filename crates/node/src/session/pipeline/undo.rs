@@ -43,9 +43,9 @@ impl SessionState {
                 if let SessionRequest::Beanstalk(Request::Use(tube)) = &slot.request
                     && self.used == *tube
                 {
-                    outbound.restore_tube_ref(&previous, TubeRefKind::Use);
-                    outbound.remove_tube_ref(tube, TubeRefKind::Use);
-                    self.used = previous;
+                    self.restore_tube_ref(&previous, TubeRefKind::Use, outbound);
+                    let undone = std::mem::replace(&mut self.used, previous);
+                    self.remove_tube_ref(&undone, TubeRefKind::Use, outbound);
                 }
             }
             Some(Undo::Watch { added, .. }) => {
@@ -54,8 +54,8 @@ impl SessionState {
                     && self.watched.len() > 1
                     && let Some(position) = self.watched.iter().rposition(|name| name == tube)
                 {
-                    self.watched.remove(position);
-                    outbound.remove_tube_ref(tube, TubeRefKind::Watch);
+                    let undone = self.watched.remove(position);
+                    self.remove_tube_ref(&undone, TubeRefKind::Watch, outbound);
                 }
             }
             Some(Undo::TubeRef) => {
@@ -68,7 +68,7 @@ impl SessionState {
                 index: position,
                 tube,
             }) => {
-                outbound.restore_tube_ref(&tube, TubeRefKind::Watch);
+                self.restore_tube_ref(&tube, TubeRefKind::Watch, outbound);
                 undo_swap_remove(&mut self.watched, position, tube);
             }
         }
@@ -82,26 +82,8 @@ impl SessionState {
         if change.is_add {
             self.remove_tube_ref(&change.tube, kind, outbound);
         } else {
-            outbound.restore_tube_ref(&change.tube, kind);
-            self.routed_tube_refs.push((change.tube.clone(), kind));
+            self.restore_tube_ref(&change.tube, kind, outbound);
         }
-    }
-
-    /// Removes one of the references that a router added, and returns whether it existed.
-    pub(super) fn remove_tube_ref(
-        &mut self,
-        tube: &TubeName,
-        kind: TubeRefKind,
-        outbound: &mut Outbound,
-    ) -> bool {
-        let is_match =
-            |(name, ref_kind): &(TubeName, TubeRefKind)| name == tube && *ref_kind == kind;
-        let index = self.routed_tube_refs.iter().position(is_match);
-        if let Some(index) = index {
-            self.routed_tube_refs.swap_remove(index);
-            outbound.remove_tube_ref(tube, kind);
-        }
-        index.is_some()
     }
 }
 

@@ -1,7 +1,10 @@
-//! Validates the allow lists and TLS settings of a node's ports, and the admin port's
-//! authentication.
+//! Validates the allow lists and TLS settings of a node's ports, and the authentication on the
+//! admin and beanstalkd ports.
 
-use std::path::{Path, PathBuf};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use trellis_beanstalk::ListenAddress;
 use trellis_service::TokenPolicy;
@@ -16,6 +19,8 @@ use crate::config::{Config, ConfigError};
 pub(crate) struct SecuritySettings {
     /// The networks from which beanstalkd and Adf clients may connect.
     pub listen_allow: AllowList,
+    /// Which beanstalkd clients are restricted to their rights in the access file.
+    pub listen_policy: TokenPolicy,
     /// The networks whose client connections start with a PROXY header. Empty means none.
     pub proxy_protocol_from: AllowList,
     /// The networks from which other nodes may connect.
@@ -52,22 +57,32 @@ pub(crate) struct PeerTlsSettings {
 }
 
 impl SecuritySettings {
-    pub(super) fn check(config: &Config, listen: &[ListenAddress]) -> Result<Self, ConfigError> {
-        let admin_token_policy = match config.admin_auth.as_str() {
-            "none" => TokenPolicy::Nobody,
-            "remote" => TokenPolicy::Remote,
-            "all" => TokenPolicy::All,
-            other => {
-                return Err(ConfigError::new(
-                    "admin_auth",
-                    quoted(other),
-                    "none, remote or all",
-                ));
+    pub(super) fn restricts_clients(&self) -> bool {
+        self.listen_policy != TokenPolicy::Nobody
+    }
+
+    /// Refuses an Adf port through which clients could avoid `listen_auth`.
+    pub(super) fn check_adf(&self, address: Option<SocketAddr>) -> Result<(), ConfigError> {
+        match address {
+            Some(address) if self.restricts_clients() && !address.ip().is_loopback() => {
+                let expected =
+                    "off or a loopback address, because listen_auth does not cover this port";
+                Err(ConfigError::new("adf_listen", address, expected))
             }
-        };
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn check(config: &Config, listen: &[ListenAddress]) -> Result<Self, ConfigError> {
+        let admin_token_policy = parse_policy("admin_auth", &config.admin_auth)?;
+        let listen_policy = parse_policy("listen_auth", &config.listen_auth)?;
         let admin_access = non_empty(&config.admin_access);
         if admin_token_policy == TokenPolicy::All && admin_access.is_none() {
             let expected = "a token file (see `trellis token create`), without which all changes would be refused";
+            return Err(ConfigError::new("admin_access", "empty", expected));
+        }
+        if listen_policy != TokenPolicy::Nobody && admin_access.is_none() {
+            let expected = "an access file with [[client]] entries, because listen_auth is set";
             return Err(ConfigError::new("admin_access", "empty", expected));
         }
         let peer_tls = match parse_tls_mode("peer_tls", &config.peer_tls)? {
@@ -120,6 +135,7 @@ impl SecuritySettings {
             proxy_protocol_from: allow_list("proxy_protocol_from", &config.proxy_protocol_from)?,
             peer_allow: allow_list("peer_allow", &config.peer_allow)?,
             admin_allow: allow_list("admin_allow", &config.admin_allow)?,
+            listen_policy,
             admin_token_policy,
             admin_access,
             peer_tls,
@@ -127,6 +143,15 @@ impl SecuritySettings {
             admin_tls,
             api_tls,
         })
+    }
+}
+
+fn parse_policy(key: &str, text: &str) -> Result<TokenPolicy, ConfigError> {
+    match text {
+        "none" => Ok(TokenPolicy::Nobody),
+        "remote" => Ok(TokenPolicy::Remote),
+        "all" => Ok(TokenPolicy::All),
+        other => Err(ConfigError::new(key, quoted(other), "none, remote or all")),
     }
 }
 

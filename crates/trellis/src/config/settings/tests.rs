@@ -371,3 +371,24 @@ fn incomplete_security_settings_are_rejected() {
     let admin = settings.security.admin_tls;
     assert_eq!(admin, Some(("/etc/tls".into(), true)));
 }
+
+#[test]
+fn listen_auth_needs_an_access_file_and_a_private_adf_port() {
+    for (file, adf, refused) in [
+        ("", "off", Some("admin_access")),
+        ("access.toml", "0.0.0.0:11305", Some("adf_listen")),
+        ("access.toml", "127.0.0.1:11305", None),
+    ] {
+        let result = check(|config| {
+            config.listen_auth = "remote".into();
+            config.admin_access = file.into();
+            config.adf_listen = adf.into();
+        });
+        match refused {
+            Some(key) => assert!(
+                result.is_err_and(|error| error.contains(key) && error.contains("listen_auth"))
+            ),
+            None => assert_eq!(result.err(), None),
+        }
+    }
+}

@@ -1,6 +1,6 @@
 {{- $name := include "trellis.fullname" . }}
 # `helm test`: checks that all nodes are ready and one is the leader, and sends a job through the plaintext port if it is open.
-# A shard gets no job, because `group add` refuses a cluster that has ever had one.
+# A shard gets no job, because `group add` refuses a cluster that has ever had one. With listen_auth, this pod may not put one.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -29,7 +29,7 @@ spec:
           [ "$(echo "$leaders" | tr -cd 1)" = 1 ] || { echo "expected exactly one leader"; exit 1; }
           {{- if not .Values.tls.required }}
           say() { printf "$1quit\r\n" | nc {{ $name }} 11300; }
-          {{- if .Values.groups }}
+          {{- if or .Values.groups (ne (.Values.config.listen_auth | default "none") "none") }}
           say 'list-tube-used\r\n' | tr -d '\r' | grep -x 'USING default'
           {{- else }}
           say 'use helm-test\r\nput 0 0 60 5\r\nhello\r\n'

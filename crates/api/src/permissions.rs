@@ -1,9 +1,10 @@
-//! Permissions, and their syntax in tokens.
+//! Permissions, and their syntax in tokens and in the access file.
 
 use std::fmt;
 
-use trellis_api::tokens::Access;
 use trellis_types::TubeName;
+
+use crate::tokens::Access;
 
 /// A permission that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +19,8 @@ pub enum Permission<'a> {
     AnyQueue(Access),
 }
 
-/// The permissions of a token.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The permissions of a token or a beanstalkd client. The default grants nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions(Vec<Grant>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,12 +55,13 @@ impl Permissions {
         grants.collect::<Result<_, _>>().map(Self)
     }
 
-    pub(crate) fn all() -> Self {
+    /// Grants everything.
+    pub fn all() -> Self {
         Self(vec![Grant::Everything])
     }
 
     /// The inverse of [`Self::parse`]. Forwarded requests carry these strings between groups.
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
     }
 

@@ -1,0 +1,42 @@
+//! Reports the commands that were refused for lack of a right. The protocol cannot tell the client
+//! why, so the operator must be able to.
+
+use std::sync::LazyLock;
+
+use trellis_api::tokens::Access;
+use trellis_queue::Feature;
+use trellis_tls::RateLimitedLog;
+
+use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted};
+
+static LOG: LazyLock<RateLimitedLog> =
+    LazyLock::new(|| RateLimitedLog::new("refusing beanstalkd commands"));
+
+/// Logs and counts a command that needed `access` on `tube`.
+pub(crate) fn report(
+    metrics: &NodeMetrics,
+    client: &ClientRights,
+    access: Access,
+    tube: &str,
+    has_level: bool,
+) {
+    let permission = access.name();
+    // The tube is not a label, because a client could create any number of series.
+    let labels = [
+        ("client", client.name.clone()),
+        ("permission", permission.to_owned()),
+    ];
+    metrics.refused_commands.get_or_create(&labels).inc();
+    if has_level {
+        LOG.record(&format_args!(
+            "{client} lacks the permission {permission}:{tube}"
+        ));
+    } else {
+        let level = Feature::ClientRights.level();
+        LOG.record(&format_args!("{client} has no rights, because listen_auth needs feature level {level}: finish this shard's upgrade"));
+    }
+}
+
+pub(crate) fn report_share(client: &ClientRights, error: ShareExhausted) {
+    LOG.record(&format_args!("{client} cannot create a tube: {error}"));
+}

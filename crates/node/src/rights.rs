@@ -1,0 +1,110 @@
+//! The rights of a beanstalkd client, and the right that each command needs (ADR 0035).
+
+use std::fmt;
+
+use trellis_api::{
+    permissions::{Permission, Permissions},
+    tokens::Access,
+};
+use trellis_types::{JobId, TubeName};
+use trellis_wire::beanstalk::Request;
+
+/// Who a beanstalkd client is, and what it may do. A session that has these is *restricted*.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientRights {
+    /// The client's name in the access file; empty if it has no entry.
+    pub name: String,
+    /// Its verified address and certificate, for the log.
+    pub origin: String,
+    pub permissions: Permissions,
+}
+
+/// Permissions of which a command needs one. A refusal names the first.
+pub(crate) type AnyOf = &'static [Access];
+
+pub(crate) const CONSUME: AnyOf = &[Access::Consume];
+pub(crate) const SEE_TUBE: AnyOf = &[Access::Read, Access::Produce, Access::Consume];
+/// With one of these, `use` and `watch` create the tube and keep it in existence.
+pub(crate) const KEEP_TUBE: AnyOf = &[Access::Produce, Access::Consume];
+
+impl ClientRights {
+    /// `tube` is a name, or `*` for all tubes.
+    pub(crate) fn allows(&self, needed: AnyOf, tube: &str) -> bool {
+        needed
+            .iter()
+            .any(|access| self.permissions.allows(Permission::Queue(*access, tube)))
+    }
+}
+
+impl fmt::Display for ClientRights {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.name.as_str() {
+            "" => write!(
+                f,
+                "a client without an entry in the access file ({})",
+                self.origin
+            ),
+            name => write!(f, "the client {name:?} ({})", self.origin),
+        }
+    }
+}
+
+/// Returns the watched tubes from which a client may reserve. Without `rights`, those are all.
+pub(crate) fn consumable<'a>(
+    rights: Option<&ClientRights>,
+    watched: &'a [TubeName],
+) -> impl Iterator<Item = &'a TubeName> {
+    watched
+        .iter()
+        .filter(move |tube| rights.is_none_or(|rights| rights.allows(CONSUME, tube.as_str())))
+}
+
+/// What a restricted client needs for a command.
+pub(crate) enum Need<'a> {
+    Nothing,
+    /// Room in its share of the tubes, if the command creates this one.
+    Share(&'a TubeName),
+    Tube(AnyOf, &'a TubeName),
+    /// `consume` on at least one of these tubes.
+    Watched(&'a [TubeName]),
+    /// A permission on the job's tube.
+    Job(AnyOf, JobId),
+    /// The same, unless the session has reserved the job. A client that loses a right can thus
+    /// finish its jobs.
+    JobUnlessHeld(AnyOf, JobId),
+}
+
+impl<'a> Need<'a> {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn of(request: &'a Request, used: &'a TubeName, watched: &'a [TubeName]) -> Self {
+        match request {
+            Request::Put { .. } => Self::Tube(&[Access::Produce], used),
+            Request::Reserve | Request::ReserveWithTimeout(_) => Self::Watched(watched),
+            Request::ReserveJob(job) => Self::Job(CONSUME, *job),
+            Request::Delete(job)
+            | Request::Release { job, .. }
+            | Request::Bury { job, .. }
+            | Request::Touch(job) => Self::JobUnlessHeld(CONSUME, *job),
+            // Frameworks read a job's attempts before they finish it.
+            Request::StatsJob(job) => Self::JobUnlessHeld(&[Access::Read, Access::Consume], *job),
+            Request::Peek(job) => Self::Job(&[Access::Read], *job),
+            Request::PeekReady | Request::PeekDelayed | Request::PeekBuried => {
+                Self::Tube(&[Access::Read], used)
+            }
+            Request::Kick { bound: 1.. } => Self::Tube(&[Access::Admin], used),
+            Request::KickJob(job) => Self::Job(&[Access::Admin], *job),
+            Request::PauseTube { tube, .. } => Self::Tube(&[Access::Admin], tube),
+            Request::StatsTube(tube) => Self::Tube(SEE_TUBE, tube),
+            Request::Use(tube) | Request::Watch(tube) => Self::Share(tube),
+            // `kick 0` neither changes nor shows anything, and routers send it as a fence check.
+            // The reply to `list-tubes` is filtered.
+            Request::Kick { bound: 0 }
+            | Request::ListTubes
+            | Request::Ignore(_)
+            | Request::Stats
+            | Request::ListTubeUsed
+            | Request::ListTubesWatched
+            | Request::Quit => Self::Nothing,
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Checks the requests of a restricted session, each when it is started (ADR 0035).
+
+use std::sync::Arc;
+
+use trellis_queue::{Command, Feature};
+use trellis_types::TubeName;
+use trellis_wire::beanstalk::ProtocolError;
+
+use super::{DriveContext, SessionState};
+use crate::{
+    NodeMetrics, SessionReply, SessionRequest, refusals,
+    rights::{AnyOf, CONSUME, ClientRights, KEEP_TUBE, Need, SEE_TUBE},
+    session::{
+        Outbound, ReadQuery,
+        read::{JobLocation, RightsCheck},
+    },
+};
+
+pub(super) enum Verdict {
+    Allowed,
+    Refused(SessionReply),
+    /// This read decides.
+    Check(ReadQuery),
+    /// A read must decide, which can start only when earlier requests are answered.
+    Wait,
+}
+
+impl SessionState {
+    pub(super) fn authorize(
+        &self,
+        index: usize,
+        rights: &Arc<ClientRights>,
+        context: &DriveContext<'_>,
+    ) -> Verdict {
+        let outbound = &*context.outbound;
+        let check = |check| match index {
+            0 => Verdict::Check(ReadQuery::Rights(check)),
+            _ => Verdict::Wait,
+        };
+        let refused = || Verdict::Refused(SessionReply::Invalid(ProtocolError::UnknownCommand));
+        let Some(need) = self.need(index) else {
+            return refused();
+        };
+        match need {
+            Need::Share(tube) if self.counts_against_share(tube, outbound) => {
+                check(RightsCheck::Share(tube.clone(), rights.clone()))
+            }
+            Need::Nothing | Need::Share(_) => Verdict::Allowed,
+            Need::Tube(needed, tube) if self.may(needed, tube.as_str(), outbound) => {
+                Verdict::Allowed
+            }
+            Need::Tube(needed, tube) => {
+                self.report_refusal(needed, tube, outbound, context.metrics);
+                refused()
+            }
+            Need::Watched(tubes)
+                if tubes
+                    .iter()
+                    .any(|tube| self.may(CONSUME, tube.as_str(), outbound)) =>
+            {
+                Verdict::Allowed
+            }
+            Need::Watched(tubes) => {
+                // The first is often `default`, which the client did not ask for.
+                if let Some(tube) = tubes.last().filter(|_| index == 0) {
+                    self.report_refusal(CONSUME, tube, outbound, context.metrics);
+                }
+                check(RightsCheck::RefusedReserve)
+            }
+            Need::JobUnlessHeld(_, job) if context.held_jobs.is_held_by(job, self.id) => {
+                Verdict::Allowed
+            }
+            Need::Job(_, job) | Need::JobUnlessHeld(_, job) => check(RightsCheck::Job(job)),
+        }
+    }
+
+    /// Returns whether the first request may proceed, now that its job has been found.
+    pub(crate) fn authorize_job(
+        &self,
+        job: &JobLocation,
+        outbound: &Outbound,
+        metrics: &NodeMetrics,
+    ) -> bool {
+        let needed = match self.need(0) {
+            Some(Need::JobUnlessHeld(..)) if job.is_held => return true,
+            Some(Need::Job(needed, _) | Need::JobUnlessHeld(needed, _)) => needed,
+            _ => return false,
+        };
+        let is_allowed = self.may(needed, job.tube.as_str(), outbound);
+        if !is_allowed {
+            self.report_refusal(needed, &job.tube, outbound, metrics);
+        }
+        is_allowed
+    }
+
+    /// Requeues the first request, whose check has succeeded.
+    pub(crate) fn pass_check(&mut self, outbound: &mut Outbound) {
+        self.requeue_from(0, outbound);
+        self.has_passed_check = true;
+    }
+
+    /// Removes the tubes on which the client has no permission from the reply to `list-tubes`.
+    pub(crate) fn hide_foreign_tubes(&self, reply: &mut SessionReply, outbound: &Outbound) {
+        if let (Some(_), SessionReply::Tubes(tubes)) = (&self.rights, reply) {
+            tubes.retain(|tube| self.may(SEE_TUBE, tube.as_str(), outbound));
+        }
+    }
+
+    /// Below the feature level, a restricted client has no rights. Otherwise the setting would seem
+    /// to work while an older member let every client in.
+    pub(super) fn may(&self, needed: AnyOf, tube: &str, outbound: &Outbound) -> bool {
+        self.rights
+            .as_ref()
+            .is_none_or(|rights| outbound.has(Feature::ClientRights) && rights.allows(needed, tube))
+    }
+
+    /// Returns `None` for a request that no right allows.
+    fn need(&self, index: usize) -> Option<Need<'_>> {
+        Some(match &self.slots[index].request {
+            SessionRequest::Beanstalk(request) => Need::of(request, &self.used, &self.watched),
+            SessionRequest::Routed(routed) => {
+                Need::of(&routed.request, &routed.used, &routed.watched)
+            }
+            SessionRequest::TubeRef(change) if change.is_add => Need::Share(&change.tube),
+            SessionRequest::TubeRef(_) | SessionRequest::Invalid { .. } => Need::Nothing,
+            // The session's secret proves that its jobs are this client's.
+            SessionRequest::Command(command) if matches!(**command, Command::Resume(_)) => {
+                Need::Nothing
+            }
+            SessionRequest::Command(_) | SessionRequest::Numbered(..) => return None,
+        })
+    }
+
+    fn counts_against_share(&self, tube: &TubeName, outbound: &Outbound) -> bool {
+        !outbound.tubes.is_confirmed(tube)
+            && self.may(KEEP_TUBE, tube.as_str(), outbound)
+            && !self.may(KEEP_TUBE, "*", outbound)
+    }
+
+    fn report_refusal(
+        &self,
+        needed: AnyOf,
+        tube: &TubeName,
+        outbound: &Outbound,
+        metrics: &NodeMetrics,
+    ) {
+        if let Some(rights) = &self.rights {
+            refusals::report(
+                metrics,
+                rights,
+                needed[0],
+                tube.as_str(),
+                outbound.has(Feature::ClientRights),
+            );
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! How a client's rights affect its session's tube references and its blocked reserve.
+//!
+//! A restricted client may use and watch any tube, but must not create a foreign one or keep it in
+//! existence. Its session therefore lists the references that it really has.
+
+use std::{sync::Arc, time::Instant};
+
+use trellis_types::TubeName;
+
+use super::{RequestState, SessionKind, SessionState};
+use crate::{
+    SessionReply,
+    rights::{ClientRights, KEEP_TUBE},
+    session::{Outbound, tube_refs::TubeRefKind},
+};
+
+impl SessionState {
+    pub(crate) fn set_rights(&mut self, rights: Arc<ClientRights>, outbound: &mut Outbound) {
+        if !self.lists_tube_refs() {
+            let watched = self
+                .watched
+                .iter()
+                .map(|tube| (tube.clone(), TubeRefKind::Watch));
+            self.listed_tube_refs = watched
+                .chain([(self.used.clone(), TubeRefKind::Use)])
+                .collect();
+        }
+        self.rights = Some(rights);
+        // A router interrupts its client's reserves itself, because they may need another group.
+        if self.kind == SessionKind::Beanstalk {
+            for slot in &mut self.slots {
+                slot.is_interrupted = slot.may_block || matches!(slot.state, RequestState::Blocked);
+            }
+            self.cancel_wait(outbound);
+        }
+    }
+
+    /// Repeats the reserve at `index` if a change of rights has ended its wait. If a later request
+    /// has started, the client gets the early `TIMED_OUT` instead.
+    pub(crate) fn repeat_if_interrupted(
+        &mut self,
+        index: usize,
+        now: Instant,
+        outbound: &mut Outbound,
+    ) {
+        let is_last_started = index + 1 + self.queued == self.slots.len();
+        let slot = &mut self.slots[index];
+        if std::mem::take(&mut slot.is_interrupted)
+            && is_last_started
+            && matches!(slot.state, RequestState::Done(SessionReply::TimedOut))
+        {
+            self.repeat_reserve(index, now, outbound);
+        }
+    }
+
+    /// Returns whether the references are `listed_tube_refs`, and not the used and watched tubes.
+    pub(crate) fn lists_tube_refs(&self) -> bool {
+        self.kind != SessionKind::Beanstalk || self.rights.is_some()
+    }
+
+    /// Returns whether the client's rights have left it without a reference to `tube`.
+    pub(super) fn lacks_tube_ref(&self, tube: &TubeName) -> bool {
+        self.rights.is_some() && !self.listed_tube_refs.iter().any(|(name, _)| name == tube)
+    }
+
+    pub(super) fn add_tube_ref(
+        &mut self,
+        tube: &TubeName,
+        kind: TubeRefKind,
+        outbound: &mut Outbound,
+    ) {
+        if self.admit_tube_ref(tube, kind, outbound) {
+            outbound.tubes.add(tube, kind);
+        }
+    }
+
+    pub(super) fn restore_tube_ref(
+        &mut self,
+        tube: &TubeName,
+        kind: TubeRefKind,
+        outbound: &mut Outbound,
+    ) {
+        if self.admit_tube_ref(tube, kind, outbound) {
+            outbound.restore_tube_ref(tube, kind);
+        }
+    }
+
+    /// Removes one of the session's references, and returns whether it existed.
+    pub(super) fn remove_tube_ref(
+        &mut self,
+        tube: &TubeName,
+        kind: TubeRefKind,
+        outbound: &mut Outbound,
+    ) -> bool {
+        if self.lists_tube_refs() {
+            let is_match = |listed: &(TubeName, TubeRefKind)| listed.0 == *tube && listed.1 == kind;
+            let Some(index) = self.listed_tube_refs.iter().position(is_match) else {
+                return false;
+            };
+            self.listed_tube_refs.swap_remove(index);
+        }
+        outbound.remove_tube_ref(tube, kind);
+        true
+    }
+
+    fn admit_tube_ref(&mut self, tube: &TubeName, kind: TubeRefKind, outbound: &Outbound) -> bool {
+        let is_allowed = self.may(KEEP_TUBE, tube.as_str(), outbound);
+        if is_allowed && self.lists_tube_refs() {
+            self.listed_tube_refs.push((tube.clone(), kind));
+        }
+        is_allowed
+    }
+}

@@ -1,0 +1,241 @@
+//! Restricted beanstalkd clients: changes of their rights, their share, and the feature level.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use trellis_api::permissions::Permissions;
+use trellis_harness::{
+    client::{Client, POLL, RESERVE, put, put_with, tube},
+    data_planes,
+    nodes::Cluster,
+};
+use trellis_node::{ClientRights, DataPlane};
+use trellis_queue::{FEATURE_LEVEL, Feature, LeaderCommand, Machine, Setting};
+use trellis_types::{JobId, Priority};
+use trellis_wire::beanstalk::Request;
+
+use crate::{
+    shards::{job_of, join_groups, two_groups},
+    upgrade::write_dir_at_level,
+};
+
+pub(crate) const REFUSED: &str = "Invalid(UnknownCommand)";
+
+fn grant(client: &Client, permissions: &[&str]) {
+    grant_as("shop", client, permissions);
+}
+
+fn grant_as(name: &str, client: &Client, permissions: &[&str]) {
+    client.session.set_rights(Arc::new(ClientRights {
+        name: name.to_owned(),
+        origin: "a test".to_owned(),
+        permissions: Permissions::parse(permissions).unwrap_or_default(),
+    }));
+}
+
+pub(crate) fn restricted(node: &DataPlane, permissions: &[&str]) -> Client {
+    let client = Client::connect(node);
+    grant(&client, permissions);
+    client
+}
+
+fn single_node(mut cluster: Cluster) -> Cluster {
+    cluster.start_all();
+    cluster.wait_ready(&["home"]);
+    cluster
+}
+
+async fn simulated_cluster(count: u64) -> data_planes::Cluster {
+    let cluster = data_planes::Cluster::new(count).await;
+    let level = LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL));
+    let leader = &cluster.node(cluster.leader().await).data_plane;
+    leader
+        .propose(vec![level])
+        .await
+        .expect("the node is the leader");
+    for node in cluster.nodes.values() {
+        node.data_plane.catch_up().await.expect("a majority");
+    }
+    cluster
+}
+
+async fn put_into(node: &DataPlane, name: &str) -> JobId {
+    let producer = Client::connect(node);
+    producer.call(Request::Use(tube(name))).await;
+    job_of(&producer.call(put_with("x", 0, 3_600)).await)
+}
+
+async fn wait_for_waiters(node: &DataPlane, name: &str, count: u32) {
+    let (observer, expected) = (Client::connect(node), format!("waiting: {count},"));
+    observer.call(Request::Use(tube(name))).await;
+    while !observer
+        .call(Request::StatsTube(tube(name)))
+        .await
+        .contains(&expected)
+    {
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Moves a waiting worker's right from one tube to another, and then removes it.
+async fn change_rights(node: &DataPlane, [kept, lost, gained]: [&str; 3]) {
+    let consume = |name| format!("consume:{name}");
+    let worker = restricted(node, &[&consume(kept), &consume(lost)]);
+    for name in [kept, lost, gained] {
+        worker.call(Request::Watch(tube(name))).await;
+    }
+    worker.send([RESERVE]);
+    wait_for_waiters(node, lost, 1).await;
+    grant(&worker, &[&consume(kept), &consume(gained)]);
+    wait_for_waiters(node, lost, 0).await;
+    let foreign = put_into(node, lost).await;
+    let job = put_into(node, gained).await;
+    assert_eq!(job_of(&worker.receive().await), job);
+
+    worker.send([RESERVE]);
+    wait_for_waiters(node, kept, 1).await;
+    grant(&worker, &[]);
+    assert_eq!(worker.receive().await, REFUSED);
+    assert!(
+        worker
+            .call(Request::StatsJob(job))
+            .await
+            .starts_with("JobStats")
+    );
+    assert_eq!(worker.call(Request::Touch(job)).await, "Touched");
+    assert_eq!(
+        worker
+            .call(Request::Bury {
+                job,
+                priority: Priority(0)
+            })
+            .await,
+        "Buried"
+    );
+    for job in [job, foreign] {
+        assert_eq!(worker.call(Request::Delete(job)).await, "NotFound");
+    }
+}
+
+#[test]
+fn a_waiting_reserve_follows_a_change_of_rights() {
+    let single = single_node(Cluster::new(&["home"]));
+    let (near, _far) = two_groups(&["a"]);
+    for (cluster, tubes) in [
+        (&single, ["a", "b", "c"]),
+        (&near, ["far1", "far2", "far3"]),
+        (&near, ["a", "far4", "far5"]),
+    ] {
+        cluster.block_on(
+            "home",
+            change_rights(cluster.node("home").data_plane(), tubes),
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_current_reservation_replaces_the_right() {
+    let mut cluster = simulated_cluster(3).await;
+    let node = &cluster.node(2).data_plane;
+    let lookups = node.metrics().read_index_requests.get();
+    let worker = restricted(node, &["admin:default"]);
+    worker.send([put_with("x", 0, 5), RESERVE]);
+    let job = job_of(&worker.receive_many(2).await[1]);
+    let identity = cluster.with_machine(2, |machine| machine.worker_of(job).cloned());
+    assert_eq!(identity.expect("a worker").token, "shop");
+    grant(&worker, &[]);
+    assert_eq!(worker.call(Request::Touch(job)).await, "Touched");
+    assert_eq!(
+        node.metrics().read_index_requests.get(),
+        lookups,
+        "a worker's commands need no lookup"
+    );
+
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(worker.call(Request::Delete(job)).await, "NotFound");
+    let start = Instant::now();
+    assert_eq!(worker.call(POLL).await, REFUSED);
+    assert!(start.elapsed() >= Duration::from_secs(1));
+    grant(&worker, &["consume"]);
+    assert_eq!(worker.call(Request::Delete(job)).await, "Deleted");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn requeued_commands_create_no_foreign_tube() {
+    let mut cluster = simulated_cluster(1).await;
+    let client = restricted(&cluster.node(1).data_plane, &["admin:default"]);
+    let (foreign, own) = (tube("foreign"), tube("default"));
+    client.send([
+        Request::Use(foreign.clone()),
+        Request::Watch(foreign.clone()),
+        RESERVE,
+        POLL,
+        Request::Use(own),
+        Request::Ignore(foreign.clone()),
+    ]);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(
+        cluster.with_machine(1, |machine| (
+            machine.server().waiting,
+            machine.tube_id(&foreign)
+        )),
+        (1, None)
+    );
+    cluster.shutdown().await;
+}
+
+#[test]
+fn a_prefix_gets_a_quarter_of_the_tubes() {
+    let mut cluster = Cluster::new(&["home"]);
+    cluster.jobs_max = 84;
+    let cluster = single_node(cluster);
+    let node = cluster.node("home");
+    cluster.wait("room for 12 tubes", |_| {
+        node.data_plane()
+            .with_machine(Machine::tubes_max)
+            .filter(|max| *max == 12)
+    });
+    cluster.block_on("home", async {
+        let shop = restricted(node.data_plane(), &["consume:shop-*"]);
+        for (name, reply) in [
+            ("shop-1", "watching 2"),
+            ("shop-2", "watching 3"),
+            ("shop-3", "watching 4"),
+            ("shop-4", "OutOfMemory"),
+        ] {
+            assert_eq!(shop.call(Request::Watch(tube(name))).await, reply);
+        }
+        let mail = Client::connect(node.data_plane());
+        grant_as("mail", &mail, &["produce:mail-*"]);
+        assert_eq!(
+            mail.call(Request::Use(tube("mail-1"))).await,
+            "using mail-1"
+        );
+    });
+}
+
+#[test]
+fn a_shard_below_the_feature_level_grants_nothing() {
+    let far = Cluster::new(&["a"]);
+    write_dir_at_level(&far, "a", Feature::ClientRights.level() - 1);
+    let (near, far) = join_groups(far, &["a"]);
+    for (cluster, name) in [(&near, "home"), (&far, "a")] {
+        cluster.block_on(name, async {
+            let node = cluster.node(name);
+            let job = put_into(node.data_plane(), "far").await;
+            let client = restricted(node.data_plane(), &["admin"]);
+            client.send([
+                Request::Use(tube("far")),
+                Request::Watch(tube("far")),
+                put("x"),
+                RESERVE,
+                Request::Delete(job),
+            ]);
+            assert_eq!(
+                client.receive_many(5).await[2..],
+                [REFUSED, REFUSED, "NotFound"]
+            );
+        });
+    }
+}

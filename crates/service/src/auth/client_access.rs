@@ -1,0 +1,41 @@
+//! The access rules of the beanstalkd port: the setting `listen_auth`, and the access file.
+
+use tokio::sync::watch;
+
+use super::{
+    access::TokenPolicy,
+    client_list::{ClientOrigin, ListedClient},
+    token_file::AccessFile,
+};
+
+/// Decides which beanstalkd clients are restricted, and finds their entries.
+#[derive(Clone, Debug)]
+pub struct ClientAccess {
+    trusts_local_clients: bool,
+    file: AccessFile,
+}
+
+impl ClientAccess {
+    /// Returns `None` if `policy` restricts no client.
+    pub fn new(policy: TokenPolicy, file: AccessFile) -> Option<Self> {
+        (policy != TokenPolicy::Nobody).then_some(Self {
+            trusts_local_clients: policy == TokenPolicy::Remote,
+            file,
+        })
+    }
+
+    /// Whether this client may do everything, whatever the file says.
+    pub fn trusts(&self, origin: &ClientOrigin) -> bool {
+        self.trusts_local_clients && origin.is_local
+    }
+
+    /// Returns what the file currently grants to this client.
+    pub fn identify(&self, origin: &ClientOrigin) -> ListedClient {
+        self.file.client(origin).unwrap_or_default()
+    }
+
+    /// Returns a receiver that is notified after each later change of the file.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.file.subscribe()
+    }
+}

@@ -1,0 +1,209 @@
+//! The `[[client]]` entries of the access file, which identify beanstalkd clients (ADR 0035).
+
+use std::{collections::BTreeSet, fmt, net::IpAddr, num::NonZeroUsize};
+
+use serde::Deserialize;
+use trellis_api::permissions::Permissions;
+use trellis_types::{AllowList, Network, limits};
+
+/// What a node has verified about a connection. It contains nothing that the client merely claims.
+#[derive(Clone, Debug, Default)]
+pub struct ClientOrigin {
+    /// `None` for a Unix socket, or if a load balancer has not named its client.
+    pub address: Option<IpAddr>,
+    /// The DNS and URI names of the client's certificate.
+    pub certificate_names: Vec<String>,
+    /// Whether the client is on this machine, and not behind a load balancer.
+    pub is_local: bool,
+}
+
+impl fmt::Display for ClientOrigin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.address {
+            Some(address) => write!(f, "{address}")?,
+            None => f.write_str("no address")?,
+        }
+        match self.certificate_names.first() {
+            Some(name) => write!(f, ", certificate {name:?}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// What the access file grants to a client. The default is for a client without an entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedClient {
+    pub name: String,
+    pub permissions: Permissions,
+    /// The limit on its connections to each node.
+    pub connections_max: Option<NonZeroUsize>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ClientEntry {
+    name: String,
+    certificate: Option<String>,
+    networks: Option<Vec<String>>,
+    rights: Vec<String>,
+    connections_max: Option<NonZeroUsize>,
+}
+
+/// The entries, in the order of the file.
+#[derive(Debug, Default)]
+pub(super) struct ClientList {
+    by_certificate: Vec<(String, ListedClient)>,
+    by_network: Vec<(AllowList, ListedClient)>,
+}
+
+impl ClientList {
+    /// An error is worded to be appended to the file's name.
+    pub(super) fn parse(entries: Vec<ClientEntry>) -> Result<Self, String> {
+        let (mut list, mut names) = (Self::default(), BTreeSet::new());
+        for entry in entries {
+            let named = format!(", client {:?}", entry.name);
+            if !names.insert(entry.name.clone()) {
+                return Err(format!("{named}: another client has the same name"));
+            }
+            list.add(entry)
+                .map_err(|reason| format!("{named}: {reason}"))?;
+        }
+        Ok(list)
+    }
+
+    /// A certificate takes precedence over a network, and then the first entry applies.
+    pub(super) fn find(&self, origin: &ClientOrigin) -> Option<&ListedClient> {
+        let certified = self
+            .by_certificate
+            .iter()
+            .find_map(|(name, client)| origin.certificate_names.contains(name).then_some(client));
+        certified.or_else(|| {
+            let address = origin.address?;
+            self.by_network
+                .iter()
+                .find_map(|(networks, client)| networks.allows(address).then_some(client))
+        })
+    }
+
+    fn add(&mut self, entry: ClientEntry) -> Result<(), String> {
+        check_name(&entry.name)?;
+        let client = ListedClient {
+            name: entry.name,
+            // Refusing an empty list would leave in force the rights that it is meant to remove.
+            permissions: if entry.rights.is_empty() {
+                Permissions::default()
+            } else {
+                Permissions::parse(&entry.rights)?
+            },
+            connections_max: entry.connections_max,
+        };
+        match (entry.certificate, entry.networks) {
+            (Some(name), None) => {
+                self.check_certificate(&name)?;
+                self.by_certificate.push((name, client));
+            }
+            // An empty allow list would match every address.
+            (None, Some(networks)) if networks.is_empty() => {}
+            (None, Some(networks)) => self.by_network.push((parse_networks(&networks)?, client)),
+            _ => return Err("set either certificate or networks".to_owned()),
+        }
+        Ok(())
+    }
+
+    fn check_certificate(&self, name: &str) -> Result<(), String> {
+        if name.is_empty()
+            || !name
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && byte != b'*')
+        {
+            return Err(format!(
+                "invalid certificate {name:?}; expected one DNS or URI name, without a wildcard"
+            ));
+        }
+        if self.by_certificate.iter().any(|(other, _)| other == name) {
+            return Err("another client has the same certificate".to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// The name becomes the label of a metric, and the token of a worker.
+fn check_name(name: &str) -> Result<(), String> {
+    let max = limits::WORKER_TEXT_BYTES_MAX;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if (1..=max).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "invalid name; expected 1 to {max} ASCII letters, digits, hyphens, underscores or dots"
+    ))
+}
+
+fn parse_networks(networks: &[String]) -> Result<AllowList, String> {
+    networks
+        .iter()
+        .map(|text| {
+            text.parse::<Network>()
+                .map_err(|expected| format!("invalid network {text:?}; expected {expected}"))
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(entries: &[(&str, &str)]) -> Result<ClientList, String> {
+        let entry = |(name, line): &(&str, &str)| {
+            toml::from_str(&format!("name = '{name}'\nrights = []\n{line}")).expect("an entry")
+        };
+        ClientList::parse(entries.iter().map(entry).collect())
+    }
+
+    #[test]
+    fn a_certificate_precedes_the_first_matching_network() {
+        let list = parse(&[
+            ("nobody", "networks = []"),
+            ("wide", "networks = ['10.0.0.0/8']"),
+            ("narrow", "networks = ['10.2.0.0/16']"),
+            ("shop", "certificate = 'shop.test'"),
+        ])
+        .expect("valid entries");
+        for (address, certificate, expected) in [
+            ("10.2.0.1", "shop.test", Some("shop")),
+            ("::ffff:10.2.0.1", "a.shop.test", Some("wide")),
+            ("192.0.2.1", "*.test", None),
+            ("none", "10.2.0.1", None),
+        ] {
+            let origin = ClientOrigin {
+                address: address.parse().ok(),
+                certificate_names: vec![certificate.to_owned()],
+                is_local: false,
+            };
+            assert_eq!(
+                list.find(&origin).map(|client| &*client.name),
+                expected,
+                "{origin}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_or_invalid_entry_is_named() {
+        for (name, line, reason) in [
+            ("b", "", "either"),
+            ("b", "certificate = 'b'\nnetworks = ['::1']", "either"),
+            ("b", "certificate = '*.test'", "wildcard"),
+            ("b", "certificate = 'a'", "same certificate"),
+            ("b", "networks = ['lan']", "invalid network"),
+            ("a", "certificate = 'b'", "same name"),
+            ("\"", "certificate = 'b'", "invalid name"),
+        ] {
+            let error = parse(&[("a", "certificate = 'a'"), (name, line)]).expect_err(line);
+            assert!(
+                error.starts_with(&format!(", client {name:?}")) && error.contains(reason),
+                "{error}"
+            );
+        }
+    }
+}
