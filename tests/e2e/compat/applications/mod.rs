@@ -26,6 +26,7 @@ use self::{
     programs::{APPLICATIONS, Load, Programs},
     report::Report,
 };
+use crate::proxy::teams::SharedCluster;
 
 /// How long the workers may take to finish all jobs after the producers have stopped.
 const FINISH_MAX: Duration = Duration::from_secs(45);
@@ -267,6 +268,40 @@ mod short {
     #[test]
     fn the_proxy_hides_a_killed_leader() {
         check_event_with_proxy(Event::KilledLeader, LOAD);
+    }
+
+    #[test]
+    fn teams_need_only_produce_and_consume_through_a_failover_on_two_shards() {
+        let billing_tubes = ["symfony", "beaneater", "greenstalk", "go-beanstalk"];
+        let entry = |team, tubes: &[&str]| {
+            let rights: Vec<_> = tubes
+                .iter()
+                .flat_map(|tube| [format!("produce:{tube}"), format!("consume:{tube}")])
+                .collect();
+            format!(
+                "[[client]]\nname = '{team}'\ncertificate = '{team}.jobs.example.com'\nrights = {rights:?}\n"
+            )
+        };
+        let access_file = entry("shop", &["laravel*"]) + &entry("billing", &billing_tubes);
+        let mut cluster = SharedCluster::start(&access_file, &billing_tubes, [0, 1]);
+        let [shop, billing] = cluster.proxies.each_ref().map(|proxy| proxy.address);
+        let load = Load { workers: 1, ..LOAD };
+        let programs = Programs::start_each(
+            |name| {
+                if billing_tubes.contains(&name) {
+                    billing
+                } else {
+                    shop
+                }
+            },
+            load,
+        );
+        programs.wait_for_runs(1);
+        for shard in &mut cluster.shards {
+            cause(Event::KilledLeader, shard, &programs);
+        }
+        let report = finish(&programs, shop, load.workers, "Teams");
+        assert!(report.is_flawless(), "{}", programs.errors());
     }
 
     #[test]

@@ -93,6 +93,11 @@ impl Programs {
     /// Starts the workers, a long-lived producer and a connect-per-request producer for each
     /// application.
     pub(super) fn start(address: SocketAddr, load: Load) -> Self {
+        Self::start_each(|_| address, load)
+    }
+
+    /// As [`Self::start`], with an address for each application's name.
+    pub(super) fn start_each(address_of: impl Fn(&str) -> SocketAddr, load: Load) -> Self {
         let (workers, job_seconds) = (load.workers, load.job_seconds);
         let mut programs = Self {
             directory: temporary_dir().expect("a directory"),
@@ -116,7 +121,7 @@ impl Programs {
                 command
                     .arg(repository_path("tests/clients/run.sh"))
                     .arg(program)
-                    .env("ADDR", address.to_string())
+                    .env("ADDR", address_of(application.name).to_string())
                     .env("TUBE", application.name)
                     .env("WORK", work)
                     .env("BLOCK_FOR", application.block_for)
