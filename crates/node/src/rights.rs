@@ -34,6 +34,13 @@ impl ClientRights {
             .iter()
             .any(|access| self.permissions.allows(Permission::Queue(*access, tube)))
     }
+
+    /// Returns whether the client has a permission on at least one tube.
+    pub(crate) fn has_any(&self) -> bool {
+        SEE_TUBE
+            .iter()
+            .any(|access| self.permissions.allows(Permission::AnyQueue(*access)))
+    }
 }
 
 impl fmt::Display for ClientRights {
@@ -62,6 +69,8 @@ pub(crate) fn consumable<'a>(
 /// What a restricted client needs for a command.
 pub(crate) enum Need<'a> {
     Nothing,
+    /// A permission on any tube, because the command can create the record of a resumable session.
+    AnyRight,
     /// Room in its share of the tubes, if the command creates this one.
     Share(&'a TubeName),
     Tube(AnyOf, &'a TubeName),
@@ -97,9 +106,9 @@ impl<'a> Need<'a> {
             Request::StatsTube(tube) => Self::Tube(SEE_TUBE, tube),
             Request::Use(tube) | Request::Watch(tube) => Self::Share(tube),
             // `kick 0` neither changes nor shows anything, and routers send it as a fence check.
+            Request::Kick { bound: 0 } => Self::AnyRight,
             // The reply to `list-tubes` is filtered.
-            Request::Kick { bound: 0 }
-            | Request::ListTubes
+            Request::ListTubes
             | Request::Ignore(_)
             | Request::Stats
             | Request::ListTubeUsed

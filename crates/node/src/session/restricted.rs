@@ -43,7 +43,8 @@ impl SessionTable {
             });
         if is_allowed {
             self.pass_check(read, now);
-        } else {
+        } else if let Some(session) = self.sessions.get_mut(&read.connection) {
+            session.track_reservations(0, &SessionReply::NotFound);
             self.complete_read(read, SessionReply::NotFound, now);
         }
     }

@@ -11,7 +11,7 @@ use trellis_harness::{
 };
 use trellis_node::{ClientRights, DataPlane};
 use trellis_queue::{FEATURE_LEVEL, Feature, LeaderCommand, Machine, Setting};
-use trellis_types::{JobId, Priority};
+use trellis_types::{JobId, Priority, ResumeRequest, Seconds, SessionKey};
 use trellis_wire::beanstalk::Request;
 
 use crate::{
@@ -158,6 +158,64 @@ async fn only_a_current_reservation_replaces_the_right() {
     assert!(start.elapsed() >= Duration::from_secs(1));
     grant(&worker, &["consume"]);
     assert_eq!(worker.call(Request::Delete(job)).await, "Deleted");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipelined_command_after_a_release_or_bury_needs_the_right() {
+    let mut cluster = data_planes::Cluster::new(1).await;
+    let worker = restricted(&cluster.node(1).data_plane, &["admin:default"]);
+    worker.send([put("x"), put("y"), RESERVE, RESERVE]);
+    let replies = worker.receive_many(4).await;
+    let (first, second) = (job_of(&replies[2]), job_of(&replies[3]));
+    let (priority, delay) = (Priority(0), Seconds(0));
+    grant(&worker, &[]);
+    worker.send([
+        Request::Release {
+            job: first,
+            priority,
+            delay,
+        },
+        Request::Delete(first),
+        Request::Bury {
+            job: second,
+            priority,
+        },
+        Request::Delete(second),
+    ]);
+    assert_eq!(
+        worker.receive_many(4).await,
+        ["Released", "NotFound", "Buried", "NotFound"]
+    );
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_without_rights_creates_no_resumable_session() {
+    let mut cluster = data_planes::Cluster::new(1).await;
+    let node = &cluster.node(1).data_plane;
+    let (listed, unlisted) = (restricted(node, &["produce:mail"]), restricted(node, &[]));
+    assert_eq!(listed.call(Request::Kick { bound: 0 }).await, "Kicked(0)");
+    assert_eq!(unlisted.call(Request::Kick { bound: 0 }).await, REFUSED);
+    for (client, generation, has_jobs, expected) in [
+        (&unlisted, 1, false, "NotResumed"),
+        (&unlisted, 2, true, "NotResumed"),
+        (&listed, 3, false, "Resumed"),
+        // A client that has lost its rights can still move its session, to finish its jobs.
+        (&unlisted, 4, true, "Resumed"),
+    ] {
+        let request = ResumeRequest {
+            generation,
+            first_unanswered: 1,
+            time: cluster.with_machine(1, Machine::now),
+            has_jobs,
+            has_hung_up: false,
+        };
+        let resume = client.session.resume_request(SessionKey([1, 2]), request);
+        client.session.submit(&mut vec![resume]);
+        let reply = client.receive().await;
+        assert!(reply.starts_with(expected), "{generation}: {reply}");
+    }
     cluster.shutdown().await;
 }
 

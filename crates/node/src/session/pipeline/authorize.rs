@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use trellis_queue::{Command, Feature};
-use trellis_types::TubeName;
-use trellis_wire::beanstalk::ProtocolError;
+use trellis_types::{JobId, ResumeRefusal, TubeName};
+use trellis_wire::beanstalk::{ProtocolError, Request};
 
 use super::{DriveContext, SessionState};
 use crate::{
@@ -46,6 +46,17 @@ impl SessionState {
                 check(RightsCheck::Share(tube.clone(), rights.clone()))
             }
             Need::Nothing | Need::Share(_) => Verdict::Allowed,
+            Need::AnyRight if rights.has_any() => Verdict::Allowed,
+            Need::AnyRight => {
+                self.report_refusal(KEEP_TUBE, &self.used, outbound, context.metrics);
+                match self.slots[index].request {
+                    // This is a resume. The proxy closes its client's connection, without a retry.
+                    SessionRequest::Command(_) => {
+                        Verdict::Refused(SessionReply::NotResumed(ResumeRefusal::Expired))
+                    }
+                    _ => refused(),
+                }
+            }
             Need::Tube(needed, tube) if self.may(needed, tube.as_str(), outbound) => {
                 Verdict::Allowed
             }
@@ -67,7 +78,10 @@ impl SessionState {
                 }
                 check(RightsCheck::RefusedReserve)
             }
-            Need::JobUnlessHeld(_, job) if context.held_jobs.is_held_by(job, self.id) => {
+            Need::JobUnlessHeld(_, job)
+                if context.held_jobs.is_held_by(job, self.id)
+                    && !self.is_given_up_before(index, job) =>
+            {
                 Verdict::Allowed
             }
             Need::Job(_, job) | Need::JobUnlessHeld(_, job) => check(RightsCheck::Job(job)),
@@ -123,11 +137,24 @@ impl SessionState {
             }
             SessionRequest::TubeRef(change) if change.is_add => Need::Share(&change.tube),
             SessionRequest::TubeRef(_) | SessionRequest::Invalid { .. } => Need::Nothing,
-            // The session's secret proves that its jobs are this client's.
-            SessionRequest::Command(command) if matches!(**command, Command::Resume(_)) => {
-                Need::Nothing
-            }
-            SessionRequest::Command(_) | SessionRequest::Numbered(..) => return None,
+            SessionRequest::Command(command) => match &**command {
+                // This creates no record, and the secret proves that the jobs are this client's.
+                Command::Resume(resume) if resume.request.has_jobs => Need::Nothing,
+                Command::Resume(_) => Need::AnyRight,
+                _ => return None,
+            },
+            SessionRequest::Numbered(..) => return None,
+        })
+    }
+
+    /// Returns whether a request before `index` releases or buries the job, which can move it to a
+    /// foreign dead-letter queue.
+    fn is_given_up_before(&self, index: usize, id: JobId) -> bool {
+        self.slots.iter().take(index).any(|slot| {
+            matches!(
+                slot.request.as_beanstalk(),
+                Some(Request::Release { job, .. } | Request::Bury { job, .. }) if *job == id
+            )
         })
     }
 

@@ -54,7 +54,7 @@ impl SessionState {
     }
 
     /// Updates `reserved_jobs` from the reply to the request at `index`.
-    pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
+    pub(crate) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
         match (self.slots[index].request.as_beanstalk(), reply) {
             (_, SessionReply::Reserved { job, .. })
             | (Some(Request::Touch(job)), SessionReply::Touched) => {

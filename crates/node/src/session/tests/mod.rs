@@ -7,6 +7,7 @@ mod drain;
 mod kicks;
 mod pipelines;
 mod random;
+mod restricted;
 mod sessions;
 mod tube_refs;
 mod without_a_majority;
