@@ -45,7 +45,7 @@ impl Groups {
             .0
             .sharding
             .client
-            .addresses(self.context.id(), group)
+            .addresses(self.context.id(), group, ChannelKind::Clients)
     }
 
     /// Returns a client for forwarded requests and probes.
@@ -64,7 +64,11 @@ impl Groups {
 
     /// Makes later calls try this node last.
     pub(super) fn avoid(&self, group: GroupId, address: &str) {
-        self.data_plane.0.sharding.client.avoid(group, address);
+        self.data_plane
+            .0
+            .sharding
+            .client
+            .avoid(group, address, ChannelKind::Clients);
     }
 
     /// Returns this node's group and the routing table, or `None` if the cluster is not sharded.

@@ -71,7 +71,8 @@ impl Groups {
             )));
         };
         let mut errors = Vec::new();
-        for address in self.addresses(&entry) {
+        // The node that served a backup should also be the one that records it.
+        for address in GroupClient::stable_addresses(self.context.id(), &entry) {
             // A separate connection keeps the backup from delaying forwarded requests.
             let peers = &self.context.peers;
             let result =

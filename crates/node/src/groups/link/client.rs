@@ -16,7 +16,7 @@ use tokio::{
 };
 use tonic::Status;
 use trellis_queue::GroupEntry;
-use trellis_rpc::pb;
+use trellis_rpc::{ChannelKind, pb};
 use trellis_types::GroupId;
 
 use super::{
@@ -121,7 +121,7 @@ fn try_open(
         .0
         .sharding
         .client
-        .addresses(data_plane.0.node_id, group)
+        .addresses(data_plane.0.node_id, group, ChannelKind::Control)
         .next()?;
     if let Some(link) = pool.get(address)
         && let Some(session) = link.add_session(on_event)
@@ -213,11 +213,11 @@ impl LinkTask {
         if link.is_some_and(|link| Arc::ptr_eq(link, &self.link)) {
             pool.remove(&self.address);
             if is_lost {
-                self.data_plane
-                    .0
-                    .sharding
-                    .client
-                    .avoid(self.group, &self.address);
+                self.data_plane.0.sharding.client.avoid(
+                    self.group,
+                    &self.address,
+                    ChannelKind::Control,
+                );
             }
         }
     }

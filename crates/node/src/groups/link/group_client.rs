@@ -1,7 +1,7 @@
 //! The connections to the nodes of other groups, and the order in which to try those nodes. Each
 //! caller decides for itself when a call may be repeated on the next one.
 
-use std::collections::{BTreeMap, HashMap, hash_map::Entry};
+use std::collections::{HashMap, hash_map::Entry};
 
 use parking_lot::Mutex;
 use tonic::Status;
@@ -15,8 +15,9 @@ use trellis_types::{GroupId, NodeId};
 #[derive(Default)]
 pub(crate) struct GroupClient {
     channels: Mutex<HashMap<(String, ChannelKind), PeerChannel>>,
-    /// For each group, the address of the node that failed most recently.
-    last_failed: Mutex<BTreeMap<GroupId, String>>,
+    /// For each group and kind of call, the address of the node that failed most recently. The
+    /// kinds are separate, so that a failed HTTP request does not move sessions off a working link.
+    last_failed: Mutex<HashMap<(GroupId, ChannelKind), String>>,
 }
 
 impl GroupClient {
@@ -58,24 +59,29 @@ impl GroupClient {
         &self,
         node_id: NodeId,
         group: &'a GroupEntry,
+        kind: ChannelKind,
     ) -> impl Iterator<Item = &'a str> + use<'a> {
-        let addresses = group.addresses.iter().map(String::as_str);
         let failed = self
             .last_failed
             .lock()
-            .get(&group.number)
-            .and_then(|failed| addresses.clone().position(|address| address == failed));
-        let first = match failed {
-            Some(failed) => failed + 1,
-            None => usize::try_from(node_id.0 % 1_024).unwrap_or_default(),
-        };
-        let count = addresses.len();
-        addresses.cycle().skip(first % count.max(1)).take(count)
+            .get(&(group.number, kind))
+            .and_then(|failed| group.addresses.iter().position(|address| address == failed));
+        rotated(node_id, group, failed)
     }
 
-    /// Makes later calls try this node last, because it is lost, slow or draining.
-    pub(crate) fn avoid(&self, group: GroupId, address: &str) {
-        self.last_failed.lock().insert(group, address.to_owned());
+    /// Returns a group's addresses in an order that failures do not change.
+    pub(crate) fn stable_addresses(
+        node_id: NodeId,
+        group: &GroupEntry,
+    ) -> impl Iterator<Item = &str> {
+        rotated(node_id, group, None)
+    }
+
+    /// Makes later calls of this kind try this node last, because it is lost, slow or draining.
+    pub(crate) fn avoid(&self, group: GroupId, address: &str, kind: ChannelKind) {
+        self.last_failed
+            .lock()
+            .insert((group, kind), address.to_owned());
     }
 
     /// Drops the connections to nodes that have left the routing table.
@@ -87,6 +93,20 @@ impl GroupClient {
                 .any(|group| group.addresses.contains(address))
         });
     }
+}
+
+fn rotated(
+    node_id: NodeId,
+    group: &GroupEntry,
+    failed: Option<usize>,
+) -> impl Iterator<Item = &str> {
+    let first = match failed {
+        Some(failed) => failed + 1,
+        None => usize::try_from(node_id.0 % 1_024).unwrap_or_default(),
+    };
+    let addresses = group.addresses.iter().map(String::as_str);
+    let count = addresses.len();
+    addresses.cycle().skip(first % count.max(1)).take(count)
 }
 
 fn client_on(channel: PeerChannel) -> LinkClient<PeerChannel> {
@@ -106,15 +126,23 @@ mod tests {
             ..GroupEntry::default()
         };
         let client = GroupClient::default();
-        let order = |node| client.addresses(NodeId(node), &group).collect::<String>();
-        client.avoid(GroupId(7), "a");
+        let kind = ChannelKind::Control;
+        let order = |node| {
+            client
+                .addresses(NodeId(node), &group, kind)
+                .collect::<String>()
+        };
+        client.avoid(GroupId(7), "a", kind);
+        client.avoid(group.number, "a", ChannelKind::Clients);
         assert_eq!([order(0), order(2)], ["abc", "cab"]);
         for _ in 0..3 {
-            client.avoid(group.number, "a");
+            client.avoid(group.number, "a", kind);
             assert_eq!(order(0), "bca");
         }
         assert_eq!(
-            client.addresses(NodeId(1), &GroupEntry::default()).count(),
+            client
+                .addresses(NodeId(1), &GroupEntry::default(), kind)
+                .count(),
             0
         );
     }
