@@ -191,6 +191,15 @@ impl BeanstalkClient {
         number.ok_or_else(|| self.error(&format!("its stats lack {key}")))
     }
 
+    /// Returns whether the server is a Trellis node.
+    pub(crate) fn is_trellis(&mut self) -> Result<bool, ServerError> {
+        let reply = self.call(Request::Stats)?;
+        let Reply::Ok(yaml) = &reply else {
+            return Err(self.unexpected("stats", &reply));
+        };
+        Ok(parse_stats(yaml).any(|(name, _)| name == "trellis-members"))
+    }
+
     /// Runs `stats-job` for each ID. The result is `None` for a job that does not exist.
     pub(crate) fn job_stats(
         &mut self,
@@ -226,6 +235,15 @@ impl BeanstalkClient {
         let stats = self.job_stats([job].into_iter())?.pop().flatten();
         match (stats, self.call(Request::Peek(job))?) {
             (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
+            (Some(_), Reply::NotFound) => {
+                // Unless the job has just been deleted, the server has refused the peek.
+                match self.job_stats([job].into_iter())?.pop().flatten() {
+                    Some(JobStats { tube, .. }) => Err(self.error(&format!(
+                        "the import needs the permission read:{tube} to check job {job}"
+                    ))),
+                    None => Ok(None),
+                }
+            }
             (_, Reply::Found { .. } | Reply::NotFound) => Ok(None),
             (_, other) => Err(self.unexpected("peek", &other)),
         }

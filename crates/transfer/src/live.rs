@@ -95,8 +95,27 @@ fn find_risks(source: &mut Source, target: &Target, to: &str) -> Result<Vec<Stri
 /// Returns whether both connections lead to the same server or cluster. It creates a tube with a
 /// random name on the target, and looks for that tube on the source.
 fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, ServerError> {
-    let name = target.use_marker_tube()?;
-    Ok(!source.tubes(&[name])?.is_empty())
+    let stats = Request::StatsTube(target.use_marker_tube()?);
+    let (source, target) = (&mut source.client, &mut target.client);
+    let (restricted, other) = match source.call(stats.clone())? {
+        Reply::Ok(_) => return Ok(true),
+        Reply::UnknownCommand => (source, target),
+        // Without a right on the tube, `use` succeeds but does not create it.
+        Reply::NotFound => match target.call(stats)? {
+            Reply::NotFound | Reply::UnknownCommand => (target, source),
+            _ => return Ok(false),
+        },
+        reply => return Err(source.unexpected("stats-tube", &reply)),
+    };
+    // Only Trellis restricts clients, so a beanstalkd is certainly another server.
+    if !other.is_trellis()? {
+        return Ok(false);
+    }
+    Err(ServerError(format!(
+        "{}: the import needs the permission produce:trellis-import-* to check that the source \
+         and the target are different clusters",
+        restricted.address
+    )))
 }
 
 struct LiveImport<'a> {
