@@ -131,7 +131,12 @@ impl GroupFaults {
             // It may be the leader, which is looked for only among the members.
             cluster.set_member(node, true);
             remove_member(cluster, node, true)?;
-            cluster.kill(node)?;
+            // A removed node exits by itself.
+            if cluster.has_exited(node) {
+                cluster.record_event(node, NodeEvent::Killed);
+            } else {
+                cluster.kill(node)?;
+            }
             self.record_end(cluster, removal, true);
         }
         Ok(self.ended)
