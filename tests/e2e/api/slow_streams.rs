@@ -28,6 +28,8 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
         far.expect_ok("POST", "/queues/far/messages", batch.clone());
     }
 
+    // A session that cannot send reads no further subscriptions, so deliveries must start later.
+    far.expect_ok("POST", "/queues/far/pause", json!({}));
     let address = cluster.api_address(0);
     let stalled = [(); 3].map(|()| {
         let stream = TcpStream::connect(address).expect("a connection");
@@ -39,10 +41,15 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
         }
         worker
     });
-    let in_flight = || far.expect_ok("GET", "/queues/far", Value::Null)["in_flight"].clone();
-    wait_until("deliveries", || {
-        Some(in_flight()).filter(|count| *count == 600).ok_or(())
-    });
+    let wait_for = |field: &str, expected: u64| {
+        wait_until(field, || {
+            let count = far.expect_ok("GET", "/queues/far", Value::Null)[field].clone();
+            (count == expected).then_some(()).ok_or(count)
+        });
+    };
+    wait_for("waiting", 300);
+    far.expect_ok("POST", "/queues/far/resume", json!({}));
+    wait_for("in_flight", 600);
 
     // If the link were blocked, a response could arrive only after the workers are disconnected,
     // and their messages would no longer be in flight.

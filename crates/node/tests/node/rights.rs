@@ -163,7 +163,7 @@ async fn only_a_current_reservation_replaces_the_right() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pipelined_command_after_a_release_or_bury_needs_the_right() {
-    let mut cluster = data_planes::Cluster::new(1).await;
+    let mut cluster = simulated_cluster(1).await;
     let worker = restricted(&cluster.node(1).data_plane, &["admin:default"]);
     worker.send([put("x"), put("y"), RESERVE, RESERVE]);
     let replies = worker.receive_many(4).await;
@@ -192,7 +192,7 @@ async fn a_pipelined_command_after_a_release_or_bury_needs_the_right() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_without_rights_creates_no_resumable_session() {
-    let mut cluster = data_planes::Cluster::new(1).await;
+    let mut cluster = simulated_cluster(1).await;
     let node = &cluster.node(1).data_plane;
     let (listed, unlisted) = (restricted(node, &["produce:mail"]), restricted(node, &[]));
     assert_eq!(listed.call(Request::Kick { bound: 0 }).await, "Kicked(0)");
