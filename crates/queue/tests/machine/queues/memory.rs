@@ -352,6 +352,26 @@ fn a_queue_that_retries_as_a_tube_does_charges_only_the_jobs_that_fail() {
 }
 
 #[test]
+fn an_sqs_queue_reserves_the_memory_for_late_receipt_handles() {
+    let (mut fixture, client) = setup_at_level(6);
+    let set = SetQueue {
+        tube: name("q"),
+        version: None,
+        policy: Policy {
+            max_retries: None,
+            retry_delay: Seconds(0),
+            ..two_retries()
+        },
+        salt: 7,
+        annotations: "sqs".into(),
+    };
+    fixture.managed_reply(client, Command::SetQueue(Box::new(set)));
+    let empty = fixture.machine.memory_bytes();
+    fixture.request(client, put("q", 0, 0, 60, "body"));
+    assert_eq!(fixture.machine.memory_bytes() - empty, 832);
+}
+
+#[test]
 fn a_converted_tube_whose_jobs_all_fail_frees_the_memory() {
     let (mut fixture, client) = setup_at_level(4);
     fixture.set(Setting::JobsMax(8 * JOBS_MAX));

@@ -21,9 +21,11 @@ impl Machine {
         let Some(managed) = self.managed(tube) else {
             return;
         };
-        // In such a queue, a failure that is not counted changes no delivery.
+        // In such a queue, a failure that is not counted changes no delivery. An SQS queue, which
+        // has annotations, needs the memory to honor late receipt handles.
         let policy = &managed.config.policy;
-        if may_defer && policy.max_retries.is_none() && policy.retry_delay == Seconds(0) {
+        let retries_as_tube = policy.max_retries.is_none() && policy.retry_delay == Seconds(0);
+        if may_defer && retries_as_tube && managed.config.annotations.is_empty() {
             self.defer_failure_memory_up_to(job, tube);
         } else if !self.attributes.contains_key(&job)
             && let Some(managed) = self.managed_mut(tube)
