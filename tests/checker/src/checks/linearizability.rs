@@ -105,6 +105,12 @@ pub(crate) fn check_tubes(
             .iter()
             .filter(|step| step.to != Nanos::MAX || took_effect(step));
         let likely_steps: Vec<Step> = likely.cloned().collect();
+        // A release may show only in the order of later deliveries, which no per-job order needs.
+        // By then, its reservation may have expired, so it must be tried early.
+        let mut early_steps = steps.clone();
+        for step in &mut early_steps {
+            step.try_first = step.to == Nanos::MAX && step.model_op.has_lasting_effect();
+        }
         let quick_budget = TUBE_BUDGET_PER_STEP
             .saturating_mul(count)
             .saturating_add(QUICK_BUDGET);
@@ -112,6 +118,7 @@ pub(crate) fn check_tubes(
             (&likely_steps, true),
             (&likely_steps, false),
             (&steps, true),
+            (&early_steps, true),
         ]
         .into_iter()
         .any(|(steps, backjump)| {
