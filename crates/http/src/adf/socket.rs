@@ -142,9 +142,11 @@ impl AdfConnection {
         let local = self.adf.local.clone();
         let mut closed = std::pin::pin!(local.closed());
         let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        // `select!` may serve requests before it first polls the future, so the time is read here.
+        let opened_at = Instant::now();
         let mut dismissed = std::pin::pin!(async {
             match local.node() {
-                Ok(node) => node.data_plane().wait_until_dismissed(Instant::now()).await,
+                Ok(node) => node.data_plane().wait_until_dismissed(opened_at).await,
                 Err(_) => future::pending().await,
             }
         });
