@@ -96,11 +96,37 @@ async fn check_dead_letter_in_flight<P: Environment>(
         ));
     }
     let delete = json!({"action": "delete", "ids": [message["id"]], "in_flight": true});
-    let deleted = post("/actions", delete).await?.body;
+    let deleted = post("/actions", delete).await?;
     // If the requests were slow, the lease may have ended, and then the deletion is allowed.
-    if deleted["done"] != 0 && context.shared.now() < pulled_at + SECOND {
+    if deleted.body["done"] != 0 && context.shared.now() < pulled_at + SECOND {
         return Err(format!(
             "{lease} of {dead_letter_queue} was deleted through {queue}"
+        ));
+    }
+    // A late duplicate of the deletion would succeed once the lease has ended.
+    if context.level >= 6 && !deleted.retried && deleted.body["done"] == 0 {
+        check_report(context, queue, dead_letter_queue, &message).await?;
+    }
+    Ok(())
+}
+
+/// The error of an attempt in the dead-letter queue cannot be replaced through the source queue.
+async fn check_report<P: Environment>(
+    context: &ScenarioContext<P>,
+    queue: &str,
+    dead_letter_queue: &str,
+    message: &Value,
+) -> Result<(), String> {
+    let failure = json!({"fail": [{"lease_id": message["lease_id"], "error": "settled"}]});
+    let settle = Request::queue("POST", dead_letter_queue, "/settle").json(&failure);
+    context.expect_ok(settle, &[]).await?;
+    let path = format!("/messages/{}", message["id"].as_str().unwrap_or_default());
+    let report = Request::queue("POST", queue, &format!("{path}/report"))
+        .json(&json!({"error": "reported"}));
+    context.send_retrying(&report).await;
+    if context.get(dead_letter_queue, &path).await?["error"] == "reported" {
+        return Err(format!(
+            "{path} of {dead_letter_queue} got its error through {queue}"
         ));
     }
     Ok(())

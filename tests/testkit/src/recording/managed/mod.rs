@@ -16,6 +16,7 @@ mod keys;
 mod limits;
 mod long_leases;
 mod operator;
+mod other_tubes;
 mod producer;
 mod receiver;
 mod reindexing;

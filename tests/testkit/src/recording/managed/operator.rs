@@ -20,7 +20,7 @@ use super::{
     context::ScenarioContext,
     delays, history,
     http::{Request, Response, messages, number},
-    keys, limits, producer, receiver, reindexing, workers,
+    keys, limits, other_tubes, producer, receiver, reindexing, workers,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
@@ -64,6 +64,9 @@ pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Re
     }
     if context.level >= 5 && context.number % 8 == 1 {
         tokio::try_join!(biased; operator.check_keys(), operator.check_delays())?;
+    }
+    if context.level >= 6 && context.number % 8 == 4 {
+        operator.check_other_tubes().await?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {
@@ -156,6 +159,14 @@ impl<P: Environment> Operator<'_, P> {
         self.create(&queue, &delays::settings()).await?;
         delays::run(self.context, &queue).await?;
         self.delete(&queue).await
+    }
+
+    async fn check_other_tubes(&mut self) -> Result<(), String> {
+        let fair = self
+            .create_auxiliary("fair", &other_tubes::settings())
+            .await?;
+        let other = self.create_auxiliary("other", &json!({})).await?;
+        other_tubes::run(self.context, &fair, &other).await
     }
 
     async fn create_queues(&mut self) -> Result<(), String> {
