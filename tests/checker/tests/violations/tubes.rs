@@ -66,19 +66,32 @@ fn a_priority_inversion_among_delayed_jobs_is_detected() {
 
 #[test]
 fn a_release_with_unknown_outcome_may_show_only_after_its_ttr() {
-    let released_with = |priority| {
+    let released = |at, priority| {
         let mut fixture = Fixture::new();
         fixture
             .op(1, 10, 20, put("a", 2, 0, 1), inserted(1))
             .op(1, 50, 60, reserve(0), reserved(1, "a"))
-            .unknown_op(1, 100, release(1, priority, 0))
+            .unknown_op(1, at, release(1, priority, 0))
             .op(2, 9_000, 9_010, put("b", 2, 0, 60), inserted(2))
             .op(2, 9_100, 9_110, reserve(0), reserved(2, "b"))
             .op(2, 9_200, 9_210, reserve(0), reserved(1, "a"));
         fixture
     };
-    released_with(3).assert_passes();
-    released_with(1).assert_violates(I8);
+    released(100, 3).assert_passes();
+    released(100, 1).assert_violates(I8);
+    // It cannot take effect before it was sent.
+    released(9_150, 3).assert_violates(I8);
+}
+
+#[test]
+fn the_loss_of_a_released_jobs_priority_is_detected() {
+    Fixture::new()
+        .op(1, 10, 20, put("a", 2, 0, 1), inserted(1))
+        .op(1, 50, 60, reserve(0), reserved(1, "a"))
+        .op(1, 100, 110, release(1, 3, 0), Reply::Released)
+        .op(2, 9_000, 9_010, put("b", 2, 0, 60), inserted(2))
+        .op(2, 9_100, 9_110, reserve(0), reserved(1, "a"))
+        .assert_violates(I8);
 }
 
 #[test]
