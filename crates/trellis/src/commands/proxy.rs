@@ -81,7 +81,7 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
     let mut signals = Signals::new()?.ignoring_hang_up();
     let notifier = SystemdNotifier::from_env();
     let (inherited, are_stored) = take_over(&proxy, &notifier)?;
-    let listeners = open_listeners(addresses, inherited, are_stored, &notifier)?;
+    let listeners = open_listeners(addresses, &args.to, inherited, are_stored, &notifier)?;
     let admin = args.admin_listen.map(|address| {
         let explain = |error| system_failure(format!("cannot listen on {address}: {error}"));
         ProxyAdminPort::bind(address).map_err(explain)
@@ -149,6 +149,7 @@ async fn serve(args: &ProxyArgs, addresses: &[ListenAddress], proxy: Proxy) -> R
 /// restart.
 fn open_listeners(
     addresses: &[ListenAddress],
+    targets: &[Target],
     inherited: Vec<OwnedFd>,
     are_stored: bool,
     notifier: &SystemdNotifier,
@@ -158,8 +159,10 @@ fn open_listeners(
         .collect::<Result<_, _>>()
         .map_err(system_failure)?;
     if !are_stored && !listeners.is_empty() {
+        check_targets(targets, listeners.keys(), "the socket unit")?;
         return Ok(listeners);
     }
+    check_targets(targets, addresses, "--listen")?;
     listeners.retain(|address, _| match address {
         ListenAddress::Unix(path) if !path.exists() => false,
         _ => addresses.contains(address),
@@ -192,15 +195,24 @@ fn listen_addresses(args: &ProxyArgs) -> Result<Vec<ListenAddress>, Failure> {
         let reason = || format!("--listen is {text:?}; expected ADDR, ADDR:PORT or unix:PATH");
         addresses.extend(parsed.ok_or_else(|| Failure::new(Exit::Usage, reason()))?);
     }
-    for address in &addresses {
-        if args.to.iter().any(|target| is_own_address(target, address)) {
+    Ok(addresses)
+}
+
+/// Fails if the proxy would connect to itself. `origin` names what has set `addresses`.
+fn check_targets<'a>(
+    targets: &[Target],
+    addresses: impl IntoIterator<Item = &'a ListenAddress>,
+    origin: &str,
+) -> Result<(), Failure> {
+    for address in addresses {
+        if targets.iter().any(|target| is_own_address(target, address)) {
             let reason = format!(
-                "--to contains the proxy's own address {address}; give --listen another port"
+                "--to contains the proxy's own address {address}; give {origin} another port"
             );
             return Err(Failure::new(Exit::Usage, reason));
         }
     }
-    Ok(addresses)
+    Ok(())
 }
 
 fn is_own_address(target: &Target, listen: &ListenAddress) -> bool {
@@ -229,4 +241,33 @@ fn load_tls(args: &ProxyArgs) -> Result<Option<ClientTls>, Failure> {
 
 fn system_failure(error: impl ToString) -> Failure {
     Failure::new(Exit::System, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_addresses_in_use_count_as_the_proxys_own() {
+        let sockets = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+        let [inherited, flag] = sockets
+            .each_ref()
+            .map(|socket| socket.local_addr().expect("bound"));
+        for (to, are_stored, expected) in [
+            (flag, false, None),
+            (inherited, false, Some(Exit::Usage)),
+            (flag, true, Some(Exit::Usage)),
+        ] {
+            let result = open_listeners(
+                &[ListenAddress::Tcp(flag)],
+                &[to.to_string().parse().expect("a target")],
+                vec![sockets[0].try_clone().expect("a descriptor").into()],
+                are_stored,
+                &SystemdNotifier::from_env(),
+            );
+            assert_eq!(result.err().map(|failure| failure.exit), expected);
+        }
+    }
 }
