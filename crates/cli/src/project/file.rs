@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, json};
-use toml::de::DeTable;
+use toml::de::{DeTable, DeValue};
 use trellis_api::{
     fields::parse_queue,
     schedules::{NewSchedule, schedule_queue_name},
@@ -111,9 +111,11 @@ impl Project {
                             "consumers" => consumers = source.entries("queues.consumers", value)?,
                             "sqs" => sqs = source.entries("queues.sqs", value)?,
                             _ => {
-                                let reason = format!(
-                                    "unknown key {name:?} in [queues]; expected producers, consumers or sqs"
-                                );
+                                let hint = placement_hint(name, value.get_ref());
+                                let hint = hint
+                                    .as_deref()
+                                    .unwrap_or("expected producers, consumers or sqs");
+                                let reason = format!("unknown key {name:?} in [queues]; {hint}");
                                 return Err(source.invalid(key.span().start, reason));
                             }
                         }
@@ -124,7 +126,7 @@ impl Project {
                         self.add_schedule(entry)?;
                     }
                 }
-                _ => self.ignore_section(name, &source.position(key.span().start)),
+                _ => self.ignore_section(name, value.get_ref(), &source.position(key.span().start)),
             }
         }
         for entry in consumers {
@@ -144,9 +146,18 @@ impl Project {
         Ok(())
     }
 
-    /// Records an unknown section as ignored, and warns if it looks misspelled. It is not an error,
-    /// because other tools may share the file.
-    fn ignore_section(&mut self, name: &str, position: &str) {
+    /// Records an unknown section as ignored, and warns if it looks misspelled or misplaced. It is
+    /// not an error, because other tools may share the file.
+    fn ignore_section(&mut self, name: &str, value: &DeValue<'_>, position: &str) {
+        if let Some(hint) = placement_hint(name, value) {
+            self.ignored.insert(
+                name.to_owned(),
+                "it is outside the table that it belongs to",
+            );
+            self.warnings
+                .push(format!("{position}: {name} is ignored; {hint}"));
+            return;
+        }
         let reason = match name {
             "env" => "pass --env NAME to apply [env.NAME] instead of the top level",
             "triggers" => "cron triggers name no queue; declare [[schedules]] instead",
@@ -255,6 +266,21 @@ impl Project {
         }
         targets
     }
+}
+
+/// Says where a setting belongs that was found outside any queue or schedule.
+fn placement_hint(name: &str, value: &DeValue<'_>) -> Option<String> {
+    let parent = match name {
+        "dedup" | "labels" => "queues.consumers.from_body",
+        "RedrivePolicy" | "RedriveAllowPolicy" => "queues.sqs",
+        "body" => "schedules",
+        _ if consumer::is_setting(name) => "queues.consumers",
+        _ => return None,
+    };
+    Some(match value {
+        DeValue::Table(_) => format!("did you mean [{parent}.{name}]?"),
+        _ => format!("did you mean to set it in {parent}?"),
+    })
 }
 
 fn take_queue_name(entry: &mut Entry, key: &str) -> Result<String, Failure> {
@@ -458,6 +484,36 @@ body = { kind = "daily" }
                 error.starts_with(&position) && error.contains(part),
                 "{error}"
             );
+        }
+    }
+
+    #[test]
+    fn a_misplaced_setting_is_reported_with_its_place() {
+        let consumer = "[[queues.consumers]]\nqueue = 'q'";
+        for name in ["per_key", "from_body", "rate", "headers"] {
+            let hint = format!("did you mean [queues.consumers.{name}]?");
+            let project = read(format!("{consumer}\n[{name}]")).expect("only a warning");
+            assert_eq!(
+                project.warnings,
+                [format!("p.toml: line 3: {name} is ignored; {hint}")]
+            );
+            let error = read(format!("{consumer}\n[queues.{name}]")).expect_err(name);
+            assert!(error.ends_with(&hint), "{error}");
+        }
+        let project = read(format!("retention = '1d'\n{consumer}")).expect("only a warning");
+        assert!(project.warnings[0].ends_with("set it in queues.consumers?"));
+    }
+
+    #[test]
+    fn json_is_recognized_by_its_content() {
+        for start in [
+            "",
+            "\u{feff}\r\n ",
+            "// A Worker\n",
+            "/**\n * A Worker\n */\n",
+        ] {
+            let error = read(format!("{start}{{\"name\": \"shop\"}}")).expect_err(start);
+            assert!(error.contains("must be TOML"), "{error}");
         }
     }
 }

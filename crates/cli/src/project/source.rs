@@ -46,6 +46,12 @@ impl<'a> Source<'a> {
     }
 
     pub(super) fn parse(&self) -> Result<DeTable<'a>, Failure> {
+        // No TOML file starts like this. The file's name would not do, because it may be a pipe.
+        let start = self.text.trim_start();
+        if ["{", "//", "/*"].iter().any(|mark| start.starts_with(mark)) {
+            let reason = "this looks like JSON or JSONC, but a project file must be TOML";
+            return Err(self.invalid(self.text.len() - start.len(), reason));
+        }
         DeTable::parse(self.text)
             .map(Spanned::into_inner)
             .map_err(|error| {
