@@ -5,8 +5,7 @@ use std::{net::IpAddr, time::Duration};
 
 use axum::http::Method;
 use trellis_api::{
-    RawRequest, RawResponse,
-    routes::{self, OperationId},
+    QueryParams as _, RawRequest, RawResponse, history::SearchQuery, routes::OperationId,
 };
 use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
 
@@ -23,34 +22,31 @@ pub(super) struct ReadBudget {
     results: Budget,
 }
 
-/// Whether a request reads or scans the state, and thus runs within the [`ReadBudget`]. Of these,
-/// only `ActOnMessages` also changes the state. Its response is too small to be refused after the
-/// change.
-pub(super) fn is_read(request: &RawRequest) -> bool {
-    request.method == Method::GET
-        || request.method == Method::HEAD
-        || routes::find(request).is_some_and(|(id, ..)| {
-            matches!(
-                id,
-                OperationId::SelectMessages
-                    | OperationId::ActOnMessages
-                    | OperationId::PreviewQueue
-            )
-        })
+/// Selects the [`ReadBudget`] of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadKind {
+    /// Concerns one message or one queue, and must not wait behind scans.
+    Lookup,
+    /// Any other read.
+    Scan,
 }
 
-/// Whether a read concerns one message or one queue. Such reads have a budget of their own, so that
-/// they do not wait behind scans.
-pub(super) fn is_lookup(request: &RawRequest) -> bool {
-    use OperationId::{SearchMessages, ShowMessage, ShowQueue, ShowStats, ShowTimeline};
+impl ReadKind {
+    /// Returns `None` unless the request reads or scans the state. Of those that do, only
+    /// `ActOnMessages` also changes it. Its response is too small to be refused after the change.
+    pub(super) fn of(id: OperationId, request: &RawRequest) -> Option<Self> {
+        use OperationId::{
+            ActOnMessages, PreviewQueue, SearchMessages, SelectMessages, ShowMessage, ShowQueue,
+            ShowStats, ShowTimeline,
+        };
 
-    match routes::find(request) {
-        Some((ShowMessage | ShowQueue | ShowStats | ShowTimeline, ..)) => true,
-        Some((SearchMessages, ..)) => request
-            .target
-            .split(['?', '&'])
-            .any(|parameter| parameter.starts_with("id=")),
-        _ => false,
+        let has_id = || SearchQuery::decode(request.query()).is_ok_and(|query| query.id.is_some());
+        match id {
+            ShowMessage | ShowQueue | ShowStats | ShowTimeline => Some(Self::Lookup),
+            SearchMessages if has_id() => Some(Self::Lookup),
+            SelectMessages | ActOnMessages | PreviewQueue => Some(Self::Scan),
+            _ => matches!(request.method, Method::GET | Method::HEAD).then_some(Self::Scan),
+        }
     }
 }
 
@@ -113,5 +109,19 @@ mod tests {
         assert!(budget.run("b", address, read).await.status().is_success());
         drop(unread);
         assert_eq!(waiting.await, [true; 20]);
+    }
+
+    #[test]
+    fn a_search_is_a_lookup_only_if_it_has_an_id() {
+        for (target, kind) in [
+            ("q/search?limit=1&id=7", ReadKind::Lookup),
+            ("q/search?%69d=7", ReadKind::Lookup),
+            ("q/search?text=page?id=7", ReadKind::Scan),
+            ("q/search", ReadKind::Scan),
+        ] {
+            let request = RawRequest::get(format!("/v1/queues/{target}"));
+            let found = ReadKind::of(OperationId::SearchMessages, &request);
+            assert_eq!(found, Some(kind), "{target}");
+        }
     }
 }

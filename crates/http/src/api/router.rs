@@ -21,7 +21,7 @@ use trellis_sqs::Frontend;
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
-    read_budget::{is_lookup, is_read},
+    read_budget::ReadKind,
     settings::ApiSettings,
     sqs, worker,
 };
@@ -48,7 +48,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
         let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
         let endpoint = match id {
             OperationId::Work => on(method, work),
-            _ => on(method, |api, request| call(api, route, request)),
+            _ => on(method, move |api, request| call(api, *id, route, request)),
         };
         router = router.route(route.path, endpoint);
     }
@@ -139,7 +139,12 @@ async fn unknown_method(headers: HeaderMap) -> Response {
     refuse_unread(Problem::new(Code::MethodNotAllowed, detail), &headers)
 }
 
-async fn call(State((service, admission)): ApiState, route: &Route, request: Request) -> Response {
+async fn call(
+    State((service, admission)): ApiState,
+    id: OperationId,
+    route: &Route,
+    request: Request,
+) -> Response {
     let (parts, body) = request.into_parts();
     let Some(caller) = parts.extensions.get::<Caller>() else {
         return refuse(Problem::unexpected());
@@ -167,12 +172,11 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
     // The future is created late and boxed, so that a request that is waiting for a budget does not
     // yet use its memory.
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
-    let response = if is_read(&raw) {
+    let response = if let Some(kind) = ReadKind::of(id, &raw) {
         let (owner, address) = (caller.budget_owner(), caller.address());
-        let budget = if is_lookup(&raw) {
-            admission.lookup_budget()
-        } else {
-            admission.read_budget()
+        let budget = match kind {
+            ReadKind::Lookup => admission.lookup_budget(),
+            ReadKind::Scan => admission.read_budget(),
         };
         budget.run(&owner, address, execute).await
     } else {
@@ -189,7 +193,7 @@ async fn work(
     request: Request,
 ) -> Response {
     let Ok(upgrade) = upgrade else {
-        return call(api, &Work::ROUTE, request).await;
+        return call(api, OperationId::Work, &Work::ROUTE, request).await;
     };
     let State((service, admission)) = api;
     let connection = match service.authorize_worker(&caller) {

@@ -15,6 +15,9 @@ use crate::budget::Budget;
 const CONGESTED_COMMANDS: usize = 4_096;
 const CONGESTED_BYTES: usize = 2 * 1024 * 1024;
 
+/// This many unapplied bytes come from many sessions rather than from a few deep pipelines.
+const OVERLOADED_BYTES: usize = 3 * CONGESTED_BYTES;
+
 /// The state that sessions modify when they submit commands.
 pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
@@ -33,7 +36,7 @@ impl Outbound {
     pub(crate) fn is_congested(&self) -> bool {
         let bytes = self.budget.used();
         if bytes >= CONGESTED_BYTES {
-            return bytes < 3 * CONGESTED_BYTES;
+            return bytes < OVERLOADED_BYTES;
         }
         let unsent = self.batches.unsent.iter().map(|batch| batch.items.len());
         let inflight = self.batches.inflight.iter().map(|batch| batch.items.len());
