@@ -34,6 +34,9 @@ pub enum CommandError {
     /// The reply does not belong to this kind of command, which is a bug.
     #[error("unexpected reply")]
     UnexpectedReply,
+    /// Every attempt at a change conflicted with a concurrent one.
+    #[error("other requests keep changing the resource")]
+    Contended,
 }
 
 impl From<QueueError> for CommandError {

@@ -96,5 +96,5 @@ pub(crate) async fn set_paused(
             result => return result.map(drop),
         }
     }
-    Err(QueueError::Conflict(0).into())
+    Err(CommandError::Contended)
 }

@@ -29,6 +29,10 @@ pub fn command_problem(error: impl Into<CommandError>) -> Problem {
             Code::NotServing,
             "this node refuses new messages (SIGUSR1): send the message to another node",
         ),
+        CommandError::Contended => Problem::new(
+            Code::Conflict,
+            "other requests keep changing the resource: try again",
+        ),
         CommandError::UnexpectedReply => Problem::unexpected(),
     }
 }
@@ -48,5 +52,17 @@ pub(crate) fn forward_problem(group: GroupId, error: ForwardError) -> Problem {
             Problem::new(Code::UpgradeUnfinished, detail)
         }
         ForwardError::OutcomeUnknown => command_problem(SubmitError::OutcomeUnknown),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contention_is_a_conflict_that_asks_for_a_retry() {
+        let problem = command_problem(CommandError::Contended);
+        assert_eq!(problem.code(), Code::Conflict);
+        assert!(problem.detail().ends_with("try again"));
     }
 }

@@ -285,7 +285,10 @@ async fn execute_updates(
                 continue;
             }
             // After a conflict, the next refresh of the cache reads the new version.
-            Ok(_) | Err(CommandError::Refused(QueueError::Conflict(_))) => continue,
+            Ok(_)
+            | Err(CommandError::Refused(QueueError::Conflict(_)) | CommandError::Contended) => {
+                continue;
+            }
             Err(error) => error,
         };
         if let Some(cached) = cached.get_mut(&name) {

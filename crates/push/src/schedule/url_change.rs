@@ -24,7 +24,7 @@ pub(crate) async fn finish_url_change(
             result => return result,
         }
     }
-    Err(QueueError::Conflict(0).into())
+    Err(CommandError::Contended)
 }
 
 async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), CommandError> {

@@ -10,10 +10,7 @@ use trellis_api::{
     tokens::{MadeToken, Token, TokenKind, Tokens},
 };
 use trellis_node::DataPlane;
-use trellis_queue::{
-    Machine,
-    managed::{DocumentKind, QueueError},
-};
+use trellis_queue::{Machine, managed::DocumentKind};
 
 use super::token_file::{AccessFile, GeneratedToken, expiry_in};
 use crate::{
@@ -163,7 +160,10 @@ async fn replace(
         .await;
     result.map_err(|problem| match problem.code() {
         // Clients cannot see the version of a token, so the message must not name one.
-        Code::Conflict => QueueError::Conflict(0).into(),
+        Code::Conflict => Problem::new(
+            Code::Conflict,
+            "another request changed the token: try again",
+        ),
         _ => problem,
     })
 }
