@@ -35,7 +35,7 @@ Build and run
                    (NODES=$(NODES) BASE_PORT=$(BASE_PORT) DATA_DIR=$(DATA_DIR); PROFILE=release for measurements)
   build            Build optimized trellis and trellis-bench
   install          Build trellis and copy it to PREFIX/bin (PREFIX=$(PREFIX) DESTDIR=)
-  package          Build the archive, Debian package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis)
+  package          Build the archive, Debian package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis MANUAL_URL=)
   docs             Build the manual as a site in OUT/manual, and check its links
   clean-data       Delete the data of "make run" (DATA_DIR=$(DATA_DIR))
 
@@ -189,7 +189,7 @@ check-scripts:
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
 		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
 		tests/folders/level-*.sh tests/logs/record.sh
-	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/memory tests/openapi tests/site tests/sqs; do \
+	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/clients/python/refusals tests/memory tests/openapi tests/site tests/sqs; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
 

@@ -11,6 +11,8 @@ FROM docker.io/library/rust:1.95-slim-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends g++ libclang-dev make
 WORKDIR /src
 COPY . .
+# The address of the manual's site, which messages and the dashboard then link to.
+ARG MANUAL_URL
 # The cache keeps RocksDB and Cargo's output for the next build. Each architecture has its own, because the binary's path is the same.
 # Cargo compares file times, so the sources are touched while the cache is locked. Otherwise it could keep another checkout's build.
 ARG TARGETARCH

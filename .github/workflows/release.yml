@@ -18,6 +18,7 @@ jobs:
     outputs:
       version: ${{ steps.names.outputs.version }}
       image: ${{ steps.names.outputs.image }}
+      manual: ${{ steps.names.outputs.manual }}
     steps:
       - uses: actions/checkout@v5
         with:
@@ -27,8 +28,11 @@ jobs:
         run: |
           version=${GITHUB_REF_NAME#v}
           grep -qxF "version = \"$version\"" Cargo.toml || { echo "::error::Cargo.toml does not have version $version"; exit 1; }
-          echo "version=$version" >>"$GITHUB_OUTPUT"
-          echo "image=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+          {
+            echo "version=$version"
+            echo "image=ghcr.io/${GITHUB_REPOSITORY,,}"
+            echo "manual=https://${GITHUB_REPOSITORY_OWNER,,}.github.io/${GITHUB_REPOSITORY#*/}"
+          } >>"$GITHUB_OUTPUT"
 
   test:
     needs: version
@@ -63,6 +67,7 @@ jobs:
       - run: make package
         env:
           IMAGE_REPOSITORY: ${{ needs.version.outputs.image }}
+          MANUAL_URL: ${{ needs.version.outputs.manual }}
       - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.arch }}
@@ -81,6 +86,7 @@ jobs:
     timeout-minutes: 15
     env:
       ARCH: ${{ matrix.arch }}
+      MANUAL_URL: ${{ needs.version.outputs.manual }}
       VERSION: ${{ needs.version.outputs.version }}
       TAG: ${{ needs.version.outputs.image }}:${{ needs.version.outputs.version }}-${{ matrix.arch }}
     steps:
@@ -95,6 +101,7 @@ jobs:
         run: |
           binary=$(mktemp -d)
           tar --extract --file "dist/trellis-$VERSION-linux-$ARCH.tar.gz" --directory "$binary"
+          grep -qF "$MANUAL_URL" "$binary/trellis"
           docker build --file deploy/Dockerfile --build-context "build=$binary" \
             --build-arg "VERSION=$VERSION" --build-arg "REVISION=$GITHUB_SHA" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" --tag "$TAG" .

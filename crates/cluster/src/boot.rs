@@ -10,6 +10,7 @@ use tokio::sync::{Notify, watch};
 use tracing::{error, info};
 use trellis_consensus::{Consensus, blocking, time};
 use trellis_rpc::{BootId, ClusterId, Identity as PeerIdentity, Network, Peers, SharedIdentity};
+use trellis_types::manual_link;
 
 use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
@@ -58,7 +59,8 @@ pub async fn create_context(
         error!(
             why = reason,
             "this node is quarantined: it cannot serve clients or become leader until `trellis rebuild` has \
-             replaced its state (docs/errors/quarantined.md)"
+             replaced its state ({})",
+            manual_link("docs/errors/quarantined.md")
         );
     }
     let now = time::now();

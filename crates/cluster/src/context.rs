@@ -20,7 +20,7 @@ use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 use trellis_consensus::{ApplyObserver, Consensus, Member, Membership, Role, blocking, time};
 use trellis_rpc::{ClusterId, Peers, SharedIdentity, pb};
-use trellis_types::NodeId;
+use trellis_types::{NodeId, manual_link};
 
 use crate::{
     DataPlaneControl, Disk, DiskThreshold, FatalError, HelloError, Identity, IdentityChange,
@@ -342,8 +342,8 @@ impl ClusterContext {
         error!(
             why = reason,
             "this node is quarantined: it cannot serve clients or become leader, and its data directory is \
-             preserved. Run `trellis rebuild` on it to copy the state from the other nodes \
-             (docs/errors/quarantined.md)"
+             preserved. Run `trellis rebuild` on it to copy the state from the other nodes ({})",
+            manual_link("docs/errors/quarantined.md")
         );
         self.enforce_quarantine();
         let disk = self.disk.clone();
@@ -378,8 +378,8 @@ impl ClusterContext {
             (Some(reason), None) => {
                 error!(
                     why = reason,
-                    "two replicas differ and no majority can decide which is correct: restart the other members \
-                     (docs/errors/quarantined.md)"
+                    "two replicas differ and no majority can decide which is correct: restart the other members ({})",
+                    manual_link("docs/errors/quarantined.md")
                 );
                 *divergence = Some((time::now(), reason));
                 false
@@ -441,8 +441,9 @@ impl ClusterContext {
         for (node, Verdict { evidence, .. }) in &verdicts.slow {
             if !before.slow.contains_key(node) {
                 warn!(
-                    "{} is slow: {evidence}; its clients should use other nodes (docs/runbooks/TrellisSlowNode.md)",
-                    self.name_of(*node)
+                    "{} is slow: {evidence}; its clients should use other nodes ({})",
+                    self.name_of(*node),
+                    manual_link("docs/runbooks/TrellisSlowNode.md")
                 );
             }
         }
@@ -475,8 +476,9 @@ impl ClusterContext {
         for (node, reason) in failures {
             if !before.contains_key(&node) {
                 warn!(
-                    "{} is not catching up: {reason} (docs/runbooks/TrellisMemberNotCatchingUp.md)",
-                    self.name_of(node)
+                    "{} is not catching up: {reason} ({})",
+                    self.name_of(node),
+                    manual_link("docs/runbooks/TrellisMemberNotCatchingUp.md")
                 );
             }
         }

@@ -4,13 +4,15 @@ use std::io;
 
 use tokio::sync::watch;
 use trellis_queue::FEATURE_LEVEL;
+use trellis_types::manual_link;
 
 /// The cluster's feature level is higher than this binary supports. If the node continued, it would
 /// misinterpret entries and its state would diverge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster uses feature level {cluster_level}, but this version supports only level {FEATURE_LEVEL}; install a \
-     newer version (docs/errors/feature-level.md)"
+     newer version ({})",
+    manual_link("docs/errors/feature-level.md")
 )]
 pub struct UnsupportedLevelError {
     pub cluster_level: u32,

@@ -4,7 +4,7 @@ import { request, getGlobal, problemOf, setToken, downSince, token, needsToken }
 import './focus.js';
 import { live, useLive } from './live.js';
 import { clusterName, otherNodes } from './nodes.js';
-import { Act, Fault, Field, notice, notify } from './parts.js';
+import { Act, Fault, Field, ManualLink, notice, notify } from './parts.js';
 import { Losses, loadActivity } from './pages/activity.js';
 import { clusterConcerns } from './pages/health.js';
 import { OverviewPage } from './pages/overview.js';
@@ -128,7 +128,8 @@ function Banner({ cluster, problem }) {
   if (!cluster) return null;
   if (!cluster.ready) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.node} is not ready.</strong> ${cluster.not_ready.map(sentence).join(' ')} <${Others} cluster=${cluster} />
+      <strong>${cluster.node} is not ready.</strong> ${cluster.not_ready.map(sentence).join(' ')}
+      <${ManualLink} page="docs/operations/troubleshooting.md">Troubleshooting<//> <${Others} cluster=${cluster} />
     </div>`;
   }
   if (!cluster.leader || problem) {
@@ -213,6 +214,7 @@ function App() {
       <a class="brand" href=${to([])}><img src="dashboard/icon.svg" alt="" width="20" height="20" />Trellis</a>
       <nav>${Object.entries(NAMES).map(([page, name]) => link(page, name))}</nav>
       <span class="node" title="The cluster, and the node serving this page"><strong>${clusterName(data)}</strong> ${data?.node}</span>
+      <${ManualLink}>Manual<//>
       ${token.value && html`<button type="button" class="small" onClick=${() => setToken('')}>Forget token</button>`}
       <${LiveButton} isStale=${data?.ready === false} />
     </header>

@@ -52,8 +52,20 @@ export function Fault({ problem, again }) {
   if (!problem) return null;
   return html`<div class="fault" role="alert">
     <strong>${problem.title}${problem.detail ? ':' : '.'}</strong> ${problem.detail}
+    ${problem.status > 0 && html`<${ManualLink} page="docs/errors/api.md" anchor=${problem.code}>(about this error)<//>`}
     ${again && html` <button type="button" onClick=${again}>Try again</button>`}
   </div>`;
+}
+
+/**
+ * A link to the manual's site, or nothing if this build does not know its address.
+ * @param {{page?: string, anchor?: string, children?: Content}} props `page` is a path in the repository.
+ */
+export function ManualLink({ page = '', anchor, children }) {
+  const site = document.body.dataset.manual;
+  if (!site) return null;
+  const path = page.replace(/^docs\/(.*)\.md$/, '$1.html') + (anchor ? `#${anchor}` : '');
+  return html` <a href=${site + path} target="_blank">${children}</a>`;
 }
 
 /** Warns about unreachable shards. @param {{shards?: number[]}} props */

@@ -14,6 +14,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use trellis_types::MANUAL_URL;
 
 /// Allows scripts, styles, images and requests only from the same origin, and forbids framing the
 /// page.
@@ -57,10 +58,22 @@ pub(crate) fn routes() -> Router {
             } else {
                 Cow::Borrowed(*content)
             };
+            let content = match (*name, MANUAL_URL) {
+                ("index.html", Some(url)) => {
+                    Cow::Owned(with_manual_url(&content, url).into_bytes())
+                }
+                _ => content,
+            };
             file_response(name, content, &headers)
         };
         router.route(&path, get(handler))
     })
+}
+
+/// Puts the manual's address into the page, so that its links work without a token or a majority.
+fn with_manual_url(page: &[u8], url: &str) -> String {
+    let attribute = format!("data-manual=\"{}/\"", url.trim_end_matches('/'));
+    String::from_utf8_lossy(page).replace("data-manual=\"\"", &attribute)
 }
 
 /// Reads a file from the source tree. Debug builds prefer it to the embedded copy, so that edits
@@ -181,5 +194,11 @@ mod tests {
             |content| file_response("app.js", Cow::Borrowed(content), &headers).status();
         assert_eq!(status_for(b"x"), StatusCode::NOT_MODIFIED);
         assert_eq!(status_for(b"y"), StatusCode::OK, "the content has changed");
+    }
+
+    #[test]
+    fn the_page_gets_the_address_of_the_manual() {
+        let page = with_manual_url(content("index.html"), "https://a.example/q");
+        assert!(page.contains(r#"<body data-manual="https://a.example/q/">"#));
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use trellis_rpc::ClusterId;
+use trellis_types::manual_link;
 
 /// A data directory cannot be used. The messages are written for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -24,8 +25,9 @@ pub enum OpenError {
     /// A newer version of Trellis wrote the directory.
     #[error(
         "the data directory {} has format {found}, but this binary reads only formats up to {supported}; use the newer \
-         version of Trellis that wrote it (docs/errors/feature-level.md)",
-        dir.display()
+         version of Trellis that wrote it ({})",
+        dir.display(),
+        manual_link("docs/errors/feature-level.md")
     )]
     NewerFormat {
         dir: PathBuf,

@@ -14,6 +14,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use trellis_types::manual_link;
+
 use crate::OpenError;
 use crate::data_dir::{self, replace_file, sync_dir};
 use crate::member_list::MEMBERS_FILE;
@@ -80,7 +82,11 @@ impl Quarantine {
             }
             _ => "`trellis rebuild` moves the data aside and copies it from the other nodes",
         };
-        format!("{}; {remedy} (docs/errors/quarantined.md)", self.reason)
+        format!(
+            "{}; {remedy} ({})",
+            self.reason,
+            manual_link("docs/errors/quarantined.md")
+        )
     }
 
     /// Whether the node in `dir` is quarantined because it has committed entries that its cluster

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 use trellis_consensus::time;
 use trellis_rpc::pb;
+use trellis_types::manual_link;
 
 use super::plan::Seed;
 use crate::{ClusterContext, HelloError, IdentityChange, context::format_cluster_id, convert};
@@ -124,8 +125,9 @@ fn record_fork(context: &ClusterContext, detail: &str) {
         .is_none_or(|(logged_at, _)| is_due(*logged_at))
     {
         let reason = format!(
-            "two clusters have the same jobs: {detail}; stop one of them, and see docs/errors/replaced-cluster.md to move \
-             the jobs that only it has"
+            "two clusters have the same jobs: {detail}; stop one of them, and see {} to move \
+             the jobs that only it has",
+            manual_link("docs/errors/replaced-cluster.md")
         );
         error!(why = reason);
         *warning = Some((now, reason));

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tokio::time::sleep_until;
 use trellis_consensus::{Member, time};
 use trellis_rpc::pb;
-use trellis_types::NodeId;
+use trellis_types::{NodeId, manual_link};
 
 use crate::{
     ClusterContext,
@@ -99,8 +99,9 @@ pub(crate) fn no_leader_reason(context: &ClusterContext) -> String {
         });
         format!(
             "no majority of voters is reachable, so there is no leader and membership cannot change: start {}; if \
-             their disks are permanently lost, see docs/operations/troubleshooting.md",
-            unresponsive.collect::<Vec<_>>().join(" and ")
+             their disks are permanently lost, see {}",
+            unresponsive.collect::<Vec<_>>().join(" and "),
+            manual_link("docs/operations/troubleshooting.md")
         )
     }
 }

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use trellis_consensus::{Consensus, time};
 use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::slow_node::Symptom;
-use trellis_types::{NodeId, Timestamp};
+use trellis_types::{NodeId, Timestamp, manual_link};
 
 use super::{
     delay::LogSample,
@@ -117,8 +117,9 @@ impl Watcher<'_> {
         let before = std::mem::replace(&mut *self.context.commit_wait.lock(), wait);
         match (before > STALL_TIMEOUT, wait > STALL_TIMEOUT) {
             (false, true) => warn!(
-                "entries have waited {} s for a majority to sync them (docs/runbooks/TrellisCommitsStalled.md)",
-                wait.as_secs()
+                "entries have waited {} s for a majority to sync them ({})",
+                wait.as_secs(),
+                manual_link("docs/runbooks/TrellisCommitsStalled.md")
             ),
             (true, false) => info!("entries commit in time again"),
             (false, false) | (true, true) => {}

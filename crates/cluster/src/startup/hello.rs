@@ -21,7 +21,7 @@ use std::{
 
 use trellis_consensus::Membership;
 use trellis_rpc::ClusterId;
-use trellis_types::{Epoch, NodeId};
+use trellis_types::{Epoch, NodeId, manual_link};
 
 /// What this node's disk and configuration say about it, for comparison with the hello responses.
 #[derive(Clone, Debug)]
@@ -128,7 +128,8 @@ pub enum HelloError {
     /// The node has been removed from the cluster.
     #[error(
         "node {id} was removed from the cluster (reported by {reported_by}) and its ID cannot be reused; to join as a new \
-         node, start with an empty data directory (docs/errors/removed-node.md)"
+         node, start with an empty data directory ({})",
+        manual_link("docs/errors/removed-node.md")
     )]
     Removed {
         /// This node's ID.
@@ -139,8 +140,8 @@ pub enum HelloError {
     /// The data directory is behind what a peer has observed of this node.
     #[error(
         "this data directory is an outdated copy: it has {counter} {local}, but {reported_by} has seen {observed} from node {id}; \
-         using it could lose acknowledged jobs; start with an empty data directory to join as a new node \
-         (docs/errors/stale-folder.md)"
+         using it could lose acknowledged jobs; start with an empty data directory to join as a new node ({})",
+        manual_link("docs/errors/stale-folder.md")
     )]
     Stale {
         /// This node's ID.
@@ -159,7 +160,8 @@ pub enum HelloError {
     #[error(
         "cluster {old} has been replaced: {reported_by} now serves cluster {new}, which was restored from a backup or \
          recovered from one node; to join it, start this node with an empty data directory; to recover the jobs in \
-         this directory, see docs/errors/replaced-cluster.md"
+         this directory, see {}",
+        manual_link("docs/errors/replaced-cluster.md")
     )]
     ClusterReplaced {
         /// This node's cluster.
@@ -173,7 +175,8 @@ pub enum HelloError {
     #[error(
         "node {id} is already running at {address}, and this data directory is a copy of its directory; stop this \
          process and give it an empty data directory, or create a separate cluster from the copies with `trellis \
-         member unbind --new-cluster` (docs/errors/copied-folder.md)"
+         member unbind --new-cluster` ({})",
+        manual_link("docs/errors/copied-folder.md")
     )]
     Duplicate {
         /// This node's ID.

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use tracing::error;
 use trellis_consensus::{Member, time};
 use trellis_rpc::ClusterId;
+use trellis_types::manual_link;
 
 use super::duplicate;
 use crate::{ClusterContext, timeouts::MISSING_REPORT_AGE};
@@ -92,8 +93,10 @@ pub(crate) fn on_hello_for_member(
     };
     let reason = format!(
         "cluster {cluster} has a member {:?} at this address, but {advice} with `join = [{caller_address:?}]`; if that member is \
-         obsolete, run `trellis member remove {}` on that cluster and restart this node (docs/errors/forming.md)",
-        member.name, member.id,
+         obsolete, run `trellis member remove {}` on that cluster and restart this node ({})",
+        member.name,
+        member.id,
+        manual_link("docs/errors/forming.md")
     );
     if context.expected_elsewhere.set(reason.clone()).is_ok() && has_log {
         error!(why = reason, "refusing all clients");

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use serde_json::json;
 use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
+use trellis_types::manual_link;
 
 use crate::{
     exit::{Exit, Failure},
@@ -31,9 +32,10 @@ pub(super) fn run(admin: &NodeArgs, data_dir: Option<&Path>, force: bool) -> Res
         return Err(Failure::new(
             Exit::Failed,
             format!(
-                "the node in {} has the only copy of jobs that the cluster has lost (docs/errors/quarantined.md); \
+                "the node in {} has the only copy of jobs that the cluster has lost ({}); \
                  pass --force to move them aside anyway",
-                dir.display()
+                dir.display(),
+                manual_link("docs/errors/quarantined.md")
             ),
         ));
     }

@@ -10,7 +10,7 @@
 use std::{env, fs};
 
 use toml::{Table, Value};
-use trellis_types::limits;
+use trellis_types::{limits, manual_link};
 
 use super::{Config, ConfigError, values};
 use crate::args::ServeArgs;
@@ -132,7 +132,10 @@ fn merge_layers(
         ConfigError::new(
             "?",
             one_line(error.message()),
-            "the settings in docs/reference/settings.md",
+            format!(
+                "the settings in {}",
+                manual_link("docs/reference/settings.md")
+            ),
         )
     })?;
     Ok(loaded)

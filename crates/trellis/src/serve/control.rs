@@ -17,6 +17,7 @@ use trellis_node::{Node, cluster::FatalError};
 use trellis_push::Push;
 use trellis_service::wait_for_sessions;
 use trellis_store::{Quarantine, is_only_voter, rebuild, rebuild_at_next_start};
+use trellis_types::manual_link;
 
 use super::{
     open::{NO_PEERS_ERROR, has_configured_peers},
@@ -167,9 +168,10 @@ impl NodeControl {
         }
         if Quarantine::is_ahead(&dir) {
             return Err(format!(
-                "this node has the only copy of jobs that the cluster has lost (docs/errors/quarantined.md); to \
+                "this node has the only copy of jobs that the cluster has lost ({page}); to \
                  continue without them, run `trellis rebuild --force --data-dir {}`",
-                dir.display()
+                dir.display(),
+                page = manual_link("docs/errors/quarantined.md")
             ));
         }
         if self.quarantine.borrow().is_some() {

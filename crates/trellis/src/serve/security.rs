@@ -7,7 +7,7 @@ use trellis_http::{AdminPort, ApiPort};
 use trellis_rpc::{Network, TcpNetwork, TlsNetwork};
 use trellis_service::{AccessControl, AccessFile, ClientAccess, TokenPolicy};
 use trellis_tls::{ClientCertificates, HandshakePool, PeerTls, PortMonitor, ServerTls};
-use trellis_types::AllowList;
+use trellis_types::{AllowList, manual_link};
 
 use crate::{
     config::settings::Settings,
@@ -132,8 +132,9 @@ pub(super) fn warn_if_admin_is_open(settings: &Settings) {
         && !settings.admin_listen.ip().is_loopback()
     {
         tracing::warn!(
-            "anyone who can reach {} can change this cluster: see admin_auth in docs/operations/authentication.md",
-            settings.admin_listen
+            "anyone who can reach {} can change this cluster: see admin_auth in {}",
+            settings.admin_listen,
+            manual_link("docs/operations/authentication.md")
         );
     }
 }

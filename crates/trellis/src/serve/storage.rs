@@ -9,7 +9,7 @@ use trellis_store::{
     IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, RocksStateStore,
     free_space, write_member_list,
 };
-use trellis_types::NodeId;
+use trellis_types::{NodeId, manual_link};
 
 use crate::exit::{Exit, Failure};
 
@@ -138,9 +138,9 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
     };
     let mut message = error.to_string();
     if exit == Exit::Damaged {
-        message.push_str(
-            "; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes \
-             (docs/errors/quarantined.md)",
+        message = format!(
+            "{message}; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes ({})",
+            manual_link("docs/errors/quarantined.md")
         );
     }
     if let Some(source) = std::error::Error::source(&error) {

@@ -1,5 +1,5 @@
-//! Checks that the required documents exist, that relative links in Markdown files name an existing
-//! file and heading, and that the exit codes are documented.
+//! Checks that the required documents exist, that relative links in Markdown files and messages
+//! name an existing file and heading, and that the exit codes are documented.
 
 use super::{Finding, Tree};
 
@@ -25,6 +25,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         .map(|path| Finding::new(path, 0, "this document is missing"))
         .collect();
     check_exit_codes(tree, &mut findings);
+    check_messages(tree, &mut findings);
     for file in tree.with_suffix(".md") {
         for (number, line) in file.lines() {
             for target in links(line) {
@@ -39,6 +40,35 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Checks that the pages and headings that the product names exist, and that no message has a path
+/// in its text, where it would not become a link.
+fn check_messages(tree: &Tree, findings: &mut Vec<Finding>) {
+    let sources = tree
+        .with_suffix(".rs")
+        .filter(|file| file.path.contains("/src/"));
+    let sources = sources.chain(tree.with_suffix(".js"));
+    for file in sources.filter(|file| file.path.starts_with("crates/")) {
+        for (number, line) in file.code_lines() {
+            for (start, _) in line.match_indices("docs/") {
+                let (before, rest) = line.split_at(start);
+                let mut words = rest.split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c));
+                let target = words.next().unwrap_or_default().trim_end_matches('.');
+                if before.ends_with('/') || !target.contains(".md") {
+                    continue;
+                }
+                let text = if !exists(tree, "README.md", target) {
+                    format!("the link to '{target}' is broken")
+                } else if !before.ends_with(['"', '\'']) {
+                    format!("pass '{target}' to manual_link")
+                } else {
+                    continue;
+                };
+                findings.push(Finding::new(&file.path, number, text));
+            }
+        }
+    }
 }
 
 /// Returns whether the target of a link in `document` exists, including the heading that it may
@@ -166,6 +196,21 @@ mod tests {
         }
         for target in ["b.md", "a.md#put", "#comment"] {
             assert!(!exists(&tree, "docs/a.md", target), "{target}");
+        }
+    }
+
+    #[test]
+    fn messages_must_link_to_existing_headings() {
+        for (code, count) in [
+            (r#"manual_link("docs/a.md#title")"#, 0),
+            (r#"manual_link("docs/a.md#other")"#, 1),
+            (r#"manual_link("docs/b.md")"#, 1),
+            (r#"warn!("see docs/a.md.")"#, 1),
+        ] {
+            let tree = Tree::from_files(&[("docs/a.md", "# Title"), ("crates/a/src/lib.rs", code)]);
+            let mut findings = Vec::new();
+            check_messages(&tree, &mut findings);
+            assert_eq!(findings.len(), count, "{code}");
         }
     }
 }
