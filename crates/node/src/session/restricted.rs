@@ -18,14 +18,16 @@ impl SessionTable {
     }
 
     /// Decides on the request that named `job`. A foreign job looks like a missing one.
+    ///
+    /// Returns true if the caller must call [`Self::refuse_job`] after a delay.
     pub(crate) fn on_job_checked(
         &mut self,
         read: &PendingRead,
         job: Option<JobView>,
         now: Instant,
-    ) {
+    ) -> bool {
         if !self.is_read_pending(read) {
-            return;
+            return false;
         }
         let is_asking = |holder: SessionId| {
             holder.connection == read.connection && self.phase == Phase::Open(holder.incarnation)
@@ -34,16 +36,21 @@ impl SessionTable {
             is_held: job.holder.is_some_and(is_asking),
             tube: job.tube,
         });
-        let is_allowed = self
-            .sessions
-            .get(&read.connection)
-            .zip(location)
-            .is_some_and(|(session, job)| {
-                session.authorize_job(&job, &self.outbound, &self.metrics)
-            });
-        if is_allowed {
-            self.pass_check(read, now);
-        } else if let Some(session) = self.sessions.get_mut(&read.connection) {
+        match self.sessions.get(&read.connection).zip(location) {
+            Some((session, job)) if session.authorize_job(&job, &self.outbound, &self.metrics) => {
+                self.pass_check(read, now);
+            }
+            Some((session, job)) if session.delays_refusal(&job, &self.outbound) => return true,
+            _ => self.refuse_job(read, now),
+        }
+        false
+    }
+
+    /// Answers the request that named a missing or forbidden job.
+    pub(crate) fn refuse_job(&mut self, read: &PendingRead, now: Instant) {
+        if self.is_read_pending(read)
+            && let Some(session) = self.sessions.get_mut(&read.connection)
+        {
             session.track_reservations(0, &SessionReply::NotFound);
             self.complete_read(read, SessionReply::NotFound, now);
         }

@@ -14,7 +14,7 @@ use crate::{
     session::{PendingRead, ReadQuery, RightsCheck},
 };
 
-/// Workers repeat a failed reserve at once, so its refusal takes this long.
+/// How long a refusal takes if clients would repeat the command at once, as they do a reserve.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the checks that need no read index, and removes them from `reads`.
@@ -45,7 +45,7 @@ pub(super) fn start_local_checks(
 /// Completes the checks of jobs, and removes them from `reads`. The node must have applied a read
 /// index, because an older state could lack a job, or show it in a tube that it has left.
 pub(super) fn check_jobs(
-    context: &NodeContext,
+    context: &Arc<NodeContext>,
     running: &RunningParts,
     reads: &mut Vec<PendingRead>,
 ) {
@@ -56,13 +56,24 @@ pub(super) fn check_jobs(
         let job = running
             .consensus
             .with_machine(|machine| machine.job(job, machine.now()));
-        context.with_sessions(|table| table.on_job_checked(read, job, time::now()));
+        if context.with_sessions(|table| table.on_job_checked(read, job, time::now())) {
+            tokio::spawn(refuse_job(context.clone(), read.clone()));
+        }
         false
     });
 }
 
-async fn refuse_reserve(context: Arc<NodeContext>, read: PendingRead) {
+async fn delay_refusal(context: &NodeContext) {
     tokio::time::sleep(REFUSAL_DELAY.min(context.settings.commit_timeout / 2)).await;
+}
+
+async fn refuse_job(context: Arc<NodeContext>, read: PendingRead) {
+    delay_refusal(&context).await;
+    context.with_sessions(|table| table.refuse_job(&read, time::now()));
+}
+
+async fn refuse_reserve(context: Arc<NodeContext>, read: PendingRead) {
+    delay_refusal(&context).await;
     let refusal = SessionReply::Invalid(ProtocolError::UnknownCommand);
     context.with_sessions(|table| table.complete_read(&read, refusal, time::now()));
 }

@@ -162,6 +162,25 @@ async fn only_a_current_reservation_replaces_the_right() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refused_delete_is_delayed_only_if_the_client_may_read_the_job() {
+    let mut cluster = simulated_cluster(3).await;
+    let node = &cluster.node(2).data_plane;
+    let client = restricted(node, &["read:visible", "produce:hidden"]);
+    for (name, seconds) in [("visible", 1), ("hidden", 0), ("foreign", 0)] {
+        let job = put_into(node, name).await;
+        let start = Instant::now();
+        assert_eq!(client.call(Request::Delete(job)).await, "NotFound");
+        assert_eq!(start.elapsed().as_secs(), seconds, "{name}");
+    }
+
+    // With a delay for each, a pipeline could exceed the commit timeout.
+    let job = put_into(node, "visible").await;
+    client.send(vec![Request::Delete(job); 20]);
+    assert_eq!(client.receive_many(20).await, ["NotFound"; 20]);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pipelined_command_after_a_release_or_bury_needs_the_right() {
     let mut cluster = simulated_cluster(1).await;
     let worker = restricted(&cluster.node(1).data_plane, &["admin:default"]);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trellis_api::tokens::Access;
 use trellis_queue::{Command, Feature};
 use trellis_types::{JobId, ResumeRefusal, TubeName};
 use trellis_wire::beanstalk::{ProtocolError, Request};
@@ -105,6 +106,19 @@ impl SessionState {
             self.report_refusal(needed, &job.tube, outbound, metrics);
         }
         is_allowed
+    }
+
+    /// Returns whether the first request deletes a job that the client may read. Libraries clear a
+    /// tube with `peek-ready` and `delete` until it is empty, so a prompt refusal would cause a
+    /// busy loop. Without `read`, a delay would reveal that the job exists.
+    pub(crate) fn delays_refusal(&self, job: &JobLocation, outbound: &Outbound) -> bool {
+        // Such a loop waits for each reply. In a pipeline, the delays would add up.
+        self.slots.len() == 1
+            && matches!(
+                self.slots[0].request.as_beanstalk(),
+                Some(Request::Delete(_))
+            )
+            && self.may(&[Access::Read], job.tube.as_str(), outbound)
     }
 
     /// Requeues the first request, whose check has succeeded.
