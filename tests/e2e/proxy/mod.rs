@@ -18,12 +18,12 @@ fn start_proxy(nodes: impl IntoIterator<Item = impl Display>, flags: &[&str]) ->
     ProxyProcess::start(&trellis_binary().expect("a binary"), nodes, flags).expect("a proxy")
 }
 
-fn client(address: SocketAddr, tube: &str) -> Client {
+pub(crate) fn client(address: SocketAddr, tube: &str) -> Client {
     let tube = TubeName::parse(tube.as_bytes()).expect("a valid name");
     Client::for_tube(address, &tube).expect("a client")
 }
 
-fn put(body: &str) -> Request {
+pub(crate) fn put(body: &str) -> Request {
     Request::Put {
         priority: Priority(0),
         delay: Seconds(0),

@@ -4,7 +4,7 @@
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read, Write},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
     os::unix::net::UnixStream,
     path::Path,
     time::Duration,
@@ -12,7 +12,7 @@ use std::{
 
 use trellis_testkit::{
     admin::http_request_with_headers,
-    certificates::{CertificateAuthority, CertificateKind},
+    certificates::{CertificateAuthority, CertificateKind, start_tls_proxy},
     process::{Nodes, ProxyProcess, Timers, free_port, temporary_dir, trellis_binary},
     wait_until,
 };
@@ -35,6 +35,18 @@ fn prepare(count: u16, access: &Path, policy: &str) -> Nodes {
         ]);
     }
     nodes
+}
+
+/// From its next start, node 0 takes every beanstalkd client for `shop`, which has `rights`.
+pub(crate) fn restrict_loopback(nodes: &mut Nodes, rights: &[&str]) {
+    let access = nodes.data_dir(0).with_file_name("access.toml");
+    let entry =
+        format!("[[client]]\nname = 'shop'\nnetworks = ['127.0.0.0/8']\nrights = {rights:?}\n");
+    write_access(&access, &entry);
+    nodes.launch(0).flags.extend([
+        "--set=listen_auth=all".to_owned(),
+        format!("--set=admin_access={}", access.display()),
+    ]);
 }
 
 /// Replaces the file in one step, so that no node reads an empty one.
@@ -260,4 +272,45 @@ fn only_a_verified_address_has_rights_and_they_follow_the_file() {
     wait_until("the loss of the right", || refused(try_put(&shop)));
     drop(shop);
     wait_until("room for a connection", || refused(try_put(connect_shop())));
+}
+
+#[test]
+fn the_uri_name_of_a_certificate_identifies_its_client() {
+    const URI: &str = "spiffe://example.com/shop";
+    let directory = temporary_dir().expect("a directory");
+    let (access, tls_dir) = (
+        directory.path().join("access.toml"),
+        directory.path().join("tls"),
+    );
+    write_access(
+        &access,
+        &format!("[[client]]\nname = 'shop'\ncertificate = '{URI}'\nrights = ['produce']\n"),
+    );
+    let authority = CertificateAuthority::new("ours").expect("a CA");
+    authority
+        .write_tls_dir(&tls_dir, &["127.0.0.1"], CertificateKind::Server)
+        .expect("certificates");
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port().expect("a port")));
+    let mut nodes = prepare(1, &access, "all");
+    nodes.launch(0).flags.extend([
+        format!("--listen=tls:{address}"),
+        format!("--set=tls_dir={}", tls_dir.display()),
+        "--set=tls_clients=certificate".to_owned(),
+    ]);
+    nodes.start_all();
+
+    for (names, reply) in [
+        (&[URI][..], "INSERTED"),
+        (&["unlisted.example.com", URI], "INSERTED"),
+        (&["spiffe://example.com/shop/other"], "UNKNOWN_COMMAND"),
+        (&["spiffe://example.com", "example.com"], "UNKNOWN_COMMAND"),
+    ] {
+        let certificate = authority
+            .issue(names, CertificateKind::Client)
+            .expect("a certificate");
+        let tunnel = start_tls_proxy(address, &authority, Some(&certificate)).expect("a tunnel");
+        let stream = TcpStream::connect(tunnel).expect("a connection");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        assert_eq!(try_put(stream), reply, "{names:?}");
+    }
 }

@@ -119,13 +119,13 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
     }
 }
 
-fn api_address(group: &Nodes) -> SocketAddr {
+pub(super) fn api_address(group: &Nodes) -> SocketAddr {
     let clients = group.address(0);
     (clients.ip(), clients.port() + 3).into()
 }
 
 /// Two single-node groups. Group N owns the queues whose names start with `gN.`.
-fn start_old_groups(release: Release) -> [Nodes; 2] {
+pub(super) fn start_old_groups(release: Release) -> [Nodes; 2] {
     let binary = release.binary();
     let mut groups = [0, 1].map(|number| {
         let mut group = Nodes::prepare(1, &binary);
@@ -154,7 +154,7 @@ fn start_old_groups(release: Release) -> [Nodes; 2] {
     groups
 }
 
-fn wait_for_links(apis: [SocketAddr; 2]) {
+pub(super) fn wait_for_links(apis: [SocketAddr; 2]) {
     for api in apis {
         wait_until("a response from both groups", || {
             let (status, list) = user_at(api).request("GET", "/queues", &Value::Null);

@@ -4,6 +4,7 @@ mod data_dirs;
 mod fast_election;
 mod mixed_groups;
 mod mixed_versions;
+mod rights;
 mod rolling;
 
 use trellis_testkit::{process::Nodes, wait_until};

@@ -10,7 +10,7 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose as Usage,
-    IsCa, KeyPair, date_time_ymd,
+    IsCa, KeyPair, SanType, date_time_ymd,
 };
 
 use rustls::{
@@ -68,10 +68,18 @@ impl CertificateAuthority {
         self.0.pem()
     }
 
-    /// Issues a certificate for `names`, which are DNS names or IP addresses.
+    /// Issues a certificate for `names`, which are DNS names, URIs or IP addresses.
     pub fn issue(&self, names: &[&str], kind: CertificateKind) -> io::Result<IssuedCertificate> {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).map_err(to_io_error)?;
+        for name in &mut params.subject_alt_names {
+            // rcgen takes everything but an IP address for a DNS name.
+            if let SanType::DnsName(text) = name
+                && text.as_str().contains("://")
+            {
+                *name = SanType::URI(text.clone());
+            }
+        }
         params.extended_key_usages = match kind {
             CertificateKind::Client => vec![Usage::ClientAuth],
             CertificateKind::Server | CertificateKind::Expired => {
