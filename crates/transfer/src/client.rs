@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{
     Reply, Request,
@@ -224,29 +224,6 @@ impl BeanstalkClient {
             other => Err(self.unexpected("stats-job", other)),
         });
         stats.collect()
-    }
-
-    /// Returns the tube and body of a job, if it exists. They are used to check that a copy matches
-    /// its original.
-    pub(crate) fn tube_and_body(
-        &mut self,
-        job: JobId,
-    ) -> Result<Option<(TubeName, Bytes)>, ServerError> {
-        let stats = self.job_stats([job].into_iter())?.pop().flatten();
-        match (stats, self.call(Request::Peek(job))?) {
-            (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
-            (Some(_), Reply::NotFound) => {
-                // Unless the job has just been deleted, the server has refused the peek.
-                match self.job_stats([job].into_iter())?.pop().flatten() {
-                    Some(JobStats { tube, .. }) => Err(self.error(&format!(
-                        "the import needs the permission read:{tube} to check job {job}"
-                    ))),
-                    None => Ok(None),
-                }
-            }
-            (_, Reply::Found { .. } | Reply::NotFound) => Ok(None),
-            (_, other) => Err(self.unexpected("peek", &other)),
-        }
     }
 
     /// Deletes a job. Returns false if it does not exist or another client has reserved it.

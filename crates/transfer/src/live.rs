@@ -12,16 +12,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use trellis_cli::{
     exit::{Exit, Failure},
     output::notice,
 };
-use trellis_types::{Seconds, TubeName};
+use trellis_types::{JobId, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
 use crate::{
     args::ImportArgs,
-    client::{ServerError, State},
+    client::{BeanstalkClient, ServerError, State},
     copier::{Copier, CopyError},
     endpoint::Endpoint,
     job::{Job, PendingMove},
@@ -330,7 +331,7 @@ impl LiveImport<'_> {
         source: &mut Source,
         target: &mut Target,
     ) -> Result<(), CopyError> {
-        let original = source.client.tube_and_body(pending_move.source_id)?;
+        let original = tube_and_body(&mut source.client, pending_move.source_id)?;
         if let Some(priority) = target.pending_bury_priority(pending_move.target_id)? {
             if original.is_some() {
                 target.client.delete(pending_move.target_id)?;
@@ -341,7 +342,7 @@ impl LiveImport<'_> {
             }
             target.bury([(pending_move.target_id, priority)].into_iter())?;
         }
-        let copy = target.client.tube_and_body(pending_move.target_id)?;
+        let copy = tube_and_body(&mut target.client, pending_move.target_id)?;
         if original.is_some() && original == copy {
             if source.client.delete(pending_move.source_id)? {
                 self.copier.record_moved(1, 0);
@@ -360,6 +361,31 @@ impl LiveImport<'_> {
             Some(pending_move.target_id),
         )?;
         Ok(())
+    }
+}
+
+/// Returns the tube and body of a job, if it exists. They are used to check that a copy matches its
+/// original.
+fn tube_and_body(
+    client: &mut BeanstalkClient,
+    job: JobId,
+) -> Result<Option<(TubeName, Bytes)>, CopyError> {
+    let stats = client.job_stats([job].into_iter())?.pop().flatten();
+    match (stats, client.call(Request::Peek(job))?) {
+        (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
+        (Some(_), Reply::NotFound) => {
+            // Unless the job has just been deleted, the server has refused the peek.
+            let Some(stats) = client.job_stats([job].into_iter())?.pop().flatten() else {
+                return Ok(None);
+            };
+            let (address, tube) = (&client.address, stats.tube);
+            let reason = format!(
+                "{address}: the import needs the permission read:{tube} to check job {job}"
+            );
+            Err(Failure::new(Exit::Failed, reason).into())
+        }
+        (_, Reply::Found { .. } | Reply::NotFound) => Ok(None),
+        (_, other) => Err(client.unexpected("peek", &other).into()),
     }
 }
 

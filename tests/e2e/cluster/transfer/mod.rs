@@ -6,6 +6,7 @@ mod crashes;
 mod inventory;
 mod live;
 mod managed;
+mod rights;
 mod round_trip;
 
 use std::{
