@@ -41,21 +41,22 @@ build_javascript() {
 
 build_go() {
     (cd "$here/go" && go build -o "$cache/go/go-beanstalk" . && go build -o "$cache/go/hanging" ./hanging &&
-        go vet ./worker && go build -o "$cache/go/worker" ./worker)
+        go vet ./worker ./refusals && go build -o "$cache/go/" ./worker ./refusals)
 }
 
 build_java() {
-    mvn --batch-mode --quiet --file "$here/java/pom.xml" "-Dtrellis.output=$cache/java" package
+    mvn --batch-mode --quiet --file "$here/java/pom.xml" "-Dtrellis.output=$cache/java" package &&
+        javac -Xlint:all -Werror -cp "$cache/java/lib/*" -d "$cache/java/lint" "$here/java/src/main/java/Refusals.java"
 }
 
 # PHP and Ruby have nothing to build, so they are only checked.
 build_scripts() {
     for file in "$here"/php/*.php "$here"/php/*/*.php; do php -l "$file" || return; done
-    ruby -w -c "$here/ruby/worker.rb"
+    ruby -w -c "$here/ruby/worker.rb" && ruby -w -c "$here/ruby/refusals.rb"
 }
 
-build scripts "$here"/php/*.php "$here"/php/*/*.php "$here/ruby/worker.rb"
+build scripts "$here"/php/*.php "$here"/php/*/*.php "$here/ruby/worker.rb" "$here/ruby/refusals.rb"
 build python "$here/python/requirements.txt" "$here/python/requirements-exporter.txt"
 build javascript "$here/javascript/package.json"
-build go "$here"/go/*.* "$here"/go/hanging/* "$here"/go/worker/*
+build go "$here"/go/*.* "$here"/go/hanging/* "$here"/go/worker/* "$here"/go/refusals/*
 build java "$here/java/pom.xml" "$here"/java/src/main/java/*.java

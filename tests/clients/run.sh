@@ -20,6 +20,14 @@ case ${1:-} in
     java-beanstalk-client) exec java -cp "$cache/java/clients.jar:$cache/java/lib/*" Story ;;
     pheanstalk) exec php "$here/php/pheanstalk.php" ;;
     beaneater) exec ruby "$here/ruby/beaneater.rb" ;;
+    refused-greenstalk | refused-aiostalk | refused-pystalk | refused-exporter)
+        exec "$cache/python/bin/python" "$here/python/refusals/main.py" "${1#refused-}"
+        ;;
+    refused-jackd | refused-node-beanstalk) NODE_PATH=$cache/javascript/node_modules exec node "$here/javascript/refusals.js" "${1#refused-}" ;;
+    refused-go-beanstalk) exec "$cache/go/refusals" ;;
+    refused-java-beanstalk-client) exec java -cp "$cache/java/clients.jar:$cache/java/lib/*" Refusals ;;
+    refused-pheanstalk) exec php "$here/php/refusals.php" ;;
+    refused-beaneater) exec ruby "$here/ruby/refusals.rb" ;;
     crashing-greenstalk) exec "$cache/python/bin/python" "$here/python/crashing.py" ;;
     hanging-go-beanstalk) exec "$cache/go/hanging" ;;
     failing-laravel)

@@ -11,6 +11,8 @@ rm -rf "$place/crates" "$place/tests"
 mkdir -p "$place/crates/http" "$place/tests"
 cp -R crates/http/dashboard "$place/crates/http/"
 cp -R tests/dashboard "$place/tests/"
+# The client programs have no such tools of their own.
+cp tests/clients/javascript/refusals.js "$place/tests/dashboard/"
 cp tests/dashboard/eslint.config.mjs "$place/"
 cd "$place"
 node_modules/.bin/tsc --project tests/dashboard

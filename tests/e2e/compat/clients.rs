@@ -4,6 +4,7 @@
 //! which shows that the programs expect the reference behavior.
 
 use std::{
+    collections::BTreeMap,
     io::Read,
     net::SocketAddr,
     process::{Child, Command, Stdio},
@@ -12,10 +13,13 @@ use std::{
 };
 
 use trellis_testkit::{
-    Roles,
-    process::{Cluster, ProxyProcess, Server, ServerCommand, trellis_binary},
+    Roles, admin,
+    process::{Cluster, Nodes, ProxyProcess, Server, ServerCommand, trellis_binary},
     repository_path,
 };
+use trellis_wire::beanstalk::Request;
+
+use crate::proxy::{client, teams::restrict_loopback};
 
 const CLIENTS: &[&str] = &[
     "greenstalk",
@@ -68,9 +72,73 @@ fn every_client_library_works_with_beanstalkd() {
     run_all_clients(server.address(), server.address());
 }
 
-/// Runs all client programs, [`CONCURRENCY`] at a time, and panics with the output of those that
-/// failed.
+#[test]
+fn every_client_library_reports_a_refusal_directly_and_through_the_proxy() {
+    let binary = trellis_binary().expect("a binary");
+    let mut nodes = Nodes::start(1);
+    let address = nodes.address(0);
+    let job = client(address, "foreign").put("secret", 0).expect("a job");
+    assert!(nodes.stop(0).success());
+    restrict_loopback(&mut nodes, &["produce:own", "consume:own"]);
+    nodes.start_all();
+    let proxy = ProxyProcess::start(&binary, [address], &[]).expect("a proxy");
+
+    let mut refusals = 0;
+    for address in [address, proxy.address] {
+        let variables = [
+            ("ADDR", address.to_string()),
+            ("FOREIGN_JOB", job.to_string()),
+        ];
+        for (library, output) in run_programs("refused-", &variables) {
+            for expected in expected_refusals(library).lines() {
+                assert!(
+                    output.lines().any(|line| line.starts_with(expected)),
+                    "{library} did not print {expected:?}:\n{output}"
+                );
+                refusals += 1;
+            }
+        }
+        // A library or proxy that repeated a refused command would raise this count.
+        let metrics = admin::get(nodes.admin_address(0), "/metrics").expect("metrics");
+        let counts = metrics.lines().filter_map(|line| {
+            let rest = line.strip_prefix(r#"trellis_refused_commands_total{client="shop","#)?;
+            rest.rsplit(' ').next()?.parse::<usize>().ok()
+        });
+        assert_eq!(counts.sum::<usize>(), refusals);
+    }
+
+    // In each run, every program but the exporter has put one job that was allowed.
+    let stats = client(address, "own")
+        .statistics(&Request::Stats)
+        .expect("statistics");
+    assert_eq!(
+        stats["current-jobs-ready"],
+        (1 + 2 * (CLIENTS.len() - 1)).to_string()
+    );
+}
+
+/// Returns the library's section of `refusals.txt`, which has a line for each refused command.
+fn expected_refusals(library: &str) -> &'static str {
+    include_str!("../../clients/refusals.txt")
+        .split("\n\n")
+        .find_map(|section| section.strip_prefix(library)?.strip_prefix(":\n"))
+        .unwrap_or_else(|| panic!("refusals.txt lacks {library}"))
+}
+
 fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
+    run_programs(
+        "",
+        &[
+            ("ADDR", worker.to_string()),
+            ("PUT_ADDR", producer.to_string()),
+        ],
+    );
+}
+
+/// Runs each library's program with this `prefix`, [`CONCURRENCY`] at a time, and returns the
+/// output by library. Panics with the output of those that failed.
+fn run_programs(prefix: &str, variables: &[(&str, String)]) -> BTreeMap<&'static str, String> {
+    let mut outputs = BTreeMap::new();
     let mut waiting = CLIENTS.iter();
     let mut running: Vec<ClientProcess> = Vec::new();
     let mut failures = Vec::new();
@@ -78,7 +146,7 @@ fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
         while running.len() < CONCURRENCY
             && let Some(client) = waiting.next()
         {
-            running.push(ClientProcess::spawn(client, worker, producer));
+            running.push(ClientProcess::spawn(prefix, client, variables));
         }
         if running.is_empty() {
             break;
@@ -86,13 +154,17 @@ fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
         for mut process in std::mem::take(&mut running) {
             match process.try_finish() {
                 None => running.push(process),
-                Some(Ok(output)) => println!("{}:\n{output}", process.client),
+                Some(Ok(output)) => {
+                    println!("{}:\n{output}", process.client);
+                    outputs.insert(process.client, output);
+                }
                 Some(Err(failure)) => failures.push(format!("{}: {failure}", process.client)),
             }
         }
         thread::sleep(Duration::from_millis(20));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    outputs
 }
 
 /// A running client program.
@@ -103,12 +175,11 @@ struct ClientProcess {
 }
 
 impl ClientProcess {
-    fn spawn(client: &'static str, worker: SocketAddr, producer: SocketAddr) -> Self {
+    fn spawn(prefix: &str, client: &'static str, variables: &[(&str, String)]) -> Self {
         let child = Command::new("sh")
             .arg(repository_path("tests/clients/run.sh"))
-            .arg(client)
-            .env("ADDR", worker.to_string())
-            .env("PUT_ADDR", producer.to_string())
+            .arg(format!("{prefix}{client}"))
+            .envs(variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
