@@ -1,13 +1,16 @@
 //! Reports the commands that were refused for lack of a right. The protocol cannot tell the client
 //! why, so the operator must be able to.
 
-use std::sync::LazyLock;
+use std::{sync::LazyLock, time::Duration};
 
 use trellis_api::tokens::Access;
 use trellis_queue::Feature;
 use trellis_tls::RateLimitedLog;
 
 use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted};
+
+/// How long a refusal takes if clients would repeat the command at once, as they do a reserve.
+pub(crate) const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 static LOG: LazyLock<RateLimitedLog> =
     LazyLock::new(|| RateLimitedLog::new("refusing beanstalkd commands"));
@@ -39,4 +42,10 @@ pub(crate) fn report(
 
 pub(crate) fn report_share(client: &ClientRights, error: ShareExhausted) {
     LOG.record(&format_args!("{client} cannot create a tube: {error}"));
+}
+
+pub(crate) fn report_ended_session(client: &ClientRights) {
+    LOG.record(&format_args!(
+        "another shard ended the session of {client} without a reply; if its release lacks listen_auth, upgrade it"
+    ));
 }

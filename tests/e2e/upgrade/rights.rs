@@ -1,6 +1,11 @@
 //! `listen_auth` fails closed while another shard cannot check a client's rights (ADR 0035).
 
-use std::{io::ErrorKind, net::SocketAddr, thread};
+use std::{
+    io::ErrorKind,
+    net::SocketAddr,
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::Value;
 use trellis_testkit::{
@@ -36,7 +41,7 @@ fn release_7a32837_gives_a_restricted_client_nothing_until_its_upgrade_is_finish
     });
     wait_until("rights at home", || client(home, "g0.shop").put("x", 0));
 
-    // The old release ends the session, which the router takes for a lost link.
+    // The old release ends the session.
     for outcome in try_commands(home, owner, &[own, foreign]) {
         let is_failure = matches!(
             outcome.1,
@@ -44,6 +49,15 @@ fn release_7a32837_gives_a_restricted_client_nothing_until_its_upgrade_is_finish
         );
         assert!(is_failure || is_refusal(&outcome), "{outcome:?}");
     }
+    // Some libraries reconnect at once, and report no error.
+    let start = Instant::now();
+    try_command(home, OWN, Request::Delete(own.1));
+    assert!(start.elapsed() >= Duration::from_secs(1), "a busy loop");
+    wait_until("a log line", || {
+        try_command(home, OWN, Request::Delete(own.1));
+        let log = near.log(0);
+        log.contains("lacks listen_auth").then_some(()).ok_or(log)
+    });
 
     replace_binary(&mut far);
     wait_for_links(apis);

@@ -1,6 +1,6 @@
 //! Performs the checks that the requests of restricted sessions wait for (ADR 0035).
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use trellis_consensus::time;
 use trellis_types::TubeName;
@@ -13,9 +13,6 @@ use crate::{
     rights::KEEP_TUBE,
     session::{PendingRead, ReadQuery, RightsCheck},
 };
-
-/// How long a refusal takes if clients would repeat the command at once, as they do a reserve.
-const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the checks that need no read index, and removes them from `reads`.
 pub(super) fn start_local_checks(
@@ -64,7 +61,7 @@ pub(super) fn check_jobs(
 }
 
 async fn delay_refusal(context: &NodeContext) {
-    tokio::time::sleep(REFUSAL_DELAY.min(context.settings.commit_timeout / 2)).await;
+    tokio::time::sleep(refusals::REFUSAL_DELAY.min(context.settings.commit_timeout / 2)).await;
 }
 
 async fn refuse_job(context: Arc<NodeContext>, read: PendingRead) {

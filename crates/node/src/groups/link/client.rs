@@ -20,7 +20,7 @@ use trellis_rpc::{ChannelKind, pb};
 use trellis_types::GroupId;
 
 use super::{
-    codec,
+    codec, older_shard,
     pool::{Link, SessionCallbacks},
 };
 use crate::{
@@ -46,6 +46,7 @@ pub(crate) struct RemoteSession {
     disconnected: bool,
     /// The client's address, until it is sent with the first request.
     address: String,
+    has_sent: bool,
 }
 
 impl RemoteSession {
@@ -55,6 +56,7 @@ impl RemoteSession {
             id,
             disconnected: false,
             address: String::new(),
+            has_sent: false,
         }
     }
 
@@ -65,6 +67,14 @@ impl RemoteSession {
     }
 
     pub(crate) fn send(&mut self, request: GroupRequest) {
+        let is_first = !std::mem::replace(&mut self.has_sent, true);
+        if is_first
+            && let GroupRequest::Rights(client) = &request
+            && let Some(sessions) = &mut *self.link.sessions.lock()
+            && let Some(on_event) = sessions.by_id.get_mut(&self.id)
+        {
+            *on_event = older_shard::delay_refusal(on_event.clone(), client.clone());
+        }
         let request = Some(codec::encode_group_request(request));
         // If the link has closed, the session is about to receive its final event.
         let _ = self.link.requests.send(pb::LinkRequest {
