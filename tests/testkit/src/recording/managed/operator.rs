@@ -376,7 +376,9 @@ impl<P: Environment> Operator<'_, P> {
             send("POST", "/resume", &json!({})).await?;
         }
         let mut sample = response.body["sample"].as_array().into_iter().flatten();
-        if let Some(message) = sample.find(|message| message["body"].is_null()) {
+        let lacks_body =
+            |message: &&Value| message["body"].is_null() && message["body_base64"].is_null();
+        if let Some(message) = sample.find(lacks_body) {
             return Err(format!(
                 "a selection shows a message without its body: {message}"
             ));
