@@ -5,10 +5,12 @@ use std::{
     io::{self, Read as _, Write as _},
     net::TcpStream,
     str::FromStr,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::BytesMut;
+use trellis_api::tokens::Access;
+use trellis_cli::exit::{Exit, Failure};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{
     Reply, Request,
@@ -30,6 +32,9 @@ pub(crate) struct BeanstalkClient {
     stream: Box<dyn Stream>,
     socket: TcpStream,
     decoder: ReplyDecoder,
+    buffer: Vec<u8>,
+    used: Option<TubeName>,
+    watched: TubeName,
     /// The error of the latest send. It is reported only if replies are missing.
     send_error: Option<io::Error>,
 }
@@ -37,11 +42,34 @@ pub(crate) struct BeanstalkClient {
 /// A connection failed, or the server sent an unexpected reply. Requests without a reply may have
 /// been executed.
 #[derive(Debug)]
-pub(crate) struct ServerError(pub String);
+pub(crate) struct ServerError {
+    message: String,
+    /// Whether the import lacks a right, so that a retry cannot help.
+    pub is_refusal: bool,
+}
+
+impl ServerError {
+    pub(crate) fn new(message: String) -> Self {
+        Self {
+            message,
+            is_refusal: false,
+        }
+    }
+
+    /// Converts an error that is not retried.
+    pub(crate) fn into_failure(self) -> Failure {
+        let exit = if self.is_refusal {
+            Exit::Failed
+        } else {
+            Exit::Unreachable
+        };
+        Failure::new(exit, self.message)
+    }
+}
 
 impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.message.fmt(f)
     }
 }
 
@@ -87,12 +115,15 @@ impl BeanstalkClient {
             address,
             stream,
             socket,
-        } = endpoint.connect(REPLY_TIMEOUT).map_err(ServerError)?;
+        } = endpoint.connect(REPLY_TIMEOUT).map_err(ServerError::new)?;
         Ok(Self {
             address,
             stream,
             socket,
             decoder: ReplyDecoder::new(),
+            buffer: vec![0; 64 * 1024],
+            used: None,
+            watched: TubeName::default_tube(),
             send_error: None,
         })
     }
@@ -103,7 +134,11 @@ impl BeanstalkClient {
         self.send(&[Request::Quit]);
         // Errors and timeouts do not matter here, because the connection is no longer needed.
         let _ = self.socket.set_read_timeout(Some(QUIT_TIMEOUT));
-        let _ = io::copy(&mut self.stream, &mut io::sink());
+        // Each refused reserve of a pipeline takes a second, so the total time needs a limit too.
+        let started = Instant::now();
+        while started.elapsed() < QUIT_TIMEOUT
+            && matches!(self.stream.read(&mut self.buffer), Ok(1..))
+        {}
     }
 
     /// Sends all requests, then appends their replies to `replies`. After an error, `replies` has
@@ -139,7 +174,6 @@ impl BeanstalkClient {
         count: usize,
         replies: &mut Vec<Reply>,
     ) -> Result<(), ServerError> {
-        let mut buffer = vec![0; 64 * 1024];
         for _ in 0..count {
             let reply = loop {
                 match self.decoder.step() {
@@ -147,13 +181,13 @@ impl BeanstalkClient {
                     Some(Err(decode_error)) => return Err(self.error(&decode_error)),
                     None => {}
                 }
-                match self.stream.read(&mut buffer) {
+                match self.stream.read(&mut self.buffer) {
                     Ok(0) => {
                         let closed = io::Error::other("the connection was closed");
                         let reason = self.send_error.take().unwrap_or(closed);
                         return Err(self.error(&reason));
                     }
-                    Ok(count) => self.decoder.feed(&buffer[..count]),
+                    Ok(count) => self.decoder.feed(&self.buffer[..count]),
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                         let seconds = REPLY_TIMEOUT.as_secs();
@@ -178,6 +212,35 @@ impl BeanstalkClient {
     pub(crate) fn call(&mut self, request: Request) -> Result<Reply, ServerError> {
         let mut replies = self.pipeline(&[request])?;
         Ok(replies.pop().unwrap_or(Reply::InternalError))
+    }
+
+    /// Switches to `tube` and waits for the reply. If `use` failed, pipelined puts would go to the
+    /// previous tube.
+    pub(crate) fn use_tube(&mut self, tube: &TubeName) -> Result<(), ServerError> {
+        if self.used.as_ref() != Some(tube) {
+            match self.call(Request::Use(tube.clone()))? {
+                Reply::Using(_) => self.used = Some(tube.clone()),
+                other => return Err(self.unexpected("use", &other)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes `tube` the only watched tube.
+    pub(crate) fn watch_only(&mut self, tube: &TubeName) -> Result<(), ServerError> {
+        if self.watched != *tube {
+            let change = [
+                Request::Watch(tube.clone()),
+                Request::Ignore(self.watched.clone()),
+            ];
+            for reply in self.pipeline(&change)? {
+                if !matches!(reply, Reply::Watching(_)) {
+                    return Err(self.unexpected("watch and ignore", &reply));
+                }
+            }
+            self.watched = tube.clone();
+        }
+        Ok(())
     }
 
     /// Returns the numeric value of `key` in the server's `stats`.
@@ -246,8 +309,23 @@ impl BeanstalkClient {
         ))
     }
 
+    /// Builds the error for a missing right. `purpose` starts with a verb, as in "put jobs".
+    pub(crate) fn refusal(
+        &self,
+        access: Access,
+        tube: &dyn fmt::Display,
+        purpose: &str,
+    ) -> ServerError {
+        let access = access.name();
+        let reason = format!("the import needs the permission {access}:{tube} to {purpose}");
+        ServerError {
+            is_refusal: true,
+            ..self.error(&reason)
+        }
+    }
+
     fn error(&self, reason: &dyn fmt::Display) -> ServerError {
-        ServerError(format!("{}: {reason}", self.address))
+        ServerError::new(format!("{}: {reason}", self.address))
     }
 }
 

@@ -60,7 +60,11 @@ pub(crate) enum CopyError {
 
 impl From<ServerError> for CopyError {
     fn from(error: ServerError) -> Self {
-        Self::Transient(error)
+        if error.is_refusal {
+            Self::Fatal(error.into_failure())
+        } else {
+            Self::Transient(error)
+        }
     }
 }
 
@@ -113,7 +117,7 @@ impl Copier {
                 PutOutcome::Inserted(new_id) => {
                     copied.push((job.id, new_id));
                     if job.buried {
-                        to_bury.push((new_id, job.priority));
+                        to_bury.push((new_id, job.priority, &job.tube));
                     }
                 }
                 PutOutcome::Unknown => self
@@ -124,7 +128,7 @@ impl Copier {
         }
         self.progress_file.record_copied(&copied)?;
         self.progress_file.clear_unconfirmed();
-        target.bury(to_bury.into_iter())?;
+        target.bury(&to_bury)?;
         Ok(error)
     }
 
@@ -155,7 +159,8 @@ impl Copier {
             if !error.is_transient() {
                 break Err(error.failure.context(tube));
             }
-            if let Err(failure) = self.reconnect(ServerError(error.failure.message), || Ok(())) {
+            if let Err(failure) = self.reconnect(ServerError::new(error.failure.message), || Ok(()))
+            {
                 break Err(failure);
             }
         };

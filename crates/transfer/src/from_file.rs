@@ -18,13 +18,14 @@ use trellis_cli::{
     utc,
 };
 use trellis_types::{
-    Seconds, TubeName,
+    JobId, Seconds, TubeName,
     limits::{IMPORT_BYTES_IN_FLIGHT_MAX, IMPORT_JOBS_IN_FLIGHT_MAX},
 };
 use trellis_wire::binlog::{LoggedJob, State};
 
 use crate::{
     args::ImportArgs,
+    client::ServerError,
     copier::{Copier, CopyError},
     delays::Delays,
     endpoint::Endpoint,
@@ -80,6 +81,12 @@ pub(crate) fn import(
         Err(lost) => return Err(Failure::new(Exit::Unreachable, lost.to_string())),
     };
     let description = format!("import from {} to {}", path.display(), args.to);
+    let buried = source
+        .jobs
+        .iter()
+        .filter(|job| job.header.state == State::Buried)
+        .map(|job| job.header.job)
+        .collect();
     let earlier_runs = ProgressFile::peek(args.progress.as_deref(), &description)?;
     source
         .jobs
@@ -113,6 +120,8 @@ pub(crate) fn import(
         return damage_result();
     }
 
+    check_rights(source.jobs.iter().filter(is_plain), &mut target)
+        .map_err(ServerError::into_failure)?;
     let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
     let FileSource {
         jobs: mut all_jobs,
@@ -149,6 +158,8 @@ pub(crate) fn import(
         managed,
         restore: restore.as_ref(),
         delays: Delays::default(),
+        buried,
+        tubes_with_burial: BTreeSet::new(),
     }
     .run(&all_jobs);
     if let Err(failure) = &mut result
@@ -243,6 +254,20 @@ fn check_plain_jobs(
     Ok(())
 }
 
+/// Checks the rights on the jobs' tubes before the first put.
+fn check_rights<'a>(
+    jobs: impl Iterator<Item = &'a LoggedJob<BodyPosition>>,
+    target: &mut Target,
+) -> Result<(), ServerError> {
+    let mut tubes = BTreeMap::<_, bool>::new();
+    for job in jobs {
+        *tubes.entry(&job.tube).or_default() |= job.header.state == State::Buried;
+    }
+    tubes
+        .into_iter()
+        .try_for_each(|(tube, has_buried)| target.check_rights(tube, has_buried))
+}
+
 struct FileImport<'a> {
     to: Endpoint<'a>,
     copier: &'a mut Copier,
@@ -251,6 +276,10 @@ struct FileImport<'a> {
     managed: ManagedMetadata,
     restore: Option<&'a RestorePlan>,
     delays: Delays,
+    /// The source's buried jobs, including those that an earlier run has copied.
+    buried: BTreeSet<JobId>,
+    /// The tubes of which a buried job has been in a batch.
+    tubes_with_burial: BTreeSet<TubeName>,
 }
 
 impl FileImport<'_> {
@@ -292,7 +321,7 @@ impl FileImport<'_> {
 
     /// Returns the length of the next batch, which has either plain jobs or the messages of one
     /// queue.
-    fn batch_length(&self, jobs: &[LoggedJob<BodyPosition>]) -> usize {
+    fn batch_length(&mut self, jobs: &[LoggedJob<BodyPosition>]) -> usize {
         let queue_of = |job: &LoggedJob<BodyPosition>| {
             self.restore
                 .filter(|plan| plan.uses_api(job))
@@ -311,7 +340,15 @@ impl FileImport<'_> {
                 bytes += self.managed.stored_bytes(job);
                 bytes <= bytes_max && queue_of(job) == queue
             });
-        batch.count().max(1)
+        let length = batch.count().max(1);
+        // A target that refuses to bury also refuses to delete. To risk only one copy, a batch ends
+        // with a tube's first buried job.
+        let first_burial = jobs.iter().take(length).position(|job| {
+            queue.is_none()
+                && job.header.state == State::Buried
+                && self.tubes_with_burial.insert(job.tube.clone())
+        });
+        first_burial.map_or(length, |index| index + 1)
     }
 
     fn copy(&mut self, logged: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
@@ -372,7 +409,17 @@ impl FileImport<'_> {
         for pending_move in self.copier.progress_file.pending_moves().to_vec() {
             if let Some(priority) = self.target.pending_bury_priority(pending_move.target_id)? {
                 self.target
-                    .bury([(pending_move.target_id, priority)].into_iter())?;
+                    .bury(&[(pending_move.target_id, priority, &pending_move.tube)])?;
+            } else if self.buried.contains(&pending_move.source_id) {
+                let (client, copy) = (&mut self.target.client, pending_move.target_id);
+                if client
+                    .job_stats([copy].into_iter())?
+                    .pop()
+                    .flatten()
+                    .is_none()
+                {
+                    client.check_missing_job(&pending_move.tube, copy)?;
+                }
             }
             self.copier
                 .progress_file
@@ -382,6 +429,10 @@ impl FileImport<'_> {
         if !batch.is_empty()
             && let Some(error) = self.copier.copy(&mut self.target, batch)?
         {
+            // Otherwise the next run would report the refused jobs as possible duplicates.
+            if error.is_refusal {
+                self.copier.progress_file.end_batch()?;
+            }
             return Err(error.into());
         }
         self.copier.progress_file.end_batch()?;

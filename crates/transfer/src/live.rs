@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use trellis_api::tokens::Access;
 use trellis_cli::{
     exit::{Exit, Failure},
     output::notice,
@@ -37,21 +38,33 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `trellis import --from`.
 pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
-    let unreachable = |error: ServerError| Failure::new(Exit::Unreachable, error.to_string());
     let from = Endpoint::new(from, args);
-    let mut source = Source::connect(from).map_err(unreachable)?;
-    let mut target = Target::connect(Endpoint::new(&args.to, args)).map_err(unreachable)?;
-    if is_same_server(&mut source, &mut target).map_err(unreachable)? {
+    let mut source = Source::connect(from).map_err(ServerError::into_failure)?;
+    let mut target =
+        Target::connect(Endpoint::new(&args.to, args)).map_err(ServerError::into_failure)?;
+    if is_same_server(&mut source, &mut target).map_err(ServerError::into_failure)? {
         let reason = format!("{from} and {} are the same server or cluster", args.to);
         return Err(Failure::new(Exit::Usage, reason));
     }
-    let tubes = source.tubes(&args.tubes).map_err(unreachable)?;
+    let tubes = source
+        .tubes(&args.tubes)
+        .map_err(ServerError::into_failure)?;
     for name in &args.tubes {
         if !tubes.iter().any(|tube| tube.name == *name) {
             notice(&format!("{from} has no tube {name}"));
         }
     }
-    let warnings = find_risks(&mut source, &target, &args.to).map_err(unreachable)?;
+    if args.tubes.is_empty()
+        && source
+            .client
+            .is_restricted()
+            .map_err(ServerError::into_failure)?
+    {
+        notice(&format!(
+            "{from} lists only the tubes on which the import has a permission"
+        ));
+    }
+    let warnings = find_risks(&mut source, &target, &args.to).map_err(ServerError::into_failure)?;
     for warning in &warnings {
         notice(warning);
     }
@@ -112,11 +125,8 @@ fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, Serv
     if !other.is_trellis()? {
         return Ok(false);
     }
-    Err(ServerError(format!(
-        "{}: the import needs the permission produce:trellis-import-* to check that the source \
-         and the target are different clusters",
-        restricted.address
-    )))
+    let purpose = "check that the source and the target are different clusters";
+    Err(restricted.refusal(Access::Produce, &"trellis-import-*", purpose))
 }
 
 struct LiveImport<'a> {
@@ -149,6 +159,7 @@ impl LiveImport<'_> {
     fn move_all(&mut self, source: &mut Source, target: &mut Target) -> Result<(), CopyError> {
         self.recover(source, target)?;
         let mut waiting_since = None;
+        let mut has_checked_rights = false;
         loop {
             let tubes = source.tubes(&self.args.tubes)?;
             let mut counts = total_counts(&tubes);
@@ -165,6 +176,14 @@ impl LiveImport<'_> {
             }
             if counts.total() == 0 {
                 return Ok(());
+            }
+            if !has_checked_rights {
+                for tube in tubes.iter().filter(|tube| tube.counts.total() > 0) {
+                    self.copier.check_interrupted()?;
+                    source.check_rights(tube)?;
+                    target.check_rights(&tube.name, tube.counts.buried > 0)?;
+                }
+                has_checked_rights = true;
             }
             let before = self.copier.report.moved;
             let expected_total = before + counts.total();
@@ -221,8 +240,9 @@ impl LiveImport<'_> {
             ..
         } = tube.counts;
         let is_paused = tube.pause_remaining > Seconds(0);
-        if is_paused && tube.counts.total() > 0 && self.paused.insert(tube.name.clone()) {
+        if is_paused && tube.counts.total() > 0 && !self.paused.contains(&tube.name) {
             target.pause(&tube.name, tube.pause_remaining)?;
+            self.paused.insert(tube.name.clone());
         }
         let buried = if target.supports_bury { buried } else { 0 };
         for (count, state) in [
@@ -232,13 +252,17 @@ impl LiveImport<'_> {
         ] {
             let mut remaining = count;
             while remaining > 0 {
-                let found = if state == State::Ready && !is_paused {
+                let mut found = if state == State::Ready && !is_paused {
                     source.reserve_ready(&tube.name)?
                 } else {
                     source.peek_jobs(&tube.name, state)?
                 };
                 if found.is_empty() {
                     break;
+                }
+                // A target that refuses to bury also refuses to delete, so risk only one copy.
+                if state == State::Buried && remaining == count {
+                    found.truncate(1);
                 }
                 remaining = remaining.saturating_sub(found.len() as u64);
                 self.move_batch(&found, source, target, expected_total)?;
@@ -263,6 +287,7 @@ impl LiveImport<'_> {
             .collect();
         let mut replies = Vec::with_capacity(deletes.len());
         let delete_error = source.client.pipeline_into(&deletes, &mut replies).err();
+        let (mut kept_original, mut kept_copy) = (None, None);
         for (pending_move, reply) in pending_moves.iter().zip(&replies) {
             match reply {
                 Reply::Deleted => {
@@ -272,26 +297,43 @@ impl LiveImport<'_> {
                     let remaining = expected_total.saturating_sub(self.copier.report.moved + 1);
                     self.copier.record_moved(1, remaining);
                 }
-                Reply::NotFound => self.delete_copy(pending_move, target)?,
+                Reply::NotFound => {
+                    kept_original = Some(pending_move);
+                    if !self.delete_copy(pending_move, target)? {
+                        kept_copy = Some(pending_move);
+                    }
+                }
                 other => return Err(source.client.unexpected("delete", other).into()),
             }
         }
-        if let Some(delete_error) = delete_error.or(copy_error) {
-            return Err(delete_error.into());
+        if let Some(error) = delete_error {
+            return Err(error.into());
         }
         self.copier.progress_file.end_batch()?;
-        Ok(())
+        // A batch has one tube, so one check on each side is enough.
+        if let Some(kept) = kept_original {
+            source
+                .client
+                .check_failed_delete(&kept.tube, kept.source_id)?;
+        }
+        if let Some(kept) = kept_copy {
+            target
+                .client
+                .check_failed_delete(&kept.tube, kept.target_id)?;
+        }
+        copy_error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Deletes the copy of a job whose original was reserved or deleted by someone else. If that
-    /// fails, the job is recorded as a possible duplicate.
+    /// fails, the job is recorded as a possible duplicate, and the result is false.
     fn delete_copy(
         &mut self,
         pending_move: &PendingMove,
         target: &mut Target,
-    ) -> Result<(), CopyError> {
+    ) -> Result<bool, CopyError> {
         let progress_file = &mut self.copier.progress_file;
-        if target.client.delete(pending_move.target_id)? {
+        let is_deleted = target.client.delete(pending_move.target_id)?;
+        if is_deleted {
             progress_file.record_copy_deleted(pending_move.source_id)?;
         } else {
             progress_file.record_duplicate(
@@ -301,7 +343,7 @@ impl LiveImport<'_> {
             )?;
             progress_file.complete_move(pending_move.source_id);
         }
-        Ok(())
+        Ok(is_deleted)
     }
 
     /// Resolves the batch that a lost connection or an earlier run left unfinished.
@@ -332,23 +374,46 @@ impl LiveImport<'_> {
         target: &mut Target,
     ) -> Result<(), CopyError> {
         let original = tube_and_body(&mut source.client, pending_move.source_id)?;
+        let tube = &pending_move.tube;
+        if original.is_none() {
+            source
+                .client
+                .check_missing_job(tube, pending_move.source_id)?;
+        }
         if let Some(priority) = target.pending_bury_priority(pending_move.target_id)? {
             if original.is_some() {
-                target.client.delete(pending_move.target_id)?;
+                if !target.client.delete(pending_move.target_id)? {
+                    target
+                        .client
+                        .check_failed_delete(tube, pending_move.target_id)?;
+                }
                 self.copier
                     .progress_file
                     .record_copy_deleted(pending_move.source_id)?;
                 return Ok(());
             }
-            target.bury([(pending_move.target_id, priority)].into_iter())?;
+            target.bury(&[(pending_move.target_id, priority, tube)])?;
         }
         let copy = tube_and_body(&mut target.client, pending_move.target_id)?;
+        if original.is_some() && copy.is_none() {
+            target
+                .client
+                .check_missing_job(tube, pending_move.target_id)?;
+        }
         if original.is_some() && original == copy {
             if source.client.delete(pending_move.source_id)? {
                 self.copier.record_moved(1, 0);
                 return Ok(());
             }
-            return self.delete_copy(pending_move, target);
+            source
+                .client
+                .check_failed_delete(tube, pending_move.source_id)?;
+            if !self.delete_copy(pending_move, target)? {
+                target
+                    .client
+                    .check_failed_delete(tube, pending_move.target_id)?;
+            }
+            return Ok(());
         }
         if original.is_none() {
             self.copier.record_moved(1, 0);
@@ -378,11 +443,9 @@ fn tube_and_body(
             let Some(stats) = client.job_stats([job].into_iter())?.pop().flatten() else {
                 return Ok(None);
             };
-            let (address, tube) = (&client.address, stats.tube);
-            let reason = format!(
-                "{address}: the import needs the permission read:{tube} to check job {job}"
-            );
-            Err(Failure::new(Exit::Failed, reason).into())
+            Err(client
+                .refusal(Access::Read, &stats.tube, &format!("check job {job}"))
+                .into())
         }
         (_, Reply::Found { .. } | Reply::NotFound) => Ok(None),
         (_, other) => Err(client.unexpected("peek", &other).into()),

@@ -2,8 +2,9 @@
 
 use std::{env, time::Duration};
 
-use trellis_api::Code;
+use trellis_api::{Code, tokens::Access};
 use trellis_cli::client::Client;
+use trellis_wire::beanstalk::{Reply, Request};
 
 use super::server::Target;
 use crate::args::ImportArgs;
@@ -24,10 +25,19 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
     let marker = target
         .use_marker_tube()
         .map_err(|connection_error| connection_error.to_string())?;
+    // Without a right on the tube, `use` succeeds but does not create it.
+    let lacks_marker = matches!(
+        target.client.call(Request::StatsTube(marker.clone())),
+        Ok(Reply::NotFound | Reply::UnknownCommand)
+    );
     let connect = |address: &str, is_trusted: bool| {
         let api =
             Client::new(address.trim(), &args.credentials).map_err(|failure| failure.message)?;
         match api.queue(marker.as_str()) {
+            Ok(None) if lacks_marker => Err(target
+                .client
+                .refusal(Access::Produce, &"trellis-import-*", "recognize its API")
+                .to_string()),
             Ok(None) => Err(format!(
                 "the API at {address} does not belong to the cluster at {to} (--to)"
             )),

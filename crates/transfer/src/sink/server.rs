@@ -1,5 +1,7 @@
 //! Puts jobs into the target server through the beanstalkd protocol.
 
+use trellis_api::tokens::Access;
+use trellis_cli::output::notice;
 use trellis_types::{JobId, Priority, Seconds, TubeName};
 use trellis_wire::beanstalk::{Reply, Request};
 
@@ -16,7 +18,6 @@ const BURY_DELAY: Seconds = Seconds(u32::MAX);
 /// The server into which an import puts jobs.
 pub(crate) struct Target {
     pub(crate) client: BeanstalkClient,
-    used: Option<TubeName>,
     /// The server's size limit for a job's body.
     pub(crate) body_bytes_max: u64,
     /// Whether the server has `reserve-job`, which is needed to bury a job without making it ready
@@ -45,10 +46,24 @@ impl Target {
         );
         Ok(Self {
             client,
-            used: None,
             body_bytes_max,
             supports_bury,
         })
+    }
+
+    /// Checks the rights on a tube, as far as that is possible without putting a job.
+    pub(crate) fn check_rights(
+        &mut self,
+        tube: &TubeName,
+        has_buried: bool,
+    ) -> Result<(), ServerError> {
+        if self.client.call(Request::StatsTube(tube.clone()))? == Reply::UnknownCommand {
+            return Err(self.client.refusal(Access::Produce, tube, "put jobs"));
+        }
+        if has_buried {
+            self.client.check_consume(tube, "bury jobs")?;
+        }
+        Ok(())
     }
 
     /// Puts jobs in order. Returns one outcome per job, and an error unless all were inserted.
@@ -71,7 +86,7 @@ impl Target {
         outcomes: &mut Vec<PutOutcome>,
     ) -> Result<(), ServerError> {
         if let Some(first) = jobs.first() {
-            self.use_tube(&first.tube)?;
+            self.client.use_tube(&first.tube)?;
         }
         let put = |job: &Job| Request::Put {
             priority: job.priority,
@@ -83,7 +98,7 @@ impl Target {
         let mut replies = Vec::with_capacity(jobs.len());
         let mut error = self.client.pipeline_into(&puts, &mut replies).err();
         let mut to_delete = Vec::new();
-        for index in 0..jobs.len() {
+        for (index, job) in jobs.iter().enumerate() {
             let outcome = match replies.get(index) {
                 Some(Reply::Inserted(target_id)) => PutOutcome::Inserted(*target_id),
                 // beanstalkd buried the job for lack of memory. It is deleted below and counts as
@@ -93,6 +108,10 @@ impl Target {
                     PutOutcome::NotInserted
                 }
                 Some(Reply::OutOfMemory | Reply::Draining | Reply::JobTooBig) => {
+                    PutOutcome::NotInserted
+                }
+                Some(Reply::UnknownCommand) => {
+                    error = Some(self.client.refusal(Access::Produce, &job.tube, "put jobs"));
                     PutOutcome::NotInserted
                 }
                 Some(_) | None => PutOutcome::Unknown,
@@ -115,12 +134,18 @@ impl Target {
     /// `bury` to keep that time short.
     pub(crate) fn bury(
         &mut self,
-        jobs: impl Iterator<Item = (JobId, Priority)>,
+        jobs: &[(JobId, Priority, &TubeName)],
     ) -> Result<(), ServerError> {
         let reserve_and_bury =
-            |(job, priority)| [Request::ReserveJob(job), Request::Bury { job, priority }];
-        let requests: Vec<_> = jobs.flat_map(reserve_and_bury).collect();
-        for reply in self.client.pipeline(&requests)? {
+            |&(job, priority, _): &_| [Request::ReserveJob(job), Request::Bury { job, priority }];
+        let requests: Vec<_> = jobs.iter().flat_map(reserve_and_bury).collect();
+        for (index, reply) in self.client.pipeline(&requests)?.into_iter().enumerate() {
+            let (job, _, tube) = jobs[index / 2];
+            if reply == Reply::NotFound && self.client.may_consume(tube)? != Some(true) {
+                let purpose =
+                    format!("bury job {job}. That copy remains in the target as a delayed job");
+                return Err(self.client.refusal(Access::Consume, tube, &purpose));
+            }
             if !matches!(reply, Reply::Reserved { .. } | Reply::Buried) {
                 return Err(self.client.unexpected("reserve-job and bury", &reply));
             }
@@ -144,13 +169,24 @@ impl Target {
 
     /// Pauses a tube for the rest of its pause on the source.
     pub(crate) fn pause(&mut self, tube: &TubeName, remaining: Seconds) -> Result<(), ServerError> {
-        self.use_tube(tube)?;
+        self.client.use_tube(tube)?;
         let pause = Request::PauseTube {
             tube: tube.clone(),
             delay: remaining,
         };
         match self.client.call(pause)? {
             Reply::Paused => Ok(()),
+            Reply::UnknownCommand if self.client.is_trellis()? => {
+                Err(self
+                    .client
+                    .refusal(Access::Admin, tube, "copy the tube's pause"))
+            }
+            Reply::UnknownCommand => {
+                notice(&format!(
+                    "the target does not support pause-tube, so {tube} is not paused"
+                ));
+                Ok(())
+            }
             other => Err(self.client.unexpected("pause-tube", &other)),
         }
     }
@@ -159,21 +195,9 @@ impl Target {
     /// server.
     pub(crate) fn use_marker_tube(&mut self) -> Result<TubeName, ServerError> {
         let name = format!("trellis-import-{:016x}", rand::random::<u64>());
-        let name =
-            TubeName::parse(name.as_bytes()).map_err(|error| ServerError(error.to_string()))?;
-        self.use_tube(&name)?;
+        let name = TubeName::parse(name.as_bytes())
+            .map_err(|error| ServerError::new(error.to_string()))?;
+        self.client.use_tube(&name)?;
         Ok(name)
-    }
-
-    /// Switches to `tube` and waits for the reply. If `use` failed, pipelined puts would go to the
-    /// previous tube.
-    pub(crate) fn use_tube(&mut self, tube: &TubeName) -> Result<(), ServerError> {
-        if self.used.as_ref() != Some(tube) {
-            match self.client.call(Request::Use(tube.clone()))? {
-                Reply::Using(_) => self.used = Some(tube.clone()),
-                other => return Err(self.client.unexpected("use", &other)),
-            }
-        }
-        Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::{AddAssign, SubAssign};
 
+use trellis_api::tokens::Access;
 use trellis_types::{
     JobId, Seconds, TubeName,
     limits::{IMPORT_BYTES_IN_FLIGHT_MAX, IMPORT_JOBS_IN_FLIGHT_MAX},
@@ -29,7 +30,6 @@ const STATS_BATCH_MAX: u64 = 1_024;
 pub(crate) struct Source {
     pub(crate) client: BeanstalkClient,
     readers: Vec<BeanstalkClient>,
-    watched: TubeName,
     /// How many bodies to request at once, so that they fit the byte limit even if each has the
     /// server's maximum size. It is at least one.
     bodies_per_round: usize,
@@ -94,7 +94,6 @@ impl Source {
         Ok(Self {
             client,
             readers: readers.collect::<Result<_, _>>()?,
-            watched: TubeName::default_tube(),
             bodies_per_round: bodies.clamp(1, IMPORT_JOBS_IN_FLIGHT_MAX as u64) as usize,
             scan_window: IMPORT_JOBS_IN_FLIGHT_MAX as u64,
         })
@@ -142,6 +141,9 @@ impl Source {
                 match &reply {
                     Reply::Ok(yaml) => tubes.push(parse_tube_stats(name, yaml)),
                     Reply::NotFound => {}
+                    Reply::UnknownCommand => {
+                        return Err(self.client.refusal(Access::Consume, name, "take jobs"));
+                    }
                     other => return Err(self.client.unexpected("stats-tube", other)),
                 }
             }
@@ -149,13 +151,18 @@ impl Source {
         Ok(tubes)
     }
 
+    /// Checks the rights for the jobs that are copied without being reserved first.
+    pub(crate) fn check_rights(&mut self, tube: &SourceTube) -> Result<(), ServerError> {
+        if tube.counts.delayed + tube.counts.buried > 0 || tube.pause_remaining > Seconds(0) {
+            self.client.check_read(&tube.name, "peek at jobs")?;
+            self.client.check_consume(&tube.name, "take jobs")?;
+        }
+        Ok(())
+    }
+
     /// Reserves a batch of ready jobs, so that no worker gets them during the move.
     pub(crate) fn reserve_ready(&mut self, tube: &TubeName) -> Result<Vec<Job>, ServerError> {
-        if self.watched != *tube {
-            let previous = std::mem::replace(&mut self.watched, tube.clone());
-            let change = [Request::Watch(tube.clone()), Request::Ignore(previous)];
-            self.client.pipeline(&change)?;
-        }
+        self.client.watch_only(tube)?;
         let (mut reserved, mut bytes) = (Vec::new(), 0);
         while reserved.len() < IMPORT_JOBS_IN_FLIGHT_MAX && bytes < IMPORT_BYTES_IN_FLIGHT_MAX {
             let count = self
@@ -163,13 +170,22 @@ impl Source {
                 .min(IMPORT_JOBS_IN_FLIGHT_MAX - reserved.len());
             let requests = vec![Request::ReserveWithTimeout(Seconds(0)); count];
             let previous = reserved.len();
-            for reply in self.client.pipeline(&requests)? {
+            self.client.send(&requests);
+            let mut replies = Vec::with_capacity(count);
+            // Each refused reserve takes a second, so do not wait for more than one.
+            while replies.len() < count && replies.last() != Some(&Reply::UnknownCommand) {
+                self.client.receive(1, &mut replies)?;
+            }
+            for reply in replies {
                 match reply {
                     Reply::Reserved { job, body } => {
                         bytes += body.len();
                         reserved.push((job, body));
                     }
                     Reply::TimedOut | Reply::DeadlineSoon => {}
+                    Reply::UnknownCommand => {
+                        return Err(self.client.refusal(Access::Consume, tube, "take jobs"));
+                    }
                     other => return Err(self.client.unexpected("reserve-with-timeout", &other)),
                 }
             }
@@ -198,11 +214,14 @@ impl Source {
             State::Buried => Request::PeekBuried,
             State::Ready | State::Reserved => Request::PeekReady,
         };
-        let replies = self.client.pipeline(&[Request::Use(tube.clone()), peek])?;
-        let first = match replies.last() {
-            Some(Reply::Found { job, .. }) => *job,
-            Some(Reply::NotFound) | None => return Ok(Vec::new()),
-            Some(other) => return Err(self.client.unexpected("peek", other)),
+        self.client.use_tube(tube)?;
+        let first = match self.client.call(peek)? {
+            Reply::Found { job, .. } => job,
+            Reply::NotFound => return Ok(Vec::new()),
+            Reply::UnknownCommand => {
+                return Err(self.client.refusal(Access::Read, tube, "peek at jobs"));
+            }
+            other => return Err(self.client.unexpected("peek", &other)),
         };
         // A peek returns only one job. Similar jobs were often put together, so scan the IDs that
         // follow it.

@@ -1,11 +1,16 @@
 //! Imports that lack a right under `listen_auth`.
 
-use std::fs;
+use std::{fs, net::SocketAddr};
 
 use trellis_testkit::process::{Nodes, temporary_dir, trellis_binary};
-use trellis_wire::beanstalk::Request;
+use trellis_types::{Priority, Seconds};
+use trellis_wire::beanstalk::{Reply, Request};
 
-use super::{beanstalkd, from_to_args, inventory::tube, join_args, node, run_import};
+use super::{
+    beanstalkd, binlog_to_args, from_to_args,
+    inventory::{fill, tube},
+    join_args, node, run_import,
+};
 use crate::proxy::{client, teams::restrict_loopback};
 
 fn restricted_node(rights: &[&str]) -> Nodes {
@@ -80,5 +85,125 @@ fn recovery_does_not_take_an_unreadable_copy_for_a_missing_one() {
     for client in &mut clients {
         let stats = client.statistics(&Request::StatsTube(tube("mails")));
         assert_eq!(stats.expect("the tube")["current-jobs-ready"], "1");
+    }
+}
+
+/// Returns the numbers of ready, delayed and buried jobs.
+fn counts(address: SocketAddr) -> [u32; 3] {
+    let stats = client(address, "mails")
+        .statistics(&Request::Stats)
+        .expect("stats");
+    ["ready", "delayed", "buried"].map(|state| {
+        stats[&format!("current-jobs-{state}")]
+            .parse()
+            .expect("a number")
+    })
+}
+
+fn assert_refused(args: &[&str], permission: &str) {
+    let outcome = run_import(args);
+    assert_eq!(outcome.code, Some(1), "{outcome:?}");
+    let reason = format!("needs the permission {permission} ");
+    assert!(outcome.stderr.contains(&reason), "{outcome:?}");
+    assert!(outcome.report["doubled"][0].is_null(), "{outcome:?}");
+}
+
+#[test]
+fn a_refused_burial_leaves_at_most_one_copy() {
+    for is_file in [false, true] {
+        let (mut old, new) = (beanstalkd(&["-b"]), restricted_node(&["produce:mails"]));
+        let (from, to) = (old.address(), new.address(0));
+        let mut worker = client(from, "mails");
+        for _ in 0..3 {
+            let (job, priority) = (worker.put("job", 0).expect("a job"), Priority(0));
+            worker.reserve(0).expect("the job");
+            worker
+                .expect_reply(&Request::Bury { job, priority }, &Reply::Buried)
+                .expect("a burial");
+        }
+        let endpoints = if is_file {
+            old.kill().expect("the process was running");
+            binlog_to_args(&old.data_dir(), to)
+        } else {
+            from_to_args(from, to)
+        };
+        let directory = temporary_dir().expect("a directory");
+        let progress = directory.path().join("progress").display().to_string();
+        let args = join_args(&endpoints, &["--progress", &progress]);
+        assert_refused(&args, "consume:mails");
+        assert_eq!(counts(to), [0, 0, 0]);
+
+        // A ready job rules out the probe. The second run cannot see the copy of the first.
+        client(to, "mails").put("job", 0).expect("a job");
+        for permission in ["consume:mails", "read:mails"] {
+            assert_refused(&args, permission);
+            assert_eq!(counts(to), [1, 1, 0]);
+        }
+        assert!(is_file || counts(from) == [0, 0, 3]);
+    }
+}
+
+#[test]
+fn a_refused_put_or_pause_ends_the_import() {
+    let (old, new) = (
+        beanstalkd(&[]),
+        restricted_node(&["produce:mails", "produce:paused", "read:visible"]),
+    );
+    let (from, to) = (old.address(), new.address(0));
+    for name in ["mails", "paused", "visible", "foreign"] {
+        client(from, name).put("job", 0).expect("a job");
+    }
+    let pause = Request::PauseTube {
+        tube: tube("paused"),
+        delay: Seconds(86_400),
+    };
+    client(from, "paused")
+        .expect_reply(&pause, &Reply::Paused)
+        .expect("a pause");
+    let endpoints = from_to_args(from, to);
+    let only = |name| join_args(&endpoints, &["--tube", name]);
+    assert_refused(&join_args(&endpoints, &[]), "produce:foreign");
+    assert_refused(&only("visible"), "produce:visible");
+    assert_refused(&only("paused"), "admin:paused");
+    assert_eq!(counts(to), [0, 0, 0]);
+
+    let outcome = run_import(&only("mails"));
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    assert_eq!((counts(from), counts(to)), ([3, 0, 0], [1, 0, 0]));
+}
+
+#[test]
+fn a_refusal_by_the_source_ends_the_import() {
+    let (old, new) = (
+        restricted_node(&["produce:a-*", "read:a-read", "consume:a-consume"]),
+        beanstalkd(&[]),
+    );
+    let (from, to) = (old.address(0), new.address());
+    let endpoints = from_to_args(from, to);
+    let only = |name| join_args(&endpoints, &["--tube", name]);
+    for (name, delay, access) in [
+        ("a-ready", 0, "consume"),
+        ("a-read", 86_400, "consume"),
+        ("a-consume", 86_400, "read"),
+    ] {
+        client(from, name).put("job", delay).expect("a job");
+        assert_refused(&only(name), &format!("{access}:{name}"));
+    }
+    assert_refused(&only("foreign"), "consume:foreign");
+    assert_eq!((counts(from), counts(to)), ([1, 2, 0], [0, 0, 0]));
+}
+
+#[test]
+fn delayed_and_buried_jobs_move_without_admin() {
+    let (old, new) = (
+        beanstalkd(&[]),
+        restricted_node(&["produce:*", "consume:*", "read:*"]),
+    );
+    let (old, new) = (old.address(), new.address(0));
+    fill(old, 30);
+    let before = counts(old);
+    for (from, to) in [(old, new), (new, old)] {
+        let outcome = run_import(&join_args(&from_to_args(from, to), &[]));
+        assert_eq!((outcome.code, counts(to)), (Some(0), before), "{outcome:?}");
     }
 }

@@ -1,0 +1,118 @@
+//! Finds out which rights a node with `listen_auth` gives to the import.
+//!
+//! No command lists them, and a refused command that names a job gets the same reply as if the job
+//! were gone. These probes use commands on tubes, whose refusal is unambiguous.
+
+use trellis_api::tokens::Access;
+use trellis_types::{JobId, Seconds, TubeName};
+use trellis_wire::beanstalk::{Reply, Request, client::parse_stats};
+
+use crate::client::{BeanstalkClient, ServerError, State};
+
+impl BeanstalkClient {
+    /// Returns whether the server may refuse any command. Only a client with every right may
+    /// resume a tube with a random name, which changes nothing.
+    pub(crate) fn is_restricted(&mut self) -> Result<bool, ServerError> {
+        if !self.is_trellis()? {
+            return Ok(false);
+        }
+        let name = format!("{:016x}-import-probe", rand::random::<u64>());
+        let tube = TubeName::parse(name.as_bytes())
+            .map_err(|error| ServerError::new(error.to_string()))?;
+        let delay = Seconds(0);
+        match self.call(Request::PauseTube { tube, delay })? {
+            Reply::UnknownCommand => Ok(true),
+            Reply::NotFound => Ok(false),
+            other => Err(self.unexpected("pause-tube", &other)),
+        }
+    }
+
+    /// Returns whether the import has `consume` on the tube. Only a reserve can tell, so the result
+    /// is `None` if that would take a job and use up one of its attempts.
+    pub(crate) fn may_consume(&mut self, tube: &TubeName) -> Result<Option<bool>, ServerError> {
+        if !self.is_restricted()? {
+            return Ok(Some(true));
+        }
+        self.watch_only(tube)?;
+        match self.call(Request::StatsTube(tube.clone()))? {
+            Reply::Ok(yaml) => {
+                let is_zero = |key| parse_stats(&yaml).any(|pair| pair == (key, "0"));
+                if !is_zero("current-jobs-ready") && is_zero("pause-time-left") {
+                    return Ok(None);
+                }
+            }
+            Reply::NotFound => {}
+            Reply::UnknownCommand => return Ok(Some(false)),
+            other => return Err(self.unexpected("stats-tube", &other)),
+        }
+        match self.call(Request::ReserveWithTimeout(Seconds(0)))? {
+            Reply::UnknownCommand => return Ok(Some(false)),
+            Reply::TimedOut | Reply::DeadlineSoon => {}
+            // The job has become ready since `stats-tube`.
+            Reply::Reserved { job, .. } => {
+                if let Some(stats) = self.job_stats([job].into_iter())?.pop().flatten() {
+                    self.call(Request::Release {
+                        job,
+                        priority: stats.priority,
+                        delay: Seconds(0),
+                    })?;
+                }
+            }
+            other => return Err(self.unexpected("reserve-with-timeout", &other)),
+        }
+        Ok(Some(true))
+    }
+
+    /// Fails if the import is known to lack `consume` on the tube.
+    pub(crate) fn check_consume(
+        &mut self,
+        tube: &TubeName,
+        purpose: &str,
+    ) -> Result<(), ServerError> {
+        match self.may_consume(tube)? {
+            Some(false) => Err(self.refusal(Access::Consume, tube, purpose)),
+            Some(true) | None => Ok(()),
+        }
+    }
+
+    /// Fails if the import lacks `read` on the tube.
+    pub(crate) fn check_read(&mut self, tube: &TubeName, purpose: &str) -> Result<(), ServerError> {
+        self.use_tube(tube)?;
+        match self.call(Request::PeekBuried)? {
+            Reply::Found { .. } | Reply::NotFound => Ok(()),
+            Reply::UnknownCommand => Err(self.refusal(Access::Read, tube, purpose)),
+            other => Err(self.unexpected("peek-buried", &other)),
+        }
+    }
+
+    /// Fails if a job that `stats-job` did not find may only be hidden from the import.
+    pub(crate) fn check_missing_job(
+        &mut self,
+        tube: &TubeName,
+        job: JobId,
+    ) -> Result<(), ServerError> {
+        match self.check_read(tube, &format!("check job {job}")) {
+            Err(error) if error.is_refusal && self.may_consume(tube)? == Some(true) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Fails if the `NOT_FOUND` to a `delete` is known to have been a refusal.
+    pub(crate) fn check_failed_delete(
+        &mut self,
+        tube: &TubeName,
+        job: JobId,
+    ) -> Result<(), ServerError> {
+        let is_refused = match self.may_consume(tube)? {
+            Some(is_allowed) => !is_allowed,
+            None => {
+                let stats = self.job_stats([job].into_iter())?.pop().flatten();
+                stats.is_some_and(|stats| stats.state != State::Reserved)
+            }
+        };
+        if is_refused {
+            return Err(self.refusal(Access::Consume, tube, &format!("delete job {job}")));
+        }
+        Ok(())
+    }
+}
