@@ -90,10 +90,10 @@ impl Socket {
             .all(|end| end.is_ok_and(|end| end.ip().to_canonical().is_loopback()))
     }
 
-    pub(crate) fn certificate_names(&self) -> Vec<String> {
+    pub(crate) fn certificate_names(&self) -> Option<Vec<String>> {
         match self {
             Self::Tls(stream) => stream.client_names(),
-            Self::Tcp(_) | Self::Unix(_) | Self::Simulated(_) => Vec::new(),
+            Self::Tcp(_) | Self::Unix(_) | Self::Simulated(_) => None,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhaus
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 static LOG: LazyLock<RateLimitedLog> =
-    LazyLock::new(|| RateLimitedLog::new("refusing beanstalkd commands"));
+    LazyLock::new(|| RateLimitedLog::for_commands("refusing beanstalkd commands"));
 
 /// Logs and counts a command that needed `access` on `tube`.
 pub(crate) fn report(

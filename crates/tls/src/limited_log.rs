@@ -16,6 +16,7 @@ const REASON_CHARS_MAX: usize = 1_000;
 #[derive(Debug)]
 pub struct RateLimitedLog {
     message: &'static str,
+    counts_commands: bool,
     state: Mutex<LogState>,
 }
 
@@ -33,7 +34,16 @@ impl RateLimitedLog {
     pub fn new(message: &'static str) -> Self {
         Self {
             message,
+            counts_commands: false,
             state: Mutex::default(),
+        }
+    }
+
+    /// Like [`Self::new`], but the number is in the field `commands` instead of `connections`.
+    pub fn for_commands(message: &'static str) -> Self {
+        Self {
+            counts_commands: true,
+            ..Self::new(message)
         }
     }
 
@@ -62,7 +72,9 @@ impl RateLimitedLog {
     }
 
     fn write(&self, state: &mut LogState) {
-        tracing::warn!(connections = state.unlogged, why = %state.reason, "{}", self.message);
+        let connections = (!self.counts_commands).then_some(state.unlogged);
+        let commands = self.counts_commands.then_some(state.unlogged);
+        tracing::warn!(connections, commands, why = %state.reason, "{}", self.message);
         *state = LogState {
             last_logged: Some(Instant::now()),
             ..LogState::default()

@@ -68,13 +68,11 @@ impl TlsSocket {
     }
 
     /// Returns the DNS and URI names of the client's certificate, which the handshake has verified.
-    pub fn client_names(&self) -> Vec<String> {
+    /// The result is `None` if the client has no certificate.
+    pub fn client_names(&self) -> Option<Vec<String>> {
         let session = self.session.lock();
         let chain = session.tls.peer_certificates().unwrap_or_default();
-        chain
-            .first()
-            .map(describe::client_names)
-            .unwrap_or_default()
+        chain.first().map(describe::client_names)
     }
 
     /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once

@@ -11,8 +11,8 @@ use trellis_types::{AllowList, Network, limits};
 pub struct ClientOrigin {
     /// `None` for a Unix socket, or if a load balancer has not named its client.
     pub address: Option<IpAddr>,
-    /// The DNS and URI names of the client's certificate.
-    pub certificate_names: Vec<String>,
+    /// The DNS and URI names of the client's certificate, or `None` without a certificate.
+    pub certificate_names: Option<Vec<String>>,
     /// Whether the client is on this machine, and not behind a load balancer.
     pub is_local: bool,
 }
@@ -23,8 +23,9 @@ impl fmt::Display for ClientOrigin {
             Some(address) => write!(f, "{address}")?,
             None => f.write_str("no address")?,
         }
-        match self.certificate_names.first() {
-            Some(name) => write!(f, ", certificate {name:?}"),
+        match self.certificate_names.as_deref() {
+            Some([name, ..]) => write!(f, ", certificate {name:?}"),
+            Some([]) => f.write_str(", a certificate without a DNS or URI name"),
             None => Ok(()),
         }
     }
@@ -73,10 +74,13 @@ impl ClientList {
 
     /// A certificate takes precedence over a network, and then the first entry applies.
     pub(super) fn find(&self, origin: &ClientOrigin) -> Option<&ListedClient> {
-        let certified = self
-            .by_certificate
-            .iter()
-            .find_map(|(name, client)| origin.certificate_names.contains(name).then_some(client));
+        let certified = self.by_certificate.iter().find_map(|(name, client)| {
+            origin
+                .certificate_names
+                .as_ref()?
+                .contains(name)
+                .then_some(client)
+        });
         certified.or_else(|| {
             let address = origin.address?;
             self.by_network
@@ -177,7 +181,7 @@ mod tests {
         ] {
             let origin = ClientOrigin {
                 address: address.parse().ok(),
-                certificate_names: vec![certificate.to_owned()],
+                certificate_names: Some(vec![certificate.to_owned()]),
                 is_local: false,
             };
             assert_eq!(
@@ -205,5 +209,15 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn a_certificate_without_names_is_logged() {
+        let origin = ClientOrigin {
+            address: None,
+            certificate_names: Some(Vec::new()),
+            is_local: false,
+        };
+        assert!(origin.to_string().contains("a certificate without"));
     }
 }
