@@ -1,5 +1,7 @@
 //! Finds tubes, queues, sessions and reservations, for both commands and queries.
 
+use std::{cmp::Ordering, collections::BTreeMap};
+
 use trellis_types::{JobId, SessionId, TubeName};
 
 use super::{
@@ -8,8 +10,22 @@ use super::{
 };
 use crate::{
     Feature, JobState, TubeId,
-    managed::{BodyRule, MessageGroupId, Reindexing},
+    managed::{Attributes, BodyRule, MessageGroupId, Reindexing},
 };
+
+/// Returns a job's attributes. A send looks up the newest job several times, and a search of the
+/// tree is slowest for its last key. That key is therefore tried first.
+pub(super) fn attributes_of(
+    attributes: &BTreeMap<JobId, Box<Attributes>>,
+    job: JobId,
+) -> Option<&Attributes> {
+    let (newest_job, newest) = attributes.last_key_value()?;
+    match job.cmp(newest_job) {
+        Ordering::Less => attributes.get(&job).map(Box::as_ref),
+        Ordering::Equal => Some(newest),
+        Ordering::Greater => None,
+    }
+}
 
 impl Machine {
     pub(super) fn tube_by_name(&self, name: &TubeName) -> Option<&Tube> {
@@ -49,7 +65,7 @@ impl Machine {
 
     /// Returns `None` if the job has no key.
     pub(super) fn message_group_of(&self, job: JobId) -> Option<MessageGroupId> {
-        self.attributes.get(&job)?.message_group
+        attributes_of(&self.attributes, job)?.message_group
     }
 
     pub(super) fn session(&self, id: SessionId) -> Option<&Session> {

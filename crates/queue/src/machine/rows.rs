@@ -2,7 +2,7 @@
 
 use trellis_types::{IncarnationId, NodeId, SessionId};
 
-use super::{Machine, state::Job};
+use super::{Machine, lookup::attributes_of, state::Job};
 use crate::{
     IncarnationRow, JobRow, Key, ResumableRow, Row, WorkerRow,
     managed::{
@@ -120,7 +120,7 @@ impl Machine {
             })),
             Key::Attributes(job) => Row::Attributes(Box::new(AttributesRow {
                 job,
-                attributes: (**self.attributes.get(&job)?).clone(),
+                attributes: attributes_of(&self.attributes, job)?.clone(),
             })),
             Key::MessageGroup(id) => {
                 Row::MessageGroup(Box::new(self.message_groups.get(&id)?.row(id)))

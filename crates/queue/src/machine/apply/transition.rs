@@ -14,6 +14,7 @@ use crate::{
     Feature, JobState, Key, Outcome, TubeId,
     machine::{
         Machine,
+        lookup::attributes_of,
         state::{Job, PackedState, ReadyKey, Reservation, reduce},
     },
     managed::{AttemptOutcome, Attributes, MessageGroupId},
@@ -301,7 +302,7 @@ fn message_group_of(
     attributes: &BTreeMap<JobId, Box<Attributes>>,
     job: JobId,
 ) -> Option<MessageGroupId> {
-    attributes.get(&job)?.message_group
+    attributes_of(attributes, job)?.message_group
 }
 
 /// Returns when a reservation's timer fires. In beanstalkd, a TTR expires only when the time is

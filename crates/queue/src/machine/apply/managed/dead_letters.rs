@@ -11,6 +11,7 @@ use crate::{
     TubeId,
     machine::{
         Machine,
+        lookup::attributes_of,
         state::{AT_SOURCE, SOURCE_BY_NAME},
     },
     managed::DeadLetterInfo,
@@ -28,7 +29,7 @@ impl Machine {
     /// Adds a dead letter to the index if `present` is set, and removes it otherwise. Ignores a
     /// message that is not a dead letter or has no `Arrival`.
     pub(crate) fn index_dead_letter(&mut self, job: JobId, present: bool) {
-        let attributes = self.attributes.get(&job);
+        let attributes = attributes_of(&self.attributes, job);
         let Some((dead_letter, arrival)) =
             attributes.and_then(|entry| entry.dead_letter.as_ref().zip(entry.arrival))
         else {
