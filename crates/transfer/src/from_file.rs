@@ -120,8 +120,10 @@ pub(crate) fn import(
         return damage_result();
     }
 
-    check_rights(source.jobs.iter().filter(is_plain), &mut target)
-        .map_err(ServerError::into_failure)?;
+    let interruption = match check_rights(source.jobs.iter().filter(is_plain), &mut target) {
+        Err(error) if error.is_refusal => return Err(error.into_failure()),
+        result => result.err(),
+    };
     let progress_file = ProgressFile::open(args.progress.as_deref(), &description, true)?;
     let FileSource {
         jobs: mut all_jobs,
@@ -161,7 +163,7 @@ pub(crate) fn import(
         buried,
         tubes_with_burial: BTreeSet::new(),
     }
-    .run(&all_jobs);
+    .run(&all_jobs, interruption);
     if let Err(failure) = &mut result
         && args.progress.is_none()
         && copier.report.moved > 0
@@ -283,7 +285,15 @@ struct FileImport<'a> {
 }
 
 impl FileImport<'_> {
-    fn run(&mut self, all_jobs: &[LoggedJob<BodyPosition>]) -> Result<(), Failure> {
+    /// `interruption` is the error with which the target's connection has already failed.
+    fn run(
+        &mut self,
+        all_jobs: &[LoggedJob<BodyPosition>],
+        interruption: Option<ServerError>,
+    ) -> Result<(), Failure> {
+        if let Some(error) = interruption {
+            self.target = self.copier.reconnect(error, || Target::connect(self.to))?;
+        }
         // Jobs that an earlier run sent without getting a reply are put again, so they may be
         // duplicated.
         for (source_id, tube) in self.copier.progress_file.unconfirmed().to_vec() {

@@ -54,12 +54,9 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
             notice(&format!("{from} has no tube {name}"));
         }
     }
-    if args.tubes.is_empty()
-        && source
-            .client
-            .is_restricted()
-            .map_err(ServerError::into_failure)?
-    {
+    // Only a notice depends on this probe, so its failure must not affect the import's connection.
+    let is_restricted = || Source::connect(from)?.client.is_restricted("");
+    if args.tubes.is_empty() && is_restricted().unwrap_or(false) {
         notice(&format!(
             "{from} lists only the tubes on which the import has a permission"
         ));
@@ -312,14 +309,10 @@ impl LiveImport<'_> {
         self.copier.progress_file.end_batch()?;
         // A batch has one tube, so one check on each side is enough.
         if let Some(kept) = kept_original {
-            source
-                .client
-                .check_failed_delete(&kept.tube, kept.source_id)?;
+            source.client.check_consume(&kept.tube, "delete jobs")?;
         }
         if let Some(kept) = kept_copy {
-            target
-                .client
-                .check_failed_delete(&kept.tube, kept.target_id)?;
+            target.client.check_consume(&kept.tube, "delete a copy")?;
         }
         copy_error.map_or(Ok(()), |error| Err(error.into()))
     }
@@ -405,13 +398,9 @@ impl LiveImport<'_> {
                 self.copier.record_moved(1, 0);
                 return Ok(());
             }
-            source
-                .client
-                .check_failed_delete(tube, pending_move.source_id)?;
+            source.client.check_consume(tube, "delete jobs")?;
             if !self.delete_copy(pending_move, target)? {
-                target
-                    .client
-                    .check_failed_delete(tube, pending_move.target_id)?;
+                target.client.check_consume(tube, "delete a copy")?;
             }
             return Ok(());
         }

@@ -10,18 +10,21 @@ use trellis_wire::beanstalk::{Reply, Request, client::parse_stats};
 use crate::client::{BeanstalkClient, ServerError, State};
 
 impl BeanstalkClient {
-    /// Returns whether the server may refuse any command. Only a client with every right may
-    /// resume a tube with a random name, which changes nothing.
-    pub(crate) fn is_restricted(&mut self) -> Result<bool, ServerError> {
+    /// Returns whether the server may refuse a command on a tube whose name starts with `prefix`.
+    ///
+    /// The probe resumes such a tube that does not exist, which needs `admin` and changes nothing.
+    /// Under most placement rules, the prefix also keeps it away from unrelated shards.
+    pub(crate) fn is_restricted(&mut self, prefix: &str) -> Result<bool, ServerError> {
         if !self.is_trellis()? {
             return Ok(false);
         }
-        let name = format!("{:016x}-import-probe", rand::random::<u64>());
+        // A name has at most 200 bytes.
+        let name = format!("{prefix:.170}+{:016x}-import-probe", rand::random::<u64>());
         let tube = TubeName::parse(name.as_bytes())
             .map_err(|error| ServerError::new(error.to_string()))?;
         let delay = Seconds(0);
         match self.call(Request::PauseTube { tube, delay })? {
-            Reply::UnknownCommand => Ok(true),
+            Reply::UnknownCommand | Reply::InternalError => Ok(true),
             Reply::NotFound => Ok(false),
             other => Err(self.unexpected("pause-tube", &other)),
         }
@@ -30,7 +33,7 @@ impl BeanstalkClient {
     /// Returns whether the import has `consume` on the tube. Only a reserve can tell, so the result
     /// is `None` if that would take a job and use up one of its attempts.
     pub(crate) fn may_consume(&mut self, tube: &TubeName) -> Result<Option<bool>, ServerError> {
-        if !self.is_restricted()? {
+        if !self.is_restricted(tube.as_str())? {
             return Ok(Some(true));
         }
         self.watch_only(tube)?;
@@ -97,7 +100,8 @@ impl BeanstalkClient {
         }
     }
 
-    /// Fails if the `NOT_FOUND` to a `delete` is known to have been a refusal.
+    /// Fails if the `NOT_FOUND` to a `delete` is known to have been a refusal. The job must be one
+    /// that no worker can have reserved meanwhile.
     pub(crate) fn check_failed_delete(
         &mut self,
         tube: &TubeName,

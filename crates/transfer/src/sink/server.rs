@@ -141,7 +141,11 @@ impl Target {
         let requests: Vec<_> = jobs.iter().flat_map(reserve_and_bury).collect();
         for (index, reply) in self.client.pipeline(&requests)?.into_iter().enumerate() {
             let (job, _, tube) = jobs[index / 2];
-            if reply == Reply::NotFound && self.client.may_consume(tube)? != Some(true) {
+            let is_reserve = index % 2 == 0;
+            if is_reserve
+                && reply == Reply::NotFound
+                && self.client.may_consume(tube)? != Some(true)
+            {
                 let purpose =
                     format!("bury job {job}. That copy remains in the target as a delayed job");
                 return Err(self.client.refusal(Access::Consume, tube, &purpose));
