@@ -29,8 +29,10 @@ pub(crate) struct QueuePath {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(crate) struct MessagePath {
-    /// The message ID.
-    #[param(pattern = "^msg_[1-9][0-9]{0,15}$")]
+    /// The message ID, its beanstalkd job ID, or its SQS message ID.
+    #[param(
+        pattern = "^((msg_)?[0-9]{1,19}|[0-9a-f]{8}-[0-9a-f]{4}(-8[0-9a-f]{3}){2}-[0-9a-f]{12})$"
+    )]
     id: String,
 }
 
