@@ -1,7 +1,10 @@
 //! The node-wide limit on the memory of commands that are submitted and not yet applied
 //! (design 11).
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use tokio::sync::Notify;
 use trellis_types::limits;
@@ -74,6 +77,31 @@ impl Budget {
             }
             released.await;
         }
+    }
+}
+
+/// Bytes that count toward a [`Budget`] until this is dropped.
+pub(crate) struct Charge {
+    budget: Arc<Budget>,
+    bytes: usize,
+}
+
+impl Charge {
+    pub(crate) fn new(budget: Arc<Budget>, bytes: usize) -> Self {
+        budget.charge(bytes);
+        Self { budget, bytes }
+    }
+}
+
+impl Clone for Charge {
+    fn clone(&self) -> Self {
+        Self::new(self.budget.clone(), self.bytes)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.budget.release(self.bytes);
     }
 }
 

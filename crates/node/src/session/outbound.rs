@@ -9,20 +9,19 @@ use super::{
     batches::{BatchQueue, INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::{TubeRefKind, TubeRefs},
 };
-use crate::budget::Budget;
+use crate::budget::{Budget, Charge};
 
 /// This many unapplied commands, or bytes of them, keep the log busy.
 const CONGESTED_COMMANDS: usize = 4_096;
 const CONGESTED_BYTES: usize = 2 * 1024 * 1024;
-
-/// This many unapplied bytes come from many sessions rather than from a few deep pipelines.
-const OVERLOADED_BYTES: usize = 3 * CONGESTED_BYTES;
 
 /// The state that sessions modify when they submit commands.
 pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
     pub(crate) tubes: TubeRefs,
     pub(crate) budget: Arc<Budget>,
+    /// Counts the requests that wait in their sessions because of congestion.
+    held: Arc<Budget>,
     /// The cluster's feature level, as of the last entry or snapshot.
     pub(super) level: u32,
 }
@@ -30,21 +29,26 @@ pub(crate) struct Outbound {
 impl Outbound {
     /// Whether pipelined requests should wait in their sessions, because they would only delay the
     /// next command of every other client.
-    ///
-    /// A far longer queue comes from many sessions. Their requests then go into batches, because
-    /// only those count toward the budget.
     pub(crate) fn is_congested(&self) -> bool {
-        let bytes = self.budget.used();
-        if bytes >= CONGESTED_BYTES {
-            return bytes < OVERLOADED_BYTES;
+        if self.budget.used() >= CONGESTED_BYTES {
+            return true;
         }
         let unsent = self.batches.unsent.iter().map(|batch| batch.items.len());
         let inflight = self.batches.inflight.iter().map(|batch| batch.items.len());
         unsent.chain(inflight).sum::<usize>() >= CONGESTED_COMMANDS
     }
 
+    /// Lets `bytes` of requests wait in their session, unless too many already do. They must then
+    /// go into batches, because only those stop the frontends from reading more.
+    pub(crate) fn try_hold(&self, bytes: usize) -> Option<Charge> {
+        self.held
+            .has_capacity()
+            .then(|| Charge::new(self.held.clone(), bytes))
+    }
+
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
         Self {
+            held: Arc::new(Budget::new(budget.max())),
             batches: BatchQueue::default(),
             tubes: TubeRefs::default(),
             budget,

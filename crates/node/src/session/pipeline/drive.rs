@@ -35,7 +35,7 @@ impl SessionState {
         self.collect_replies();
         // Held requests have no timeout of their own, because a busy log must not fail them. They
         // fail with an earlier request, or each would wait for a whole timeout in turn.
-        let fails_held = std::mem::take(&mut self.is_held) && context.timeout_cutoff.is_some();
+        let fails_held = self.held.take().is_some() && context.timeout_cutoff.is_some();
         while self.queued > 0 && !self.is_reading() {
             let index = self.slots.len() - self.queued;
             if index == 0
@@ -89,8 +89,12 @@ impl SessionState {
         if self.kick_inflight || (kick_progress.is_throttled(context.now) && !self.closing) {
             return false;
         }
-        if !timed_out && self.may_hold(index, bytes) && context.outbound.is_congested() {
-            self.is_held = true;
+        if !timed_out
+            && self.may_hold(index, bytes)
+            && context.outbound.is_congested()
+            && let Some(charge) = context.outbound.try_hold(self.queued_bytes)
+        {
+            self.held = Some(charge);
             return false;
         }
         let action = match &self.rights {

@@ -51,7 +51,7 @@ use super::{
 };
 use crate::{
     ClientRights, CloseReason, Counters, NodeMetrics, SessionReply, SessionRequest, WriteTag,
-    reply_queue::ReplyQueue, spare_capacity::SpareCapacity as _,
+    budget::Charge, reply_queue::ReplyQueue, spare_capacity::SpareCapacity as _,
 };
 
 pub(crate) use undelivered::RevokeOutcome;
@@ -114,8 +114,9 @@ pub(crate) struct SessionState {
     reserve_chunk_size: usize,
     /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
-    /// The queued requests wait because the log was congested when the session was last driven.
-    is_held: bool,
+    /// Set if the queued requests wait, because the log was congested when the session was last
+    /// driven.
+    held: Option<Charge>,
     /// The replies that have left their slots and are not in the reply queue yet.
     ready_replies: Vec<SessionReply>,
     /// Whether the session is on the table's list of sessions to drive after the current entry.
@@ -252,7 +253,7 @@ impl SessionState {
             undelivered_jobs: Vec::new(),
             reserve_chunk_size: usize::MAX,
             kick_inflight: false,
-            is_held: false,
+            held: None,
             ready_replies: Vec::new(),
             dirty: false,
             kind: SessionKind::Beanstalk,

@@ -71,6 +71,24 @@ fn congestion_holds_only_deep_or_large_requests_of_a_client_that_has_not_hung_up
 }
 
 #[test]
+fn held_requests_of_many_clients_stop_the_node_from_reading() {
+    const BODY_BYTES: usize = 16 * 1024 * 1024;
+    let mut fixture = SessionFixture::new();
+    let budget = fixture.table.outbound.budget.clone();
+    let large = put_of_size(BODY_BYTES);
+    congest(&mut fixture);
+    // Each client's first request is too small to use up the budget.
+    for _ in 0..2 * budget.max() / BODY_BYTES {
+        let client = fixture.connect();
+        fixture.send(&client, [put("x"), large.clone()]);
+    }
+    assert!(!budget.has_capacity());
+    assert!(fixture.table.outbound.try_hold(1).is_none());
+    fixture.commit_all();
+    assert!(fixture.table.outbound.try_hold(1).is_some());
+}
+
+#[test]
 fn held_requests_fail_with_an_earlier_one_that_times_out() {
     let mut fixture = SessionFixture::new();
     congest(&mut fixture);
