@@ -196,6 +196,13 @@ def beanstalk_puts(cluster: Cluster, crowd: Crowd) -> None:
     crowd.run()
 
 
+def waiting_puts(cluster: Cluster, crowd: Crowd) -> None:
+    """Each put is pipelined behind a reserve that never gets a job."""
+    command = b"use sink\r\nwatch empty\r\nignore default\r\nreserve\r\n" + put(bytes(65_535))
+    crowd.add(cluster.leader.port, repeat(command, 4_000))
+    crowd.run()
+
+
 def beanstalk_stalled(cluster: Cluster, crowd: Crowd) -> None:
     commands = [b"use large0\r\n" + b"peek-ready\r\n" * 500, b"list-tubes\r\n" * 100, b"stats\r\n" * 10_000]
     crowd.add(cluster.leader.port, mixed(commands, 3_000), reads=False)
@@ -223,5 +230,5 @@ CASES = [
     *(pulls, stalled_pulls, long_polls, settles, lists, exports, searches, selections, stats, metrics, backups),
     *(unfinished_headers, unfinished_bodies, worker_frames, stalled_workers, idle_workers, adf_pulls),
     *(beanstalk_idle, beanstalk_stalled, beanstalk_watches),
-    *(deliveries, adf_frames, adf_http_pulls, beanstalk_puts, imports, sends),
+    *(deliveries, adf_frames, adf_http_pulls, waiting_puts, beanstalk_puts, imports, sends),
 ]

@@ -16,6 +16,7 @@ use crate::{
     identity::Clients,
     limits::{
         allowance::AllowancePool, large_bodies::LargeBodyLimiter, memory_budget::MemoryBudget,
+        waiting_puts::WaitingPutPool,
     },
     settings::FrontendSettings,
     socket::KeepAlive,
@@ -57,6 +58,9 @@ pub(crate) struct FrontendContext {
     pub input_budget: Arc<MemoryBudget<Outbox>>,
     /// See [`FrontendSettings::large_bodies_bytes_max`].
     pub large_bodies: Arc<LargeBodyLimiter>,
+    /// Twice [`FrontendSettings::input_bytes_max`], because it also counts the puts behind reserves
+    /// that do not block, while the node is working on them.
+    pub waiting_puts: Arc<WaitingPutPool>,
     /// See [`FrontendSettings::pipelined_commands_max`].
     pub pipelines: Arc<AllowancePool>,
     /// See [`FrontendSettings::watches_max`].
@@ -90,6 +94,7 @@ impl FrontendContext {
             ),
             input_budget: MemoryBudget::new(settings.input_bytes_max, settings.stall_timeout),
             large_bodies: LargeBodyLimiter::new(settings.large_bodies_bytes_max),
+            waiting_puts: WaitingPutPool::new(settings.input_bytes_max.saturating_mul(2)),
             pipelines: AllowancePool::new(settings.pipelined_commands_max),
             watches: AllowancePool::new(settings.watches_max),
             fetch_permits: Arc::new(Semaphore::new(CONCURRENT_FETCHES_MAX)),

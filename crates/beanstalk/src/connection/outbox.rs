@@ -164,6 +164,11 @@ impl Outbox {
         }
     }
 
+    /// Returns how many submitted requests have no reply yet.
+    pub(crate) fn unanswered(&self) -> usize {
+        self.state.lock().unanswered
+    }
+
     /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so
     /// the list can exceed the limit by the length of the pipeline.
     pub(crate) fn may_watch(&self) -> bool {

@@ -26,6 +26,7 @@ use crate::{
     limits::{
         large_bodies::{LargeBodyLimiter, LargeBodyPermit},
         memory_budget::BudgetEntry,
+        waiting_puts::WaitingPuts,
     },
     node_handle::{NodeHandle, SessionHandle},
     socket::Socket,
@@ -131,6 +132,7 @@ pub(crate) async fn serve<B: NodeHandle>(
         input_budget: context.input_budget.new_entry(),
         large_bodies: &context.large_bodies,
         large_body_permit: None,
+        waiting_puts: WaitingPuts::new(&context.waiting_puts),
         hung_up: false,
         must_yield: false,
     };
@@ -240,6 +242,7 @@ struct Reader<'a, B: NodeHandle> {
     large_bodies: &'a Arc<LargeBodyLimiter>,
     /// Set while a large body is being received.
     large_body_permit: Option<LargeBodyPermit>,
+    waiting_puts: WaitingPuts<'a>,
     /// The session has already been told of a half-close.
     hung_up: bool,
     /// The last read did not have to wait, so the task must yield to give other connections a turn.
@@ -315,7 +318,7 @@ impl<B: NodeHandle> Reader<'_, B> {
             let mut has_hung_up = false;
             let mut has_unbounded_reply = false;
             while self.requests.len() < available && !has_unbounded_reply && outcome.is_none() {
-                let request = match self.decoder.step() {
+                let mut request = match self.decoder.step() {
                     DecodeStep::NeedMore => {
                         outcome = Some(DecodeOutcome::NeedMore);
                         break;
@@ -347,6 +350,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                         }
                     },
                 };
+                let unanswered = || self.outbox.unanswered() + self.requests.len();
+                self.waiting_puts.admit(&mut request, unanswered);
                 self.requests.push(match &mut self.proxied {
                     Some(proxied) => proxied.number(request),
                     None => request,
