@@ -205,7 +205,11 @@ impl GroupFaults {
             Fault::Crash => cluster.start(node)?,
             Fault::Freeze => cluster.thaw(node)?,
             Fault::Restart => {
-                cluster.kill(node)?;
+                if !cluster.has_exited(node) {
+                    cluster.kill(node)?;
+                } else if !active.has_exited {
+                    cluster.record_event(node, NodeEvent::Killed);
+                }
                 cluster.start(node)?;
             }
             Fault::Replacement => ensure!(
