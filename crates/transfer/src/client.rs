@@ -243,6 +243,11 @@ impl BeanstalkClient {
         Ok(())
     }
 
+    /// Like [`Self::job_stats`], for one job.
+    pub(crate) fn stats_of(&mut self, job: JobId) -> Result<Option<JobStats>, ServerError> {
+        Ok(self.job_stats([job].into_iter())?.pop().flatten())
+    }
+
     /// Returns the numeric value of `key` in the server's `stats`.
     pub(crate) fn stat(&mut self, key: &str) -> Result<u64, ServerError> {
         let reply = self.call(Request::Stats)?;

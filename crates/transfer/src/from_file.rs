@@ -422,12 +422,7 @@ impl FileImport<'_> {
                     .bury(&[(pending_move.target_id, priority, &pending_move.tube)])?;
             } else if self.buried.contains(&pending_move.source_id) {
                 let (client, copy) = (&mut self.target.client, pending_move.target_id);
-                if client
-                    .job_stats([copy].into_iter())?
-                    .pop()
-                    .flatten()
-                    .is_none()
-                {
+                if client.stats_of(copy)?.is_none() {
                     client.check_missing_job(&pending_move.tube, copy)?;
                 }
             }

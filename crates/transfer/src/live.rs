@@ -424,12 +424,12 @@ fn tube_and_body(
     client: &mut BeanstalkClient,
     job: JobId,
 ) -> Result<Option<(TubeName, Bytes)>, CopyError> {
-    let stats = client.job_stats([job].into_iter())?.pop().flatten();
+    let stats = client.stats_of(job)?;
     match (stats, client.call(Request::Peek(job))?) {
         (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
         (Some(_), Reply::NotFound) => {
             // Unless the job has just been deleted, the server has refused the peek.
-            let Some(stats) = client.job_stats([job].into_iter())?.pop().flatten() else {
+            let Some(stats) = client.stats_of(job)? else {
                 return Ok(None);
             };
             Err(client

@@ -53,7 +53,7 @@ impl BeanstalkClient {
             Reply::TimedOut | Reply::DeadlineSoon => {}
             // The job has become ready since `stats-tube`.
             Reply::Reserved { job, .. } => {
-                if let Some(stats) = self.job_stats([job].into_iter())?.pop().flatten() {
+                if let Some(stats) = self.stats_of(job)? {
                     self.call(Request::Release {
                         job,
                         priority: stats.priority,
@@ -110,7 +110,7 @@ impl BeanstalkClient {
         let is_refused = match self.may_consume(tube)? {
             Some(is_allowed) => !is_allowed,
             None => {
-                let stats = self.job_stats([job].into_iter())?.pop().flatten();
+                let stats = self.stats_of(job)?;
                 stats.is_some_and(|stats| stats.state != State::Reserved)
             }
         };

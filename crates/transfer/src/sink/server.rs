@@ -162,11 +162,7 @@ impl Target {
         &mut self,
         target_id: JobId,
     ) -> Result<Option<Priority>, ServerError> {
-        let stats = self
-            .client
-            .job_stats([target_id].into_iter())?
-            .pop()
-            .flatten();
+        let stats = self.client.stats_of(target_id)?;
         let pending = stats.filter(|job| job.state == State::Delayed && job.delay == BURY_DELAY);
         Ok(pending.map(|job| job.priority))
     }
