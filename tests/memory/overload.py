@@ -203,6 +203,13 @@ def waiting_puts(cluster: Cluster, crowd: Crowd) -> None:
     crowd.run()
 
 
+def puts_behind_reads(cluster: Cluster, crowd: Crowd) -> None:
+    """A put is not submitted until the read before it has been answered."""
+    command = b"use sink\r\n" + (b"stats-tube sink\r\n" + put(bytes(65_535))) * 4
+    crowd.add(cluster.leader.port, repeat(command, 4_000))
+    crowd.run()
+
+
 def beanstalk_stalled(cluster: Cluster, crowd: Crowd) -> None:
     commands = [b"use large0\r\n" + b"peek-ready\r\n" * 500, b"list-tubes\r\n" * 100, b"stats\r\n" * 10_000]
     crowd.add(cluster.leader.port, mixed(commands, 3_000), reads=False)
@@ -230,5 +237,5 @@ CASES = [
     *(pulls, stalled_pulls, long_polls, settles, lists, exports, searches, selections, stats, metrics, backups),
     *(unfinished_headers, unfinished_bodies, worker_frames, stalled_workers, idle_workers, adf_pulls),
     *(beanstalk_idle, beanstalk_stalled, beanstalk_watches),
-    *(deliveries, adf_frames, adf_http_pulls, waiting_puts, beanstalk_puts, imports, sends),
+    *(deliveries, adf_frames, adf_http_pulls, waiting_puts, puts_behind_reads, beanstalk_puts, imports, sends),
 ]

@@ -16,7 +16,6 @@ use crate::{
     identity::Clients,
     limits::{
         allowance::AllowancePool, large_bodies::LargeBodyLimiter, memory_budget::MemoryBudget,
-        waiting_puts::WaitingPutPool,
     },
     settings::FrontendSettings,
     socket::KeepAlive,
@@ -24,6 +23,12 @@ use crate::{
 
 /// The number of threads that may read bodies from disk at once, for all connections together.
 const CONCURRENT_FETCHES_MAX: usize = 8;
+
+/// Every connection may pipeline this many commands, and watch this many tubes.
+const GUARANTEED_ITEMS: usize = 8;
+
+/// Every connection may pipeline puts with this many bytes in total.
+const GUARANTEED_PUT_BYTES: usize = 4 * 1024;
 
 /// The number of connections that may be waiting for their PROXY header at once. At this limit, the
 /// accept loop pauses.
@@ -58,11 +63,11 @@ pub(crate) struct FrontendContext {
     pub input_budget: Arc<MemoryBudget<Outbox>>,
     /// See [`FrontendSettings::large_bodies_bytes_max`].
     pub large_bodies: Arc<LargeBodyLimiter>,
-    /// Twice [`FrontendSettings::input_bytes_max`], because it also counts the puts behind reserves
-    /// that do not block, while the node is working on them.
-    pub waiting_puts: Arc<WaitingPutPool>,
     /// See [`FrontendSettings::pipelined_commands_max`].
     pub pipelines: Arc<AllowancePool>,
+    /// The bytes of pipelined puts. The limit is twice [`FrontendSettings::input_bytes_max`],
+    /// because these puts also count while the node is working on them.
+    pub pipelined_puts: Arc<AllowancePool>,
     /// See [`FrontendSettings::watches_max`].
     pub watches: Arc<AllowancePool>,
     /// See [`CONCURRENT_FETCHES_MAX`].
@@ -94,9 +99,12 @@ impl FrontendContext {
             ),
             input_budget: MemoryBudget::new(settings.input_bytes_max, settings.stall_timeout),
             large_bodies: LargeBodyLimiter::new(settings.large_bodies_bytes_max),
-            waiting_puts: WaitingPutPool::new(settings.input_bytes_max.saturating_mul(2)),
-            pipelines: AllowancePool::new(settings.pipelined_commands_max),
-            watches: AllowancePool::new(settings.watches_max),
+            pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_ITEMS),
+            pipelined_puts: AllowancePool::new(
+                settings.input_bytes_max.saturating_mul(2),
+                GUARANTEED_PUT_BYTES,
+            ),
+            watches: AllowancePool::new(settings.watches_max, GUARANTEED_ITEMS),
             fetch_permits: Arc::new(Semaphore::new(CONCURRENT_FETCHES_MAX)),
             errors: Arc::default(),
             refusal_log: RateLimitedLog::new("refusing connections"),

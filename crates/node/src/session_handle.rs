@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use trellis_consensus::time;
 use trellis_queue::{Command, ResumeCommand};
@@ -13,6 +14,7 @@ use trellis_types::{ConnectionId, ResumeRequest, SessionKey};
 use crate::{
     ClientRights, OpenSessionError, ReplySink, SessionRequest,
     context::NodeContext,
+    groups::put_budget::PutAccount,
     reply_queue::ReplyQueue,
     router::{RouterHandle, RouterInput},
     session::SessionKind,
@@ -28,6 +30,8 @@ pub struct Session {
     context: Arc<NodeContext>,
     /// In a sharded cluster, the channel to the client's router, which then receives all requests.
     routing: Option<RouterHandle>,
+    /// Counts the puts that are sent to the router.
+    routed_puts: Option<Arc<Mutex<PutAccount>>>,
     /// Whether dropping the handle means that the client has disconnected. That counts as a failed
     /// delivery of the messages that it has reserved.
     pub(crate) drop_is_disconnect: bool,
@@ -47,6 +51,7 @@ impl Session {
             reply_queue,
             context,
             routing: None,
+            routed_puts: None,
             drop_is_disconnect: true,
             may_be_resumed: AtomicBool::new(false),
         }
@@ -69,12 +74,14 @@ impl Session {
         reply_queue: Arc<ReplyQueue>,
         context: Arc<NodeContext>,
         routing: RouterHandle,
+        puts: Arc<Mutex<PutAccount>>,
     ) -> Self {
         Self {
             id,
             reply_queue,
             context,
             routing: Some(routing),
+            routed_puts: Some(puts),
             drop_is_disconnect: true,
             may_be_resumed: AtomicBool::new(false),
         }
@@ -91,6 +98,9 @@ impl Session {
     pub fn submit(&self, requests: &mut Vec<SessionRequest>) {
         if requests.is_empty() {
             return;
+        }
+        if let Some(puts) = &self.routed_puts {
+            puts.lock().on_submit(requests);
         }
         if let Some(routing) = &self.routing {
             routing.send(RouterInput::Requests(std::mem::take(requests)));
@@ -154,7 +164,8 @@ impl Session {
         }
     }
 
-    /// Waits until the node's budget has capacity for a body of `bytes`.
+    /// Waits until the node's budget, and that of the group which owns the used tube, have capacity
+    /// for a body of `bytes`.
     ///
     /// Nothing is reserved, so that a client that announces a large body and sends nothing blocks
     /// nobody.
@@ -162,6 +173,10 @@ impl Session {
         // A body that needed the whole budget would be starved by smaller ones.
         let bytes = bytes.min(self.context.budget.max() / 2);
         self.context.budget.wait_until_fits(bytes).await;
+        let puts = self.routed_puts.as_ref();
+        if let Some(budget) = puts.and_then(|puts| puts.lock().next_budget()) {
+            budget.wait_until_fits(bytes).await;
+        }
     }
 
     /// Reports that the client has half-closed, although some of its input is still unread. A

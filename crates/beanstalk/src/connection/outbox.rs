@@ -31,11 +31,13 @@ use trellis_wire::beanstalk::proxy::Notice;
 
 use super::write_buffer::{BUFFERED_BYTES_MAX, WriteBuffer, WriteChunk, WriteStep};
 use crate::{
+    context::FrontendContext,
     encode::{self, PendingBodyReply},
     error_replies::ErrorReplies,
     limits::{
         allowance::Allowance,
-        memory_budget::{BudgetEntry, Evictable, MemoryBudget},
+        memory_budget::{BudgetEntry, Evictable},
+        pipelined_puts::PipelinedPuts,
     },
     socket::Socket,
 };
@@ -79,6 +81,7 @@ struct OutboxState {
     budget_entry: BudgetEntry<Outbox>,
     /// Counts the unanswered requests and the buffered chunks of replies.
     pipeline: Allowance,
+    pipelined_puts: PipelinedPuts,
     /// The length of the watch list, as of the latest reply.
     watches: Allowance,
 }
@@ -86,7 +89,10 @@ struct OutboxState {
 impl OutboxState {
     /// Returns how many more requests may be submitted.
     fn available(&self) -> usize {
-        if self.has_unbounded_reply || self.buffer.bytes() >= BUFFERED_BYTES_MAX {
+        if self.has_unbounded_reply
+            || self.pipelined_puts.is_blocked()
+            || self.buffer.bytes() >= BUFFERED_BYTES_MAX
+        {
             return 0;
         }
         let connection_limit = limits::CONNECTION_PIPELINE_MAX.saturating_sub(self.unanswered);
@@ -117,13 +123,8 @@ impl Outbox {
     pub(crate) fn new(
         socket: Arc<Socket>,
         address: Option<IpAddr>,
-        budget: &Arc<MemoryBudget<Self>>,
-        pipeline: Allowance,
-        watches: Allowance,
-        fetch_permits: Arc<Semaphore>,
-        errors: Arc<ErrorReplies>,
+        context: &FrontendContext,
     ) -> Arc<Self> {
-        let budget_entry = budget.new_entry();
         Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
             socket: Arc::downgrade(&socket),
@@ -136,16 +137,17 @@ impl Outbox {
                 reader_waits: false,
                 input_ended: false,
                 close_reason: None,
-                budget_entry,
-                pipeline,
-                watches,
+                budget_entry: context.reply_budget.new_entry(),
+                pipeline: context.pipelines.allowance(),
+                pipelined_puts: PipelinedPuts::new(context.pipelined_puts.allowance()),
+                watches: context.watches.allowance(),
             }),
             writer_wakeup: Notify::new(),
             reader_wakeup: Notify::new(),
             evicted: AtomicBool::new(false),
             has_buffered_input: AtomicBool::new(false),
-            fetch_permits,
-            errors,
+            fetch_permits: Arc::clone(&context.fetch_permits),
+            errors: Arc::clone(&context.errors),
         })
     }
 
@@ -164,9 +166,12 @@ impl Outbox {
         }
     }
 
-    /// Returns how many submitted requests have no reply yet.
-    pub(crate) fn unanswered(&self) -> usize {
-        self.state.lock().unanswered
+    /// Returns whether the reader may decode a put, after `unsubmitted` requests that it is about to
+    /// submit. If not, there is no capacity until the next reply.
+    pub(crate) fn try_admit_put(&self, unsubmitted: usize, body_bytes: usize) -> bool {
+        let mut state = self.state.lock();
+        let unanswered = state.unanswered + unsubmitted;
+        state.pipelined_puts.try_admit(unanswered, body_bytes)
     }
 
     /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so
@@ -415,6 +420,7 @@ impl ReplySink for Outbox {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
         let mut state = self.state.lock();
         state.unanswered = state.unanswered.saturating_sub(replies.len());
+        state.pipelined_puts.on_replies(replies.len());
         // Only the last request can have an unbounded reply, so the flag clears when all are
         // answered.
         state.has_unbounded_reply &= state.unanswered > 0;

@@ -26,7 +26,6 @@ use crate::{
     limits::{
         large_bodies::{LargeBodyLimiter, LargeBodyPermit},
         memory_budget::BudgetEntry,
-        waiting_puts::WaitingPuts,
     },
     node_handle::{NodeHandle, SessionHandle},
     socket::Socket,
@@ -70,18 +69,7 @@ impl<B: NodeHandle> Connection<B> {
         context: &FrontendContext,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
-        let fetch_permits = Arc::clone(&context.fetch_permits);
-        let errors = Arc::clone(&context.errors);
-        let (pipeline, watches) = (context.pipelines.allowance(), context.watches.allowance());
-        let outbox = Outbox::new(
-            Arc::clone(&socket),
-            address,
-            &context.reply_budget,
-            pipeline,
-            watches,
-            fetch_permits,
-            errors,
-        );
+        let outbox = Outbox::new(Arc::clone(&socket), address, context);
         match node.connect(outbox.clone()) {
             Ok(session) => Some(Self {
                 node: node.clone(),
@@ -132,7 +120,6 @@ pub(crate) async fn serve<B: NodeHandle>(
         input_budget: context.input_budget.new_entry(),
         large_bodies: &context.large_bodies,
         large_body_permit: None,
-        waiting_puts: WaitingPuts::new(&context.waiting_puts),
         hung_up: false,
         must_yield: false,
     };
@@ -242,7 +229,6 @@ struct Reader<'a, B: NodeHandle> {
     large_bodies: &'a Arc<LargeBodyLimiter>,
     /// Set while a large body is being received.
     large_body_permit: Option<LargeBodyPermit>,
-    waiting_puts: WaitingPuts<'a>,
     /// The session has already been told of a half-close.
     hung_up: bool,
     /// The last read did not have to wait, so the task must yield to give other connections a turn.
@@ -318,7 +304,16 @@ impl<B: NodeHandle> Reader<'_, B> {
             let mut has_hung_up = false;
             let mut has_unbounded_reply = false;
             while self.requests.len() < available && !has_unbounded_reply && outcome.is_none() {
-                let mut request = match self.decoder.step() {
+                if let Some(bytes) = self.decoder.peek_body_bytes()
+                    && !self
+                        .outbox
+                        .try_admit_put(self.requests.len(), bytes as usize)
+                {
+                    self.read_bytes = READ_BYTES_MIN;
+                    outcome = Some(DecodeOutcome::Full);
+                    break;
+                }
+                let request = match self.decoder.step() {
                     DecodeStep::NeedMore => {
                         outcome = Some(DecodeOutcome::NeedMore);
                         break;
@@ -350,8 +345,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                         }
                     },
                 };
-                let unanswered = || self.outbox.unanswered() + self.requests.len();
-                self.waiting_puts.admit(&mut request, unanswered);
+                // A permit covers one body.
+                self.large_body_permit = None;
                 self.requests.push(match &mut self.proxied {
                     Some(proxied) => proxied.number(request),
                     None => request,
@@ -432,14 +427,8 @@ impl<B: NodeHandle> Reader<'_, B> {
     async fn read(&mut self) -> io::Result<usize> {
         let missing = self.decoder.pending_body_bytes();
         let wanted = match missing {
-            None => {
-                self.large_body_permit = None;
-                self.read_bytes
-            }
-            Some(remaining) => {
-                self.admit_body().await?;
-                remaining.min(READ_BYTES_MAX).max(self.read_bytes)
-            }
+            None => self.read_bytes,
+            Some(remaining) => remaining.min(READ_BYTES_MAX).max(self.read_bytes),
         };
         let mut waited = false;
         loop {
@@ -448,6 +437,9 @@ impl<B: NodeHandle> Reader<'_, B> {
             if !self.session.may_read() {
                 self.shrink();
                 self.wait_for_capacity().await?;
+            }
+            if missing.is_some() {
+                self.admit_body().await?;
             }
             if wanted > READ_BYTES_MIN && self.input_budget.budget().has_pending_evictions() {
                 let budget = Arc::clone(self.input_budget.budget());
@@ -518,11 +510,18 @@ impl<B: NodeHandle> Reader<'_, B> {
         if body_bytes < limits::LARGE_BODY_BYTES_MIN {
             return self.while_connected(session.wait_for_capacity(0)).await;
         }
-        if self.large_body_permit.is_none() {
-            let permit = Arc::clone(self.large_bodies).acquire(body_bytes);
-            self.large_body_permit = self.while_connected(permit).await?;
+        while self.large_body_permit.is_none() {
             self.while_connected(session.wait_for_capacity(body_bytes))
                 .await?;
+            let permit = Arc::clone(self.large_bodies).acquire(body_bytes);
+            let permit = self.while_connected(permit).await?;
+            // Other bodies may have taken the capacity meanwhile. If this one waited with its
+            // permit, puts to a failed shard would block the large puts to all shards.
+            let capacity = timeout(Duration::ZERO, session.wait_for_capacity(body_bytes));
+            if capacity.await.is_ok() {
+                self.large_body_permit = permit;
+                break;
+            }
         }
         Ok(())
     }

@@ -180,14 +180,13 @@ impl WriteBuffer {
                     Some(reply) => self.append(&reply, scratch),
                     None => {
                         self.push_scratch(scratch);
-                        // Consecutive replies for one job share the body's memory, so only the
-                        // first counts it. The next one is counted when it reaches the front and is
-                        // encoded.
-                        let same_job = matches!(
+                        // If consecutive replies share a body's memory, only the first counts it.
+                        // The next one is counted when it reaches the front and is encoded.
+                        let is_shared = matches!(
                             self.chunks.back(),
-                            Some(WriteChunk::Pending(last, _)) if last.job() == pending.job()
+                            Some(WriteChunk::Pending(last, _)) if last.shares_memory_with(&pending)
                         );
-                        let memory_bytes = if same_job { 0 } else { pending.memory_bytes() };
+                        let memory_bytes = if is_shared { 0 } else { pending.memory_bytes() };
                         self.push(WriteChunk::Pending(pending, memory_bytes));
                     }
                 }

@@ -8,14 +8,13 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// Every connection may have this many items even if the pool is empty, so that no client can block
-/// another.
-const GUARANTEED_ITEMS: usize = 8;
-
 /// Counts the items that connections have beyond their guaranteed ones.
 #[derive(Debug)]
 pub(crate) struct AllowancePool {
     max: usize,
+    /// Every connection may have this many items even if the pool is empty, so that no client can
+    /// block another.
+    guaranteed: usize,
     used: AtomicUsize,
 }
 
@@ -27,9 +26,10 @@ pub(crate) struct Allowance {
 }
 
 impl AllowancePool {
-    pub(crate) fn new(max: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize, guaranteed: usize) -> Arc<Self> {
         Arc::new(Self {
             max,
+            guaranteed,
             used: AtomicUsize::new(0),
         })
     }
@@ -48,12 +48,16 @@ impl Allowance {
     pub(crate) fn available(&self) -> usize {
         let used = self.pool.used.load(Ordering::Relaxed);
         let in_pool = self.pool.max.saturating_sub(used);
-        in_pool.saturating_add(GUARANTEED_ITEMS.saturating_sub(self.count))
+        in_pool.saturating_add(self.pool.guaranteed.saturating_sub(self.count))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count
     }
 
     pub(crate) fn set(&mut self, count: usize) {
-        let before = self.count.saturating_sub(GUARANTEED_ITEMS);
-        let after = count.saturating_sub(GUARANTEED_ITEMS);
+        let before = self.count.saturating_sub(self.pool.guaranteed);
+        let after = count.saturating_sub(self.pool.guaranteed);
         self.count = count;
         if after > before {
             self.pool.used.fetch_add(after - before, Ordering::Relaxed);

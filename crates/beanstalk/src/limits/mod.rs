@@ -4,4 +4,4 @@
 pub(crate) mod allowance;
 pub(crate) mod large_bodies;
 pub(crate) mod memory_budget;
-pub(crate) mod waiting_puts;
+pub(crate) mod pipelined_puts;

@@ -178,7 +178,11 @@ impl Fixture {
         }
     }
 
-    fn reply_while(&self, state: &FakeSessionState, is_ready: impl Fn(&SessionRequest) -> bool) {
+    pub(crate) fn reply_while(
+        &self,
+        state: &FakeSessionState,
+        is_ready: impl Fn(&SessionRequest) -> bool,
+    ) {
         let mut replies = Vec::new();
         let mut quit = false;
         {

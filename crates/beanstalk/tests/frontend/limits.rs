@@ -372,3 +372,36 @@ async fn one_connection_too_many_is_accepted_and_closed() {
     joe.send_text("use a\r\n").await;
     joe.expect_text("USING a\r\n").await;
 }
+
+#[tokio::test]
+async fn pipelined_puts_beyond_the_limit_stay_unread_and_block_no_other_client() {
+    let put = format!("put 0 0 60 60000\r\n{}\r\n", "x".repeat(60_000));
+    for (first, reply) in [("reserve", "TIMED_OUT"), ("peek-ready", "NOT_FOUND")] {
+        let fixture = Fixture::new();
+        fixture.defer_replies();
+        // Pipelined puts may take twice this, which is two of them.
+        let address = fixture.start_with_input_budget(70_000).await;
+        let mut greedy = fixture.connect_client(address).await;
+        greedy.send_text(&format!("reserve\r\n{put}{put}")).await;
+        let session = fixture.session(1).await;
+        until_true("both puts are read", || session.unanswered() == 3).await;
+
+        let mut waiting = fixture.connect_client(address).await;
+        waiting.send_text(&format!("{first}\r\n{put}")).await;
+        let session = fixture.session(2).await;
+        until_true("a request is read", || session.unanswered() > 0).await;
+
+        let mut producer = fixture.connect_client(address).await;
+        producer.send_text(&put).await;
+        let producers_session = fixture.session(3).await;
+        until_true("its put is read", || producers_session.unanswered() == 1).await;
+        assert_eq!(session.unanswered(), 1, "the put behind {first} was read");
+
+        fixture.reply_while(&session, |_| true);
+        until_true("the waiting put is read", || session.unanswered() == 1).await;
+        fixture.reply_while(&session, |_| true);
+        waiting
+            .expect_text(&format!("{reply}\r\nINSERTED 1\r\n"))
+            .await;
+    }
+}

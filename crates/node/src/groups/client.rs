@@ -12,12 +12,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::{sync::mpsc, time::sleep_until};
 use trellis_consensus::time;
 use trellis_queue::RoutingTable;
 use trellis_types::{ConnectionId, GroupId};
 
-use super::link::{self, client::RemoteSession, session::GroupSession};
+use super::{
+    link::{self, client::RemoteSession, session::GroupSession},
+    put_budget::PutAccount,
+};
 use crate::{
     CloseReason, DataPlane, OpenSessionError, ReplySink, Session, SessionReply, SessionRequest,
     drain_policy::{CHECK_INTERVAL, ClientDrain},
@@ -47,12 +51,16 @@ pub(crate) fn connect(
     )?;
     let id = home_session.session().id();
     let group_timeout = data_plane.0.settings.commit_timeout;
+    let router = Router::new(home, table, group_timeout);
+    let puts = PutAccount::new(&data_plane.0.put_budgets, router.put_target());
+    let puts = Arc::new(Mutex::new(puts));
     let task = RouterTask {
         data_plane: data_plane.clone(),
         reply_queue: reply_queue.clone(),
         home,
         id,
-        router: Router::new(home, table, group_timeout),
+        router,
+        puts: puts.clone(),
         home_session: Some(home_session),
         remote_sessions: BTreeMap::new(),
         last_session_number: 0,
@@ -71,6 +79,7 @@ pub(crate) fn connect(
         reply_queue,
         data_plane.0.clone(),
         RouterHandle(sender),
+        puts,
     ))
 }
 
@@ -91,6 +100,7 @@ struct RouterTask {
     home: GroupId,
     id: ConnectionId,
     router: Router,
+    puts: Arc<Mutex<PutAccount>>,
     /// The session in the home group, which is on this node.
     home_session: Option<GroupSession>,
     /// The sessions in other groups, each with its number.
@@ -262,6 +272,8 @@ impl RouterTask {
         // itself.
         self.record_stats(&mut stats);
         self.send_batch(&mut batch);
+        // The client may send its next put as soon as it has a reply.
+        self.update_put_account(replies.len());
         let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
         self.reply_queue
             .set_full(self.router.is_full() && close_reason.is_none());
@@ -285,6 +297,12 @@ impl RouterTask {
             }
         }
         close_reason.is_some()
+    }
+
+    fn update_put_account(&self, replies: usize) {
+        let mut puts = self.puts.lock();
+        puts.on_replies(replies);
+        puts.set_target(&self.data_plane.0.put_budgets, self.router.put_target());
     }
 
     fn record_stats(&self, stats: &mut Vec<RequestStats>) {

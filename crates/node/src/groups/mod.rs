@@ -40,6 +40,7 @@ pub(crate) mod link;
 pub(crate) mod notify;
 mod overview;
 pub(crate) mod probe;
+pub(crate) mod put_budget;
 pub(crate) mod reachability;
 mod replace;
 pub(crate) mod rollout;

@@ -252,6 +252,11 @@ impl Router {
         self.table.version
     }
 
+    /// Returns the group that accepts puts to the used tube, or `None` while it is being reassigned.
+    pub(crate) fn put_target(&self) -> Option<GroupId> {
+        self.table.put_target(&self.used)
+    }
+
     pub(crate) fn take_actions(&mut self) -> Vec<RouterAction> {
         std::mem::take(&mut self.actions)
     }

@@ -149,6 +149,25 @@ impl Decoder {
         }
     }
 
+    /// Returns the body length of the put whose command line the next step will decode. Returns
+    /// `None` if that step starts anything else, or will discard the body.
+    pub fn peek_body_bytes(&self) -> Option<u32> {
+        let State::Line { scanned } = self.state else {
+            return None;
+        };
+        // Other commands need not be parsed twice.
+        if !self.buffer.starts_with(b"put") {
+            return None;
+        }
+        let window = &self.buffer[..self.buffer.len().min(LINE_BYTES_MAX)];
+        match parser::parse(&window[..find_crlf(window, scanned)?]) {
+            Ok(ParsedLine::Put(header)) if header.body_bytes <= self.body_bytes_max => {
+                Some(header.body_bytes)
+            }
+            _ => None,
+        }
+    }
+
     /// Decodes the next request or error from the buffer. Call this until it returns
     /// [`DecodeStep::NeedMore`].
     pub fn step(&mut self) -> DecodeStep {

@@ -31,7 +31,16 @@ pub(crate) fn decode_requests(
         decoder.feed(chunk);
         loop {
             let before = decoder.buffered();
+            let expected_body = decoder.announced_body_bytes().or(decoder.peek_body_bytes());
             let step = decoder.step();
+            match &step {
+                DecodeStep::Request(trellis_wire::beanstalk::Request::Put { body, .. }) => {
+                    assert_eq!(u32::try_from(body.len()).ok(), expected_body);
+                }
+                // A body without its CRLF was expected, too.
+                DecodeStep::Error { .. } | DecodeStep::Foreign(_) => {}
+                _ => assert_eq!(decoder.announced_body_bytes(), expected_body),
+            }
             let consumed = before
                 .checked_sub(decoder.buffered())
                 .expect("a step must not grow the buffer");
