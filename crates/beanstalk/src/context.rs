@@ -65,8 +65,8 @@ pub(crate) struct FrontendContext {
     pub large_bodies: Arc<LargeBodyLimiter>,
     /// See [`FrontendSettings::pipelined_commands_max`].
     pub pipelines: Arc<AllowancePool>,
-    /// The bytes of pipelined puts. The limit is twice [`FrontendSettings::input_bytes_max`],
-    /// because these puts also count while the node is working on them.
+    /// The bytes of pipelined puts. The limit is half of [`FrontendSettings::input_bytes_max`],
+    /// because all of these puts can reach the log at once, which copies them several times.
     pub pipelined_puts: Arc<AllowancePool>,
     /// See [`FrontendSettings::watches_max`].
     pub watches: Arc<AllowancePool>,
@@ -100,10 +100,7 @@ impl FrontendContext {
             input_budget: MemoryBudget::new(settings.input_bytes_max, settings.stall_timeout),
             large_bodies: LargeBodyLimiter::new(settings.large_bodies_bytes_max),
             pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_ITEMS),
-            pipelined_puts: AllowancePool::new(
-                settings.input_bytes_max.saturating_mul(2),
-                GUARANTEED_PUT_BYTES,
-            ),
+            pipelined_puts: AllowancePool::new(settings.input_bytes_max / 2, GUARANTEED_PUT_BYTES),
             watches: AllowancePool::new(settings.watches_max, GUARANTEED_ITEMS),
             fetch_permits: Arc::new(Semaphore::new(CONCURRENT_FETCHES_MAX)),
             errors: Arc::default(),

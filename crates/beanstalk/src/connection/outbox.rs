@@ -31,12 +31,11 @@ use trellis_wire::beanstalk::proxy::Notice;
 
 use super::write_buffer::{BUFFERED_BYTES_MAX, WriteBuffer, WriteChunk, WriteStep};
 use crate::{
-    context::FrontendContext,
     encode::{self, PendingBodyReply},
     error_replies::ErrorReplies,
     limits::{
         allowance::Allowance,
-        memory_budget::{BudgetEntry, Evictable},
+        memory_budget::{BudgetEntry, Evictable, MemoryBudget},
         pipelined_puts::PipelinedPuts,
     },
     socket::Socket,
@@ -64,6 +63,13 @@ pub(crate) struct Outbox {
     /// Limits the number of connections that read bodies from disk at the same time.
     fetch_permits: Arc<Semaphore>,
     errors: Arc<ErrorReplies>,
+}
+
+/// A new connection's shares of the limits that apply to all connections together.
+pub(crate) struct Allowances {
+    pub pipeline: Allowance,
+    pub pipelined_puts: Allowance,
+    pub watches: Allowance,
 }
 
 struct OutboxState {
@@ -123,7 +129,10 @@ impl Outbox {
     pub(crate) fn new(
         socket: Arc<Socket>,
         address: Option<IpAddr>,
-        context: &FrontendContext,
+        budget: &Arc<MemoryBudget<Self>>,
+        allowances: Allowances,
+        fetch_permits: Arc<Semaphore>,
+        errors: Arc<ErrorReplies>,
     ) -> Arc<Self> {
         Arc::new_cyclic(|weak_self| Self {
             weak_self: weak_self.clone(),
@@ -137,17 +146,17 @@ impl Outbox {
                 reader_waits: false,
                 input_ended: false,
                 close_reason: None,
-                budget_entry: context.reply_budget.new_entry(),
-                pipeline: context.pipelines.allowance(),
-                pipelined_puts: PipelinedPuts::new(context.pipelined_puts.allowance()),
-                watches: context.watches.allowance(),
+                budget_entry: budget.new_entry(),
+                pipeline: allowances.pipeline,
+                pipelined_puts: PipelinedPuts::new(allowances.pipelined_puts),
+                watches: allowances.watches,
             }),
             writer_wakeup: Notify::new(),
             reader_wakeup: Notify::new(),
             evicted: AtomicBool::new(false),
             has_buffered_input: AtomicBool::new(false),
-            fetch_permits: Arc::clone(&context.fetch_permits),
-            errors: Arc::clone(&context.errors),
+            fetch_permits,
+            errors,
         })
     }
 
@@ -166,8 +175,8 @@ impl Outbox {
         }
     }
 
-    /// Returns whether the reader may decode a put, after `unsubmitted` requests that it is about to
-    /// submit. If not, there is no capacity until the next reply.
+    /// Returns whether the reader may decode a put, after `unsubmitted` requests that it is about
+    /// to submit. If not, there is no capacity until the next reply.
     pub(crate) fn try_admit_put(&self, unsubmitted: usize, body_bytes: usize) -> bool {
         let mut state = self.state.lock();
         let unanswered = state.unanswered + unsubmitted;

@@ -17,7 +17,7 @@ use trellis_wire::beanstalk::{
 };
 
 use super::{
-    outbox::{Outbox, WriteEnd},
+    outbox::{Allowances, Outbox, WriteEnd},
     proxied::{Proxied, ProxyAction},
 };
 use crate::{
@@ -69,7 +69,21 @@ impl<B: NodeHandle> Connection<B> {
         context: &FrontendContext,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
-        let outbox = Outbox::new(Arc::clone(&socket), address, context);
+        let fetch_permits = Arc::clone(&context.fetch_permits);
+        let errors = Arc::clone(&context.errors);
+        let allowances = Allowances {
+            pipeline: context.pipelines.allowance(),
+            pipelined_puts: context.pipelined_puts.allowance(),
+            watches: context.watches.allowance(),
+        };
+        let outbox = Outbox::new(
+            Arc::clone(&socket),
+            address,
+            &context.reply_budget,
+            allowances,
+            fetch_permits,
+            errors,
+        );
         match node.connect(outbox.clone()) {
             Ok(session) => Some(Self {
                 node: node.clone(),

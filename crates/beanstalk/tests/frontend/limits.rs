@@ -379,8 +379,8 @@ async fn pipelined_puts_beyond_the_limit_stay_unread_and_block_no_other_client()
     for (first, reply) in [("reserve", "TIMED_OUT"), ("peek-ready", "NOT_FOUND")] {
         let fixture = Fixture::new();
         fixture.defer_replies();
-        // Pipelined puts may take twice this, which is two of them.
-        let address = fixture.start_with_input_budget(70_000).await;
+        // Pipelined puts may take half of this, which is two of them.
+        let address = fixture.start_with_input_budget(280_000).await;
         let mut greedy = fixture.connect_client(address).await;
         greedy.send_text(&format!("reserve\r\n{put}{put}")).await;
         let session = fixture.session(1).await;

@@ -252,7 +252,7 @@ impl Router {
         self.table.version
     }
 
-    /// Returns the group that accepts puts to the used tube, or `None` while it is being reassigned.
+    /// Returns the group that accepts puts to the used tube, or `None` during its reassignment.
     pub(crate) fn put_target(&self) -> Option<GroupId> {
         self.table.put_target(&self.used)
     }
