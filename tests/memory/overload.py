@@ -206,7 +206,8 @@ def waiting_puts(cluster: Cluster, crowd: Crowd) -> None:
 def puts_behind_reads(cluster: Cluster, crowd: Crowd) -> None:
     """A put is not submitted until the read before it has been answered."""
     command = b"use sink\r\n" + (b"stats-tube sink\r\n" + put(bytes(65_535))) * 4
-    crowd.add(cluster.leader.port, repeat(command, 4_000))
+    # Twice as many clients exceed this node's memory; see docs/operations/capacity.md.
+    crowd.add(cluster.leader.port, repeat(command, 2_000))
     crowd.run()
 
 
