@@ -27,7 +27,8 @@ def start_server(site: Release) -> dict[str, str]:
         "readinessProbe": {"tcpSocket": {"port": 8333}, "periodSeconds": 2},
         "volumeMounts": [{"name": "data", "mountPath": "/tmp"}],
     }
-    site.create_pod("s3", container, volumes=[{"name": "data", "emptyDir": {}}])
+    # The Service would set S3_PORT to a URL, which weed would read as its flag -s3.port.
+    site.create_pod("s3", container, enableServiceLinks=False, volumes=[{"name": "data", "emptyDir": {}}])
     site.kubectl("label", "pod/s3", "app=s3")
     site.kubectl("expose", "pod/s3", "--port=8333")
     site.kubectl("wait", "pod/s3", "--for=condition=Ready", "--timeout=300s")
