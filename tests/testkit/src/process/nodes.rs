@@ -33,6 +33,20 @@ pub struct Nodes {
     _dir: TempDir,
 }
 
+/// How many lines of each node's log a failed test prints.
+const LOG_LINES_ON_FAILURE: usize = 40;
+
+impl Drop for Nodes {
+    /// The logs are about to be deleted, and a rare failure cannot be explained without them.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for node in &self.nodes {
+                eprintln!("{}", node.log_tail(LOG_LINES_ON_FAILURE));
+            }
+        }
+    }
+}
+
 impl Nodes {
     /// Starts `count` nodes and waits until they are ready. Panics after 30 s.
     pub fn start(count: u16) -> Self {
