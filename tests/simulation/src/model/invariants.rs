@@ -60,6 +60,9 @@ struct SessionRecord {
     /// The reserves that lost their job before the client received the reply. The node may submit
     /// them again.
     revoked: BTreeSet<usize>,
+    /// Those of `revoked` that cannot have been submitted again, each with the job that it lost.
+    /// Either the node has not applied the revocation, or it has closed the connection instead.
+    unrepeatable: BTreeMap<usize, u64>,
     /// The replies whose job was taken over before the client received them. The node may already
     /// have been sending them.
     taken_over: BTreeMap<usize, ReplySummary>,
@@ -108,6 +111,7 @@ impl InvariantChecker {
                 blocked: VecDeque::new(),
                 withdrawn: BTreeSet::new(),
                 revoked: BTreeSet::new(),
+                unrepeatable: BTreeMap::new(),
                 taken_over: BTreeMap::new(),
                 pending_claim: None,
                 unlogged_polls: BTreeSet::new(),
@@ -125,6 +129,13 @@ impl InvariantChecker {
         });
         if let Some((_, record)) = current {
             record.half_closed = true;
+        }
+    }
+
+    /// Records that a session is still connected after its node has applied the loss of `job`.
+    pub(crate) fn on_revocation_survived(&mut self, session: SessionId, job: JobId) {
+        if let Some(record) = self.sessions.get_mut(&session) {
+            record.unrepeatable.retain(|_, lost| *lost != job.0);
         }
     }
 
@@ -477,6 +488,7 @@ impl SessionRecord {
         }
         self.outcomes.remove(&index);
         self.revoked.insert(index);
+        self.unrepeatable.insert(index, job);
         Some(index)
     }
 
@@ -486,10 +498,9 @@ impl SessionRecord {
     fn script_index(&self, setup: &Setup, command: &Command) -> Option<usize> {
         let script = &setup.scripts[self.node][self.client];
         let find_next = |is_match: &dyn Fn(ScriptCommand) -> bool| {
-            let resubmitted = self
-                .pending_claim
-                .into_iter()
-                .chain(self.revoked.iter().copied());
+            let revoked = self.revoked.iter().copied();
+            let repeatable = revoked.filter(|index| !self.unrepeatable.contains_key(index));
+            let resubmitted = self.pending_claim.into_iter().chain(repeatable);
             resubmitted
                 .chain(self.next_to_apply..script.len())
                 .find(|candidate| {

@@ -329,7 +329,22 @@ impl World {
             table.on_entry_applied(&committed.events, term, machine, node_state.now);
         }
         self.on_leader_applied(node, &committed);
-        self.run_effects(node, setup)
+        self.run_effects(node, setup)?;
+        for event in committed.events.iter() {
+            if let Event::Revoked { session, job } | Event::TakenOver { session, job } = event
+                && self.is_connected(node, *session)
+            {
+                Arc::make_mut(&mut self.checker).on_revocation_survived(*session, *job);
+            }
+        }
+        Ok(())
+    }
+
+    fn is_connected(&self, node: usize, session: SessionId) -> bool {
+        let node_state = &self.nodes[node];
+        let mut clients = node_state.clients.iter();
+        node_state.last_open == session.incarnation
+            && clients.any(|client| client.connection == Some(session.connection))
     }
 
     fn install_snapshot(&mut self, node: usize, entries: usize, setup: &Setup) {

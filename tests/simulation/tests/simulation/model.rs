@@ -50,6 +50,14 @@ fn a_poll_is_told_apart_from_a_revoked_reserve() {
     }
 }
 
+/// Two polls look the same in the log. Here the second was submitted before the first lost its job.
+#[test]
+fn a_poll_is_told_apart_from_a_revoked_poll() {
+    if let Some((_, violation)) = walk(4_191_553_057, None, 1, TIME_LIMIT).violation {
+        panic!("{violation}");
+    }
+}
+
 #[test]
 fn a_repeated_claim_with_an_unknown_outcome_is_no_duplicate() {
     if let Some((_, violation)) = walk(88_044, None, 1, TIME_LIMIT).violation {
