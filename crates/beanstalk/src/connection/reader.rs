@@ -40,6 +40,10 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// How often a connection that is waiting for a large body checks whether that body is overdue.
 const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long a large body keeps its permit, and thus its turn, while it waits for capacity. Without
+/// a limit, puts to a failed shard would block the large puts to all shards.
+const PERMIT_WAIT_MAX: Duration = Duration::from_millis(500);
+
 /// How long input is discarded after the node has closed a connection on its own initiative.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -359,8 +363,6 @@ impl<B: NodeHandle> Reader<'_, B> {
                         }
                     },
                 };
-                // A permit covers one body.
-                self.large_body_permit = None;
                 self.requests.push(match &mut self.proxied {
                     Some(proxied) => proxied.number(request),
                     None => request,
@@ -374,6 +376,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                 self.outbox.on_submit(replies_expected, has_unbounded_reply);
                 self.session.submit(&mut self.requests);
                 self.requests.clear();
+                // A permit covers one body, which was the first of these requests.
+                self.large_body_permit = None;
             }
             if has_hung_up {
                 self.session.on_hang_up();
@@ -529,10 +533,9 @@ impl<B: NodeHandle> Reader<'_, B> {
                 .await?;
             let permit = Arc::clone(self.large_bodies).acquire(body_bytes);
             let permit = self.while_connected(permit).await?;
-            // Other bodies may have taken the capacity meanwhile. If this one waited with its
-            // permit, puts to a failed shard would block the large puts to all shards.
-            let capacity = timeout(Duration::ZERO, session.wait_for_capacity(body_bytes));
-            if capacity.await.is_ok() {
+            // Other bodies may have taken the capacity meanwhile.
+            let capacity = timeout(PERMIT_WAIT_MAX, session.wait_for_capacity(body_bytes));
+            if self.while_connected(capacity).await?.is_ok() {
                 self.large_body_permit = permit;
                 break;
             }
