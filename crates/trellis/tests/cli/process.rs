@@ -11,7 +11,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
-use trellis_testkit::process::free_base_port;
+use trellis_testkit::process::{clean_command, free_base_port};
 
 pub(crate) const TRELLIS: &str = env!("CARGO_BIN_EXE_trellis");
 
@@ -34,7 +34,7 @@ pub(crate) fn run(arguments: &[&str]) -> (i32, String) {
 /// Returns a `trellis serve` command with the data directory `dir`. It uses `port` for clients, and
 /// the next two ports for peers and administration.
 pub(crate) fn serve_command(dir: &Path, port: u16) -> Command {
-    let mut command = Command::new(TRELLIS);
+    let mut command = clean_command(Path::new(TRELLIS));
     command
         .args(["serve", "-l", "127.0.0.1", "-p", &port.to_string(), "-b"])
         .arg(dir)
