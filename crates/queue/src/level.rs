@@ -10,7 +10,7 @@
 /// [`Machine::feature_level`](crate::Machine::feature_level), this binary produces the outcomes,
 /// rows and digests of that level. Level 0 means that the cluster is still bootstrapping, and
 /// behaves like level 1.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
 
 macro_rules! features {
     ($($(#[$sentence:meta])+ $name:ident = $level:literal,)+) => {
