@@ -49,7 +49,16 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
 
 #[test]
 fn no_form_of_retry_repeats_work() {
-    let shell = with_failed_jobs(Shell::new(), 6);
+    check_retries(Shell::new());
+}
+
+#[test]
+fn release_0a92129_repeats_no_work_in_any_form_of_retry() {
+    check_retries(Shell::with_server(&Release::V0_5.binary(), 1));
+}
+
+fn check_retries(shell: Shell) {
+    let shell = with_failed_jobs(shell, 6);
     shell.put("mail", &job(6));
     shell
         .run("queues retry mail --state failed", "")

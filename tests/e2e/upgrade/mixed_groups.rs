@@ -23,6 +23,16 @@ use tungstenite::{Message, WebSocket};
 const SEND: &str = r#"{ "priority" : 7,  "body" : {"z": 1.50, "a": "\u0041"} }"#;
 
 #[test]
+fn release_0a92129_serves_every_route_after_only_group_0_is_upgraded() {
+    check_upgrade_of(Release::V0_5, 0);
+}
+
+#[test]
+fn release_0a92129_serves_every_route_after_only_group_1_is_upgraded() {
+    check_upgrade_of(Release::V0_5, 1);
+}
+
+#[test]
 fn release_7a32837_serves_every_route_after_only_group_0_is_upgraded() {
     check_upgrade_of(Release::V0_4, 0);
 }

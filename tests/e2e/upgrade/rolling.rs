@@ -101,6 +101,11 @@ fn assert_queues_unavailable(api: SocketAddr) {
 }
 
 #[test]
+fn release_0a92129_is_upgraded_rolled_back_and_upgraded_again_under_load() {
+    check_upgrade_from(Release::V0_5);
+}
+
+#[test]
 fn release_7a32837_is_upgraded_rolled_back_and_upgraded_again_under_load() {
     check_upgrade_from(Release::V0_4);
 }

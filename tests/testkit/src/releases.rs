@@ -42,6 +42,11 @@ impl Release {
         commit: "7a32837",
         level: 5,
     };
+    /// Release 0.5.0.
+    pub const V0_5: Self = Self {
+        commit: "0a92129",
+        level: 6,
+    };
 
     /// Returns the path of the release's binary, and builds it first if it is not cached. Panics if
     /// the build fails.
