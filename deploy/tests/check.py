@@ -137,6 +137,16 @@ def check_versions():
             problem(f"{what} is {found}, and Cargo.toml says {wanted}")
 
 
+def check_line_endings():
+    """The image is also built from checkouts on Windows, where Git writes CRLF unless an attribute forbids it."""
+    if not (DEPLOY.parent / ".git").exists():
+        print("line endings: skipped, because this is not a Git checkout")
+        return
+    files = subprocess.check_output(["git", "ls-files", "--eol"], cwd=DEPLOY.parent, text=True, timeout=60).splitlines()
+    if wrong := [line.partition("\t")[2] for line in files if not re.match(r"i/-text|.* attr/-text|i/(lf|none) .* eol=lf", line)]:
+        problem(f"{len(wrong)} files can have CRLF in a checkout, such as {wrong[0]}: see .gitattributes")
+
+
 def check_compose():
     services = yaml.safe_load((DEPLOY / "compose/compose.yaml").read_text())["services"].values()
     built = [service["image"] for service in services if "build" in service]
@@ -184,6 +194,7 @@ def run(*command, stdin=None, cwd=None):
 
 def main():
     check_versions()
+    check_line_endings()
     check_compose()
     check_kustomize("--write" in sys.argv[1:])
     check_chart()
