@@ -51,6 +51,15 @@ missing_tools() {
     done
 }
 
+# missing_if_available PACKAGE is for a package that Debian has, but some releases of Ubuntu lack. On a fresh system, apt
+# knows no package yet, so it is not asked on Debian.
+missing_if_available() {
+    installed "$1" && return 0
+    if grep -qx ID=debian /etc/os-release || apt-cache show "$1" 2>/dev/null | grep -q '^Package:'; then
+        echo "$1"
+    fi
+}
+
 missing_python() {
     missing_tools python3=python3
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
@@ -103,9 +112,7 @@ missing_packages() {
         clients)
             missing_tools php=php-cli ruby=ruby go=golang-go javac=default-jdk-headless mvn=maven jq=jq
             for package in php-pda-pheanstalk php-symfony-beanstalkd-messenger ruby-beaneater; do installed $package || echo $package; done
-            # Not every release of Ubuntu has Laravel. On a fresh system apt knows no package yet, but Debian has it.
-            installed php-laravel-framework || ! { grep -qx ID=debian /etc/os-release ||
-                apt-cache show php-laravel-framework 2>/dev/null | grep -q '^Package:'; } || echo php-laravel-framework
+            missing_if_available php-laravel-framework
             # Ubuntu's package only points to a snap, so another browser is as good (CHROMIUM says where it is).
             [ -n "${CHROMIUM:-}" ] || has google-chrome || missing_tools chromium=chromium
             ;;
@@ -113,7 +120,8 @@ missing_packages() {
         sqs) missing_python; missing_tools ip=iproute2 unshare=util-linux ;;
         sqs-tools)
             missing_tools node=nodejs npm=npm javac=default-jdk-headless mvn=maven
-            for package in awscli python3-boto3; do installed $package || echo $package; done
+            installed python3-boto3 || echo python3-boto3
+            missing_if_available awscli
             ;;
         dashboard) missing_tools node=nodejs npm=npm ;;
         deploy)

@@ -34,6 +34,8 @@ class Aws:
 
 @pytest.fixture(params=["version-2", "distribution"])
 def aws(cluster: Cluster, tmp_path: Path, request: pytest.FixtureRequest) -> Aws:
+    if request.param not in AWS_CLIS:
+        pytest.skip("this distribution has no package awscli")
     return Aws(cluster, tmp_path, AWS_CLIS[request.param] / "aws")
 
 

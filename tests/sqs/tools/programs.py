@@ -9,8 +9,11 @@ from harness import Client, Cluster
 SOURCES = Path(__file__).parent
 INSTALLED = Path(os.environ["BUILD_CACHE"]) / "sqs-tools"
 
-# The directory of each AWS CLI. The one of Debian 12 speaks the Query protocol.
-AWS_CLIS = {"version-2": INSTALLED / "awscli/bin", "version-1": INSTALLED / "awscli_1/bin", "distribution": Path("/usr/bin")}
+# The directory of each AWS CLI.
+AWS_CLIS = {"version-2": INSTALLED / "awscli/bin", "version-1": INSTALLED / "awscli_1/bin"}
+# The one of Debian 12 speaks the Query protocol. Ubuntu 24.04 has none.
+if Path("/usr/bin/aws").exists():
+    AWS_CLIS["distribution"] = Path("/usr/bin")
 
 
 def run(
