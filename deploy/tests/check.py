@@ -50,6 +50,8 @@ EVERYTHING = {
 }
 REFUSED = [{"replicas": 4}, {"replica": 3}, {"config": {"name": "a"}}, {"storage": {"size": "much"}}, {"image": {"digest": "latest"}},
            {"config": {"admin_tls": "required"}}, {"tls": {"peers": "both"}}, {"backup": {"schedule": "0 3 * * *"}}, {"backup": {"claim": "backups", "schedule": "daily"}}]
+# These metrics signal a fault, so their panel shows the worst shard.
+NOT_SUMMED_OVER_SHARDS = ["trellis_unreachable_groups", "trellis_cluster_forked"]
 
 problems = []
 
@@ -173,6 +175,8 @@ def check_monitoring():
         run("promtool", "test", "rules", DEPLOY / "tests/rules.yaml", shutil.copy(DEPLOY / "tests/release_rules.yaml", directory))
     asked = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
     for expression in asked:
+        if expression.startswith("max(") and not any(metric in expression for metric in NOT_SUMMED_OVER_SHARDS):
+            problem(f"a panel shows only the largest shard; use sum(max by (namespace, job) (...)) instead of {expression}")
         rule = {"groups": [{"name": "panel", "rules": [{"record": "panel", "expr": expression.replace("$__rate_interval", "5m")}]}]}
         run("promtool", "check", "rules", "/dev/stdin", stdin=json.dumps(rule))
     described = (DEPLOY.parent / "docs/reference/metrics.md").read_text()
