@@ -62,6 +62,8 @@ def relink(source: Path, text: str) -> tuple[str, set[Path]]:
         target = ((source if source.is_dir() else source.parent) / match["path"]).resolve()
         if not target.exists() or not target.is_relative_to(ROOT):
             sys.exit(f"{source.relative_to(ROOT)}: the link to {match['path']} is broken")
+        if any(part.startswith(".") for part in target.relative_to(ROOT).parts):
+            sys.exit(f"{source.relative_to(ROOT)}: do not link to {match['path']}, because the published site omits hidden files")
         if (target / "README.md").exists():
             target /= "README.md"
         targets.add(target)
