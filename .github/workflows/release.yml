@@ -1,9 +1,11 @@
 # Pushing the tag vVERSION publishes the version in Cargo.toml under this repository's name.
+# A manual run is a rehearsal: it builds and tests everything, and publishes nothing.
 name: Release
 
 on:
   push:
     tags: ["v[0-9]*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -24,10 +26,13 @@ jobs:
         with:
           persist-credentials: false
       - id: names
-        name: Compare the tag with Cargo.toml
+        name: Read the version, and compare any tag with it
         run: |
-          version=${GITHUB_REF_NAME#v}
-          grep -qxF "version = \"$version\"" Cargo.toml || { echo "::error::Cargo.toml does not have version $version"; exit 1; }
+          version=$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q;}' Cargo.toml)
+          if [ "$GITHUB_REF_TYPE" = tag ] && [ "$GITHUB_REF_NAME" != "v$version" ]; then
+            echo "::error::The tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
+            exit 1
+          fi
           {
             echo "version=$version"
             echo "image=ghcr.io/${GITHUB_REPOSITORY,,}"
@@ -152,6 +157,7 @@ jobs:
 
   publish-manual:
     needs: publish
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
@@ -166,6 +172,7 @@ jobs:
 
   publish:
     needs: [version, test, test-arm64, package, image, sbom, manual]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:

@@ -149,6 +149,15 @@ def check_line_endings():
         problem(f"{len(wrong)} files can have CRLF in a checkout, such as {wrong[0]}: see .gitattributes")
 
 
+def check_rehearsal():
+    """A manual run of the release workflow must skip every job that has the permission to publish."""
+    workflow = yaml.safe_load((DEPLOY.parent / ".github/workflows/release.yml").read_text())
+    for name, job in workflow["jobs"].items():
+        can_write = "write" in str(job.get("permissions", workflow["permissions"]))
+        if can_write and job.get("if") != "github.event_name == 'push'":
+            problem(f"the job {name} in release.yml could publish during a rehearsal")
+
+
 def check_compose():
     services = yaml.safe_load((DEPLOY / "compose/compose.yaml").read_text())["services"].values()
     built = [service["image"] for service in services if "build" in service]
@@ -199,6 +208,7 @@ def run(*command, stdin=None, cwd=None):
 def main():
     check_versions()
     check_line_endings()
+    check_rehearsal()
     check_compose()
     check_kustomize("--write" in sys.argv[1:])
     check_chart()
