@@ -86,19 +86,19 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   fault-report     Write the results of these tests to OUT/fault-report.md, and their totals to docs/internals/fault-report.md
   fuzz             Fuzz the protocol decoders and the search for keys in bodies (needs cargo-fuzz and a nightly compiler)
 
-Benchmarks (BENCH="..." passes further arguments)
-  bench            Compare Trellis with beanstalkd, with and without network and disk delays, and between runtime sizes; 15 minutes
+Benchmarks (BENCH="..." passes further arguments; docs/internals/benchmarks.md has their durations)
+  bench            Compare Trellis with beanstalkd, with and without network and disk delays, and between runtime sizes
                    (BENCH="--tables delays" prints one table; BENCH="--baseline binary" also compares with another build)
-  bench-managed    Measure webhooks, the HTTP API and CPU time against baselines; 8 minutes (ONLY=webhooks,sends ROUNDS=5)
-  bench-peers      Compare Trellis with other durable queues; 15 minutes, or hours with FULL=1 (PEERS="redis etcd"
+  bench-managed    Measure webhooks, the HTTP API and CPU time against baselines (ONLY=webhooks,sends ROUNDS=5)
+  bench-peers      Compare Trellis with other durable queues (FULL=1 PEERS="redis etcd"
                    LOADS="put:256 cycle:64" CONNECTIONS="1 16" DEPTH=1 BYTES=8192 SECONDS=3 ROUNDS=3)
   bench-scale      Measure with many tubes, connections and jobs, and time every administrative operation on a backlog
                    (ONLY="ready storms admin-jobs admin-keyed" JOBS=10000000 GONE=5000000 MINUTES=10). These parts need root:
                    ONLY=commands (ENTRIES=http:ListNames,sqs:PurgeQueue FACTOR=10 SECONDS=2) and
                    ONLY="scattered-clear scattered-expire scattered-work" (SCATTERED=300000 WATCH=1800)
-  bench-history    Measure lookups, memory and throughput with message history; 10 minutes, needs root (BASELINE=binary)
-  bench-partial    Measure writes while a node is slow or half broken; 10 minutes, needs root (ONLY="narrow-leader mtu-follower")
-  bench-sqs        Compare the SQS protocol with ElasticMQ and the HTTP API; 5 minutes, needs Java 17 and Maven
+  bench-history    Measure lookups, memory and throughput with message history; needs root (BASELINE=binary)
+  bench-partial    Measure writes while a node is slow or half broken; needs root (ONLY="narrow-leader mtu-follower")
+  bench-sqs        Compare the SQS protocol with ElasticMQ and the HTTP API; needs Java 17 and Maven
   bench-micro      Measure the time and allocations of apply, encoding, decoding and the log (BENCH="apply put")
 endef
 
