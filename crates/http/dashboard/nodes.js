@@ -29,7 +29,8 @@ export function otherNodes({ node, members: near, groups: shards }) {
 }
 
 /**
- * The setting `cluster_name`. Without it, the API reports the start of the cluster's ID, which means nothing to people.
+ * Returns the setting `cluster_name`, or undefined if it is not set. In that case the API reports
+ * the first 8 digits of the cluster's ID, which are not worth showing.
  * @param {import('./types.js').Cluster} [cluster]
  */
 export const clusterName = (cluster) => (/^[\da-f]{8}$/.test(cluster?.name ?? '') ? undefined : cluster?.name);

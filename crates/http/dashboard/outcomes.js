@@ -1,5 +1,6 @@
-// Derives what happened to jobs from the API's counters, as "Failed jobs" in docs/guides/concepts.md defines it.
-// Earlier releases omit some counters. A late report can fall into a later period than its job, hence the clamping.
+// Derives what happened to jobs from the API's counters, as "Failed jobs" in
+// docs/guides/concepts.md defines it. Earlier releases omit some counters. A failure report can be
+// counted in a later period than the deletion of its job, so differences are clamped to zero.
 
 import { plural } from './text.js';
 
@@ -15,7 +16,11 @@ export const succeeded = (counts) => Math.max(0, counts.done - deletedAfterError
 export const failedAttempts = (counts) =>
   Math.max(0, counts.failed - (counts.postponed ?? 0)) + deletedAfterError(counts);
 
-/** A name's `failed` already includes reported failures. @param {import('./types.js').JobName} name */
+/**
+ * Counts the failed attempts of one job name. Unlike a queue's `failed` counter, a name's already
+ * includes the failures that workers have reported.
+ * @param {import('./types.js').JobName} name
+ */
 export const failedAttemptsOfName = ({ failed, postponed = 0, rejected = 0 }) =>
   Math.max(0, failed - postponed - rejected);
 
@@ -26,8 +31,8 @@ export const failedAttemptsLastHour = (queue) => queue.failed_attempts_last_hour
 export const isUnresolved = ({ finished }) => Boolean(finished?.failed && !finished.resolution);
 
 /**
- * Describes a message's setbacks; empty if it had none. Without a retry limit, `failures` includes postponements,
- * so only the number of attempts is certain.
+ * Describes a message's unsuccessful attempts; empty if it had none. Without a retry limit,
+ * `failures` includes postponements, so the text says "earlier attempts" instead of "failures".
  * @param {import('./types.js').Message} message
  */
 export function setbacks({ failures, failures_left: left, attempt, state, finished }) {

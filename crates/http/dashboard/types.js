@@ -13,7 +13,7 @@
  * @property {number} pause_left_s
  * @property {number | null} [failures_last_hour]
  * @property {number} [failed_attempts_last_hour]
- * @property {number} [failed_jobs] Only the unresolved ones.
+ * @property {number} [failed_jobs] The number of unresolved failed jobs.
  * @property {number} [dropped_last_hour]
  * @property {{message_id: string, at: string, age_s: number, error: string}} [last_failure]
  * @property {number} [dead]
@@ -113,7 +113,7 @@
  * @property {string} at
  * @property {'done' | 'dropped' | 'expired' | 'deleted' | 'moved' | 'replaced'} outcome
  * @property {string} [replaced_by]
- * @property {boolean} [failed] Its framework has given up on it.
+ * @property {boolean} [failed] Whether the job's framework has given up on the job.
  * @property {'retried' | 'dismissed' | 'superseded'} [resolution]
  * @property {boolean} [retried_as_copy]
  * @property {number} attempts

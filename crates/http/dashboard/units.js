@@ -2,10 +2,10 @@
 
 import { span } from './text.js';
 
-/** By the first letter of the unit. @type {Record<string, number>} */
+/** The seconds in each unit, keyed by the unit's first letter. @type {Record<string, number>} */
 const SECONDS = { w: 604_800, d: 86_400, h: 3_600, m: 60, s: 1 };
 
-/** Largest first. @type {Record<string, number>} */
+/** The bytes in each unit, largest unit first. @type {Record<string, number>} */
 const BYTES = { TiB: 2 ** 40, TB: 1e12, GiB: 2 ** 30, GB: 1e9, MiB: 2 ** 20, MB: 1e6, KiB: 2 ** 10, KB: 1e3, B: 1 };
 
 const NUMBER = String.raw`(\d{1,20}(?:\.\d+)?)`;

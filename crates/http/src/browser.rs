@@ -1,6 +1,6 @@
 //! Detects cross-site requests and DNS rebinding from the headers that browsers send. Without these
-//! checks, a web page could use its visitor's access: to a port that requires no token, or to a
-//! reverse proxy that adds one.
+//! checks, a web page could make its visitor's browser send requests to a port that requires no
+//! token, or to a reverse proxy that adds a token.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -30,9 +30,9 @@ pub(crate) fn cross_site_header(headers: &HeaderMap) -> Option<String> {
     cross_site_header_at(&host, headers)
 }
 
-/// Like [`cross_site_header`], for a request that may use any host name. A reverse proxy may then
-/// replace `Host`, as long as another header shows that the page is the proxy's own. A page can set
-/// neither of those headers without a CORS preflight, which is refused.
+/// Like [`cross_site_header`], but allows for a reverse proxy that rewrites `Host`. The request is
+/// also accepted if `Sec-Fetch-Site` is `same-origin`, or if the page's origin matches
+/// `X-Forwarded-Host`. A page can set neither header without a CORS preflight, which is refused.
 pub(crate) fn cross_site_header_for_any_host(headers: &HeaderMap) -> Option<String> {
     let is_same_origin =
         header_text(headers, "sec-fetch-site").is_some_and(|site| site == "same-origin");
@@ -80,8 +80,8 @@ pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
         || header_text(headers, "sec-fetch-site").is_some_and(|site| site != "none")
 }
 
-/// Whether a web browser sent a GET request, as any link or image can make it do. A page cannot
-/// change `User-Agent` without a CORS preflight, which is refused.
+/// Whether this is a GET request from a web browser, which any link or image can trigger. A page
+/// cannot change `User-Agent` without a CORS preflight, which is refused.
 pub(crate) fn is_browser_get(method: &Method, headers: &HeaderMap) -> bool {
     // PowerShell's HTTP client also calls itself Mozilla.
     let is_browser = header_text(headers, "user-agent")
@@ -89,8 +89,8 @@ pub(crate) fn is_browser_get(method: &Method, headers: &HeaderMap) -> bool {
     is_browser && method == Method::GET
 }
 
-/// Whether a browser's request lacks every header that tells where it came from. Over plain HTTP, a
-/// page achieves that with an image and a referrer policy.
+/// Whether a browser's GET request has no header that identifies the page that caused it. Over
+/// plain HTTP, a page can send such a request by loading an image with the policy `no-referrer`.
 pub(crate) fn may_be_from_hidden_page(method: &Method, headers: &HeaderMap) -> bool {
     let shows_source = headers.contains_key("sec-fetch-site") || page_header(headers).is_some();
     is_browser_get(method, headers) && !shows_source

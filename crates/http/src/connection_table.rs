@@ -1,12 +1,14 @@
 //! Decides which connections a port keeps when it is full.
 //!
-//! A new connection gets the first of these places that exists:
+//! Each open connection holds a *place*. A port has as many regular places as its connection limit,
+//! and a few overflow places. A new connection gets the first of these that is available:
 //!
-//! 1. A free regular place, or that of an idle connection.
-//! 2. A place for an *overflow connection*, which serves one short request. It becomes regular if
-//!    its request shows a client other than one that holds more than half of the regular places.
+//! 1. A free regular place, or the place of an idle connection, which is closed.
+//! 2. An overflow place. Such an *overflow connection* is closed after one request. It moves to a
+//!    regular place if the request identifies its client, and either a regular place has become
+//!    free or another client holds more than half of them. That client then loses a connection.
 //!
-//! Otherwise it waits.
+//! If no place is available, the new connection waits.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -23,7 +25,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// A connection that was used within this time is not idle. Its next request may be on its way.
 const IDLE_MIN: Duration = Duration::from_secs(1);
-/// After this time, the request of an overflow connection is no longer short.
+/// An overflow connection whose request has run for this long may be closed to admit a new
+/// connection.
 const OVERFLOW_REQUEST_MAX: Duration = Duration::from_secs(3);
 /// How often a waiting connection checks whether another has become idle.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,15 +49,16 @@ struct Entry {
     since: Instant,
     /// Whether a response is waiting for the client to read.
     is_sending: bool,
-    /// The client of the latest request that had one.
+    /// The client that most recently used the connection, or `None` if no client is known yet.
     client: Option<String>,
     eviction: CancellationToken,
 }
 
-/// What a connection is doing. Closing it does more harm with each variant.
+/// What a connection is doing. The variants are ordered by the harm of closing the connection,
+/// least harmful first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
-    /// It has not sent a whole request head yet.
+    /// The client has not yet sent the complete headers of its first request.
     Silent,
     BetweenRequests,
     Request,
@@ -92,7 +96,7 @@ impl ConnectionTable {
                     eviction,
                 };
             }
-            // Both results are a reason to try again.
+            // Try again after a timeout too, because a connection may have become idle.
             let _ = timeout(RECHECK_INTERVAL, self.freed.notified()).await;
         }
     }
@@ -133,7 +137,8 @@ impl Places {
             .or_else(|| self.overflow.get_mut(&id))
     }
 
-    /// Frees a regular place for `client`, if another client has more than half of them.
+    /// Returns whether a regular place is available for `client`. If all are taken and another
+    /// client holds more than half of them, this closes one of that client's connections.
     fn make_room_for(&mut self, client: &str) -> bool {
         if self.regular.len() < self.regular_max {
             return true;
@@ -154,7 +159,8 @@ impl Places {
     }
 }
 
-/// Closes the selected connection whose loss does the least harm. Returns whether there was one.
+/// Among the connections that satisfy `is_selected`, closes the one whose loss does the least harm.
+/// Returns whether a connection was closed.
 fn evict_one(entries: &mut BTreeMap<u64, Entry>, is_selected: impl Fn(&Entry) -> bool) -> bool {
     let id = entries
         .iter()
@@ -178,7 +184,8 @@ impl Place {
         }
     }
 
-    /// Records who uses the connection. Only an identified client can displace another.
+    /// Records which client uses the connection. If the client is identified, an overflow
+    /// connection tries to move to a regular place, which may close another client's connection.
     pub(crate) fn set_client(&self, client: String, is_identified: bool) {
         let mut places = self.table.places.lock();
         if is_identified

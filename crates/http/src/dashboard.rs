@@ -70,7 +70,8 @@ pub(crate) fn routes() -> Router {
     })
 }
 
-/// Puts the manual's address into the page, so that its links work without a token or a majority.
+/// Embeds the manual's URL in the page. Links to the manual then need no API request, so they work
+/// without a token or a quorum.
 fn with_manual_url(page: &[u8], url: &str) -> String {
     let attribute = format!("data-manual=\"{}/\"", url.trim_end_matches('/'));
     String::from_utf8_lossy(page).replace("data-manual=\"\"", &attribute)

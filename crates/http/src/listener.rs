@@ -67,7 +67,8 @@ pub(crate) struct Tls {
 #[derive(Clone)]
 pub(crate) struct Connection {
     pub(crate) endpoints: Endpoints,
-    /// `None` for an in-process connection.
+    /// The connection's entry in the port's connection table, or `None` for an in-process
+    /// connection.
     pub(crate) place: Option<Arc<Place>>,
     /// Shared with the [`HttpStream`], which corrects a header of the WebSocket handshake while
     /// this is set.
@@ -204,7 +205,8 @@ impl ActiveRequest {
         }
     }
 
-    /// Keeps the connection busy until the body has been produced, which takes long for a backup.
+    /// Keeps the connection marked as busy until the whole response body has been produced. For a
+    /// backup, that is long after the handler has returned.
     fn attach_to(mut self, mut response: Response) -> Response {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.afterwards = Activity::WebSocket;

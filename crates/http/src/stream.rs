@@ -54,7 +54,8 @@ impl HttpStream {
         }
     }
 
-    /// Turns a wait into an error once the connection has lost its place.
+    /// Returns `poll`, but replaces `Pending` with an error if the connection has been evicted to
+    /// make room for another.
     fn unless_evicted<T>(
         &mut self,
         cx: &mut Context<'_>,

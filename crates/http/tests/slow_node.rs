@@ -84,7 +84,7 @@ fn an_idle_worker_is_told_to_reconnect() {
         cluster.node("a").data_plane().set_slow(true);
         let start = Instant::now();
         let frame = loop {
-            // Pings keep the read from timing out.
+            // Check the deadline here, because the server's pings keep the read from timing out.
             assert!(start.elapsed() < WAIT_TIMEOUT, "timed out on {path}");
             if let Message::Close(frame) = socket.read().expect("a close frame") {
                 break frame;

@@ -194,7 +194,8 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
         change.extend(state.map(|state| ("state".to_owned(), json!(state))));
         change.insert("filter".to_owned(), json!(filter));
     }
-    // Such a text is a part of a body, and often names the person whose data is being deleted.
+    // A text filter quotes part of a message body, and often names the person whose data is being
+    // deleted.
     if let Some(text) = change
         .get_mut("filter")
         .and_then(|filter| filter.get_mut("text"))

@@ -1,5 +1,6 @@
-//! Formats a client's text for the audit log, so that it can neither imitate a field of the line
-//! nor displace one. Each part therefore has its own size limit.
+//! Formats client-supplied text for the audit log. The text is escaped, so that it cannot forge a
+//! field of the log line. Each path segment and JSON field has its own size limit, so that a long
+//! one cannot cause the others to be cut off.
 
 use serde_json::{Value, json};
 use trellis_api::job::is_unprintable;
@@ -8,7 +9,8 @@ use trellis_api::job::is_unprintable;
 const SEGMENT_CHARS_MAX: usize = 600;
 /// The limit for one field of a change, which fits all message IDs that a request may have.
 const FIELD_CHARS_MAX: usize = 8_000;
-/// The limit for the number of segments or fields. It fits a queue name that has only slashes.
+/// The maximum number of path segments or fields. It is large enough for a path whose queue name
+/// consists entirely of slashes.
 const PARTS_MAX: usize = 256;
 
 /// Formats a method and a path.
@@ -37,7 +39,8 @@ pub(crate) fn user(name: &str) -> String {
     escape(&shorten(name, SEGMENT_CHARS_MAX))
 }
 
-/// Omits the middle of a long text, because padding can precede or follow what matters.
+/// Omits the middle of a long text. Both ends are kept, because a client could hide the significant
+/// part by adding padding before or after it.
 fn shorten(text: &str, chars_max: usize) -> String {
     let count = text.chars().count();
     if count <= chars_max {

@@ -88,7 +88,7 @@ impl Budget {
         Self::with_shares(share, 2)
     }
 
-    /// As [`Self::new`], with room for this many full shares.
+    /// A budget of `share * shares` units in total, of which each owner may hold `share`.
     pub(crate) fn with_shares(share: usize, shares: usize) -> Self {
         Self {
             share: u32::try_from(share).unwrap_or(u32::MAX),

@@ -38,8 +38,8 @@ use crate::{
 /// How long a request waits for response memory before it is refused.
 const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
-/// Bulk work takes its next step after this time even if storage is still behind, because ordinary
-/// traffic may keep it so.
+/// The longest time that a step of a bulk action waits for storage to catch up. The wait is limited
+/// because ordinary traffic may keep storage behind indefinitely.
 const STORAGE_WAIT_MAX: Duration = Duration::from_secs(5);
 const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -47,7 +47,7 @@ const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct LocalQueues {
     shared: Arc<Shared>,
-    /// Whose turns in the [`Pool`] this handle uses.
+    /// The client to which the [`Pool`] charges the work of this handle.
     client: String,
 }
 
@@ -253,7 +253,7 @@ impl LocalQueues {
     }
 
     /// Returns whether only idle references keep the tube, so that it must be treated as absent
-    /// (design 7.8). A tube that a worker polls in turn with others is in use.
+    /// (design 7.8). A tube counts as in use if a worker polls it as one of several tubes.
     async fn is_unused(&self, name: &TubeName) -> Result<bool, Problem> {
         let data_plane = self.node()?.data_plane();
         let unused = data_plane.unused_tubes(Some(name)).await;
@@ -305,8 +305,8 @@ impl LocalQueues {
         self.read_page_after(self.catch_up().await?, read).await
     }
 
-    /// Reads a page without catching up again. `at` is the cluster time that the request's earlier
-    /// [`Self::catch_up`] returned.
+    /// Like [`Self::read_page`], but does not catch up with the leader again. `at` is the cluster
+    /// time that the request's earlier [`Self::catch_up`] returned.
     pub(crate) async fn read_page_after<R: Send + 'static>(
         &self,
         at: Timestamp,
@@ -407,7 +407,8 @@ impl LocalQueues {
         Some(view.ready + view.delayed + view.reserved + view.buried)
     }
 
-    /// Rewords the error that the queue `name` does not exist, if it is a plain tube.
+    /// If `problem` says that the queue `name` does not exist, but a plain tube has that name,
+    /// returns an error that says so. Otherwise returns `problem` unchanged.
     pub(crate) async fn explain_plain_tube(&self, problem: Problem, name: &str) -> Problem {
         let is_about_name = problem.code() == Code::QueueNotFound && problem.field().is_none();
         if is_about_name

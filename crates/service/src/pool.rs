@@ -1,5 +1,9 @@
-//! The small pool in which clients take turns at work that grows with bodies, history or the state
-//! (ADR 0033). That work never runs on a runtime's thread.
+//! A small pool that shares expensive work fairly among clients (ADR 0033). Work is expensive if
+//! its cost grows with the size of bodies, history or the state. It never runs on a thread of an
+//! async runtime.
+//!
+//! Each piece of work needs a *slot*, of which a client can hold only a few. A scan also needs a
+//! *turn*, a short time slice, so that long scans alternate with each other.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -33,9 +37,10 @@ pub(crate) enum Work {
     Scan,
     /// Reads the body or the history of one message.
     Lookup,
-    /// Reads a page of the state. `apply` waits for all such reads that are in progress.
+    /// Reads a page of messages or queues from the state machine, which blocks `apply` meanwhile.
     Page,
-    /// Submits one step of a bulk action. Concurrent steps could end up in one log entry.
+    /// Submits one step of a bulk action. These steps are limited because concurrent ones could be
+    /// batched into one large log entry.
     Bulk,
 }
 
@@ -52,13 +57,13 @@ pub(crate) struct Pool {
 /// The right to do one piece of work.
 pub(crate) struct Slot {
     _permit: Permit,
-    /// Only a scan takes turns.
+    /// The semaphore that grants turns to scans. `None` for other kinds of work.
     turns: Option<Arc<Semaphore>>,
     /// The current turn and its start.
     turn: Mutex<Option<(OwnedSemaphorePermit, Instant)>>,
     memory: Arc<Semaphore>,
     memory_bytes: usize,
-    /// Has no strong reference once the request is gone.
+    /// Detects cancellation: the future of [`Self::run`] holds the only strong reference.
     request: std::sync::Weak<()>,
 }
 
@@ -127,16 +132,18 @@ impl Slot {
         Ok(())
     }
 
-    /// Blocks until a body of this size may be loaded. One that exceeds the budget gets all of it.
-    /// The permit must be dropped before the next [`Self::take_turn`].
+    /// Blocks until there is memory to load a body of this size. A body that is larger than the
+    /// whole budget reserves the whole budget. The permit must be dropped before the next
+    /// [`Self::take_turn`].
     pub(crate) fn reserve_memory(&self, bytes: u32) -> io::Result<SemaphorePermit<'_>> {
         let bytes = bytes.min(u32::try_from(self.memory_bytes).unwrap_or(u32::MAX));
         wait_for(self.memory.acquire_many(bytes)).map_err(io::Error::other)
     }
 }
 
-/// The simulation runs blocking work inside a task, where Tokio could refuse a free permit until
-/// that task yields.
+/// Blocks until `permit` resolves, with Tokio's cooperative scheduling disabled. The simulation
+/// runs blocking work inside a task, where Tokio could otherwise withhold a free permit until the
+/// task yields.
 fn wait_for<T>(permit: impl Future<Output = T>) -> T {
     block_on(tokio::task::unconstrained(permit))
 }

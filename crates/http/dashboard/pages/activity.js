@@ -33,7 +33,8 @@ export async function loadTrend(range, signal) {
 }
 
 /**
- * Lists the queues that have failed jobs, most first. Earlier releases have none, and would refuse the query.
+ * Lists the queues that have failed jobs, most first. No request is sent unless `totals` has failed
+ * jobs, because earlier releases do not count them and would refuse this sort order.
  * @param {import('../types.js').Totals | undefined} totals
  * @param {number} limit
  * @param {AbortSignal} signal

@@ -3,7 +3,10 @@
 import { html } from '../ui.js';
 import { Json } from './body.js';
 
-/** The properties that Laravel's traits add to every job. The body still shows them. */
+/**
+ * The properties that Laravel's traits add to every job. Unused ones are hidden from the arguments,
+ * but remain visible in the body.
+ */
 const FRAMEWORK_FIELD =
   /^(job|connection|queue|delay|afterCommit|middleware|chained|chain(Connection|Queue|CatchCallbacks)|messageGroup|deduplicator|debounceOwner|uniqueLockOwner|batchId|fakeBatch)$/;
 

@@ -8,7 +8,7 @@ import { useShowMore } from '../some.js';
 import { capitalize, count } from '../text.js';
 import { html, useEffect, useRef } from '../ui.js';
 
-/** Dead letters are `ready` in a dead-letter queue. */
+/** The actions offered for each state. Dead letters are `ready` in a dead-letter queue. */
 const VERBS = { dead: ['retry', 'move', 'delete'], ready: ['redrive', 'move', 'delete'], failed: ['retry', 'dismiss'] };
 
 /** Counting reads every message, so it is repeated less often than other requests. */
@@ -18,10 +18,10 @@ const REFRESH_MS = 15_000;
  * @param {object} props
  * @param {string} props.name
  * @param {keyof VERBS} props.state
- * @param {number} [props.total] The number of messages. They are not counted again while it stays the same.
- * @param {number} props.changes Counts the user's actions.
+ * @param {number} [props.total] The number of messages. Causes are not reloaded until it changes.
+ * @param {number} props.changes The number of user actions so far. Each one triggers a reload.
  * @param {(verb: string, filter: Record<string, string>) => void} props.act
- * @param {boolean} [props.isNested] Whether the parent has the heading.
+ * @param {boolean} [props.isNested] Whether to omit the heading, because the parent shows one.
  */
 export function Causes({ name, state, total, changes, act, isNested }) {
   const isFailed = state === 'failed';

@@ -23,7 +23,7 @@ const LINES = [
 /** @type {Lines} */
 const BACKLOG = [['ready', '--line-1', (step) => step.ready ?? 0]];
 
-/** The later lines are exceptions, so they are not drawn while they are zero. */
+/** The first this many lines are always drawn. The others are hidden where they are zero. */
 const STEADY_LINES = 2;
 
 const RANGES = { '1h': '1 hour', '24h': '1 day', '7d': '1 week' };
@@ -33,7 +33,7 @@ const HEIGHT = 200;
 /** The time axis spans at least this many steps. */
 const STEPS_MIN = 5;
 
-/** The possible distances between ticks, none shorter than a step. */
+/** The possible distances between ticks on the time axis, in seconds. */
 const TICKS_S = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880, 4_320].map((length) => length * 60);
 
 /** @param {{series?: Series, range: string, setRange: (range: string) => void}} props */
@@ -68,7 +68,10 @@ function times(_, ticks) {
   });
 }
 
-/** @param {{series?: Series, kinds: Lines, isGauge?: boolean}} props A gauge shows a level instead of events. */
+/**
+ * @param {{series?: Series, kinds: Lines, isGauge?: boolean}} props `isGauge` means that the values
+ * are levels, such as a backlog, and not counts of events.
+ */
 function Chart({ series, kinds, isGauge = false }) {
   const steps = series?.steps ?? [];
   const data = columns(steps, kinds, isGauge);
@@ -162,11 +165,13 @@ function Chart({ series, kinds, isGauge = false }) {
 }
 
 /**
- * Shows the step under the pointer, or else the whole period with its incomplete step.
+ * Shows the values of the step (time interval) under the pointer. Without one, it shows the values
+ * of the whole period, including the last step, which is still in progress.
  * @param {{steps: Step[], step?: Step, kinds: Lines, isGauge: boolean}} props
  */
 function Legend({ steps, step, kinds, isGauge }) {
-  // A job and its report can fall into different steps, so outcomes are derived after summing.
+  // A job's deletion and its failure report can fall into different steps, so the counters are
+  // summed before the outcomes are derived from them.
   const total = steps.reduce(addSteps);
   const items = kinds.map(([label, color, value], i) => {
     const overall = isGauge ? Math.max(...steps.map(value)) : value(total);

@@ -14,7 +14,11 @@ import { Coverage } from './search.js';
 
 /** @typedef {import('./resolve.js').Verb} Verb */
 
-/** The URL has a relative period, so that a bookmark stays useful. @param {URLSearchParams} query */
+/**
+ * Converts the page's URL parameters to an API filter. The URL has a relative period (`period_s`),
+ * so that a bookmark stays useful, but the API needs a start time (`since`).
+ * @param {URLSearchParams} query
+ */
 function filterOf(query) {
   const filter = new URLSearchParams(query);
   const since = new Date(now() - Number(query.get('period_s')) * 1_000).toJSON();

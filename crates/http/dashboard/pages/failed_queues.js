@@ -12,7 +12,7 @@ import { Causes } from './causes.js';
 import { Resolve } from './resolve.js';
 import { failedJobsLink } from './status.js';
 
-/** Each queue that is shown costs a scan for its causes. */
+/** The number of queues shown. It is small, because counting each queue's causes takes a scan. */
 const SHOWN = 5;
 
 /** @param {AbortSignal} signal @returns {Promise<import('../types.js').Queues>} */

@@ -19,13 +19,18 @@ const SHOWN = 10;
 /** The API refuses longer filters. */
 const [KEY_BYTES_MAX, FILTER_BYTES_MAX] = [128, 200];
 
-/** Each search can read all history, so those that cannot match are left out. @param {string} text */
+/**
+ * Returns the searches to run for `text`. Each search may read all history, so searches that cannot
+ * match are left out.
+ * @param {string} text
+ */
 function searchesFor(text) {
   const size = new TextEncoder().encode(text).length;
   const label = /^([\w.-]+)=(.+)$/.exec(text);
   return [
     { title: 'Body contains', query: { text }, applies: true },
-    // Other names are found in the body, which escapes backslashes.
+    // The body search finds most job names. It misses a name with backslashes, such as
+    // App\Jobs\Mail, because they are escaped in the body.
     { title: 'Job name', query: { name: text }, applies: text.includes('\\') && size <= FILTER_BYTES_MAX },
     { title: 'Error contains', query: { error: text }, applies: size <= FILTER_BYTES_MAX },
     { title: 'Key', query: { key: text }, applies: size <= KEY_BYTES_MAX },

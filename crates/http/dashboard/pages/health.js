@@ -32,7 +32,10 @@ export function clusterConcerns(cluster) {
   );
 }
 
-/** The failing schedules among the first page. @returns {Concern[]} */
+/**
+ * Returns the failing schedules. Only the first page of schedules is checked.
+ * @returns {Concern[]}
+ */
 export function useScheduleConcerns() {
   /** @type {(signal: AbortSignal) => Promise<import('../types.js').Schedules | undefined>} */
   const load = (signal) => getGlobal('/schedules', { signal });

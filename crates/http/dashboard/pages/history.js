@@ -11,7 +11,10 @@ import { Backlog, Throughput } from './chart.js';
 /** @typedef {import('../types.js').Series} Series */
 /** @typedef {import('../types.js').Counts} Counts */
 
-/** The API has rates for only some of these. @type {[string, (counts: Counts) => number | undefined][]} */
+/**
+ * The label and the value of each row of totals. The API has rates for only some rows.
+ * @type {[string, (counts: Counts) => number | undefined][]}
+ */
 const TOTALS = [
   ['Sent', (counts) => counts.sent],
   ['Delivered', (counts) => counts.delivered],
@@ -28,7 +31,7 @@ const TOTALS = [
   ['Duplicates', (counts) => counts.duplicates],
 ];
 
-/** The later rows are left out while they are zero. */
+/** The first this many rows are always shown. The others are hidden while they are zero. */
 const STEADY_ROWS = 4;
 
 /** @param {{name: string}} props */

@@ -101,7 +101,8 @@ export function MessagePage({ name, id, cluster, managed }) {
   const queue = message?.queue ?? '';
   const state = data.status === 'live' ? message?.state : undefined;
   const isFailedJob = Boolean(message?.finished?.failed);
-  // Resending makes no check for later jobs, so it is not offered where a framework may have retried.
+  // Resending does not check whether the job has run again since. It is therefore not offered for a
+  // job that its framework may have retried.
   const canResend = message?.finished?.has_body && !isFailedJob && !message.finished.retried_as_copy;
   const resolved = () => {
     setOpen('');
@@ -186,7 +187,8 @@ function Facts({ message, timeline: { attempts, missing_attempts: missing }, nam
   const { traceparent: trace, ...labels } = message.labels ?? {};
   const isDead = isDeadLetter(message);
   const error = message.error && (attempts.findLast((attempt) => attempt.error)?.full_error ?? message.error);
-  // The message's own counter includes postponements, and lacks the last attempt of a failed job.
+  // Prefer to count failures from the recorded attempts. `message.failures` includes postponements,
+  // and lacks the last attempt of a failed job.
   const isRecorded = missing === 0 && attempts.length > 0;
   const postponed = attempts.filter((attempt) => attempt.postponed).length;
   const recorded = attempts.filter((attempt) => FAILED_OUTCOMES.includes(attempt.outcome)).length - postponed;

@@ -92,7 +92,11 @@ async function load(name, query, signal) {
   };
 }
 
-/** Keeps the parts of the current filter that every tab has. @param {string} name @param {Tab} state */
+/**
+ * Returns the link to a tab. It keeps the current filters that apply to every tab.
+ * @param {string} name
+ * @param {Tab} state
+ */
 const tabLink = (name, state) =>
   to(['queues', name, 'messages'], {
     ...Object.fromEntries(route.value.query),

@@ -28,7 +28,7 @@ const QUEUES_MAX = 200;
  * @property {(row: Row) => number | null | undefined} value
  * @property {[string, string]} [link] The page and state that list these jobs.
  * @property {boolean} [needsHistory]
- * @property {boolean} [isOptional] Whether it is left out while all its values are zero.
+ * @property {boolean} [isOptional] Whether the column is hidden while all its values are zero.
  * @property {(value: number) => string} [format]
  */
 
@@ -69,7 +69,8 @@ async function load(some, signal) {
 /** @param {{queues: string[], total?: number}} props `total` is the number of queues that `queues` were chosen from. */
 export function JobNames({ queues, total = 1 }) {
   const [wantsAll, setWantsAll] = useState(false);
-  // The choice of queues can change every few seconds, which must not start a scan each time.
+  // A change of `about` starts a new scan. It has only the number of queues, because the names in
+  // `queues` can change every few seconds.
   const about = wantsAll ? 'all' : String(queues.length);
   const { data, problem, again } = useLive((stop) => load(wantsAll ? undefined : queues, stop), about, {
     every: REFRESH_MS,

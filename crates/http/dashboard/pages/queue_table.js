@@ -34,7 +34,10 @@ export function ByName() {
   </form>`;
 }
 
-/** A message ID, or the UUID that SQS clients see. A bare number could also be part of a body. */
+/**
+ * Matches a message ID, or the UUID that SQS clients see. It does not match a bare number, because
+ * the user may be searching for that number in bodies.
+ */
 const ID = /^(msg_\d+|[\da-f]{8}-[\da-f]{4}(-8[\da-f]{3}){2}-[\da-f]{12})$/;
 
 /** Opens a message by its ID, or looks for any other text everywhere. */
@@ -50,7 +53,10 @@ export function FindForm() {
   </form>`;
 }
 
-/** @param {{queues: Summary[], again?: () => void}} props Without `again`, it offers no pause, as suits rows that move. */
+/**
+ * @param {{queues: Summary[], again?: () => void}} props `again` reloads the list. Without it, rows
+ * have no pause button, which is safer in a table whose rows change places.
+ */
 export function QueueTable({ queues, again }) {
   return html`<table class="list queues">
     <thead>

@@ -11,7 +11,7 @@ import { Criteria, filterJson } from './change.js';
 
 /** Selects the jobs with `ids`, or else all that match `filter`. @typedef {{queue: string, verb: Verb, ids?: string[], filter?: URLSearchParams}} Plan */
 
-/** The API's limit for one request. */
+/** The maximum number of IDs that the API accepts in one request. */
 const IDS_MAX = 250;
 
 const WORDS = {
@@ -109,7 +109,8 @@ export function Resolve({ plan, closed }) {
   }, []);
 
   const run = async () => {
-    // After an error, the run starts over. It meets the skipped jobs again, but not the resolved ones.
+    // After an error, the action restarts from the beginning. It counts the skipped jobs again, so
+    // their counts are reset. Resolved jobs are not selected again, so their counts are kept.
     let sum = { ...(actual ?? NOTHING), unchecked: 0, without_body: 0 };
     isStopped.current = false;
     setActual(sum);

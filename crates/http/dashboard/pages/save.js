@@ -6,7 +6,10 @@ import { count } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { readAll } from './scan.js';
 
-/** @typedef {{name: string, query: URLSearchParams, chosen: import('../types.js').Message[]}} Source All matches, unless some are chosen. */
+/**
+ * @typedef {{name: string, query: URLSearchParams, chosen: import('../types.js').Message[]}} Source
+ * The messages to download: those in `chosen`, or all that match `query` if `chosen` is empty.
+ */
 
 /** @param {Source} source @param {AbortSignal} signal @param {(read: number) => void} report */
 async function download({ name, query, chosen }, signal, report) {
@@ -15,7 +18,8 @@ async function download({ name, query, chosen }, signal, report) {
   const messages =
     chosen.length > 0 ? chosen : readAll(path, new URLSearchParams([...query, ['encoding', 'base64']]), signal);
   for await (let message of messages) {
-    // Lists omit long bodies, and the chosen messages were listed as JSON.
+    // Fetch the exact body if it is missing. Lists omit long bodies, and the messages in `chosen`
+    // were loaded with JSON bodies instead of base64.
     if (message.body_base64 === undefined) {
       const { message: full } = await request('GET', at`/messages/${message.id}?encoding=base64`, {
         signal,

@@ -13,7 +13,7 @@ import { DURATION_INPUT, SIZE_INPUT, formatDuration, formatSize, parseDuration, 
  * @property {(value: any) => string | boolean} format
  * @property {(text: any) => unknown} parse
  * @property {object} [attributes]
- * @property {Record<string, string>} [options] The first is the default.
+ * @property {Record<string, string>} [options] The choices of a select. The first is the default.
  * @property {unknown} [empty] The value that clears the setting, if it is not null.
  */
 
@@ -158,7 +158,10 @@ export const SECTIONS = {
 
 const FIELDS = Object.values(SECTIONS).flat();
 
-/** The API replaces these objects as a whole. Each is unset if its first field is. */
+/**
+ * Settings that have several fields, and that the API replaces as a whole. If the first field is
+ * empty, the whole setting is cleared.
+ */
 const COMPOSITES = ['rate', 'per_key.rate', 'from_body.dedup'];
 
 /** @param {import('../types.js').Settings} settings @returns {Form} */

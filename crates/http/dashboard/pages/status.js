@@ -25,7 +25,10 @@ export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead
 /** Its own dead letters, wherever they are, and those that it holds for other queues. @param {Summary} queue */
 export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
 
-/** Whether a queue's past errors have left nothing to do. @param {Summary} queue */
+/**
+ * Whether a queue needs no action from an operator, even if it has had errors.
+ * @param {Summary} queue
+ */
 export const isSettled = (queue) =>
   !queue.failed_jobs && !deadLetters(queue) && !queue.dropped_last_hour && !queue.status?.needs_attention;
 

@@ -91,8 +91,8 @@ fn routes(adf: AdfState) -> Router {
         .with_state(adf)
 }
 
-/// Middleware that requires every permission on every queue, because the actions check none. The
-/// port trusts all clients except webhooks.
+/// Middleware that requires `admin` on all queues, because the Adf actions do not check permissions
+/// themselves. The port trusts every other client, so this refuses only webhook deliveries.
 async fn require_all_queues(
     Extension(caller): Extension<Caller>,
     request: Request,

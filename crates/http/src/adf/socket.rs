@@ -142,7 +142,8 @@ impl AdfConnection {
         let local = self.adf.local.clone();
         let mut closed = std::pin::pin!(local.closed());
         let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
-        // `select!` may serve requests before it first polls the future, so the time is read here.
+        // A node that becomes slow dismisses (closes) the connections that were opened before then.
+        // Read the time outside the future, because `select!` may serve requests before polling it.
         let opened_at = Instant::now();
         let mut dismissed = std::pin::pin!(async {
             match local.node() {

@@ -90,7 +90,7 @@ pub(crate) async fn list_members(State(state): State<AdminState>) -> Response {
     match state.cluster() {
         Some(cluster) => {
             let members = cluster.status().members;
-            // `json!` sorts the keys, as in the members of the status.
+            // `json!` sorts the keys, so a member's fields have the same order as in `/v1/status`.
             Json(json!(Members { members })).into_response()
         }
         None => not_started_response(&state),

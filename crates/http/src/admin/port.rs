@@ -93,7 +93,9 @@ impl AdminPort {
     }
 }
 
-/// Lets listings take turns. None waits on an overflow connection, because probes need those.
+/// Middleware that limits the number of concurrent list requests. A request on an overflow
+/// connection (one above the port's limit) does not wait for a slot, because health probes need
+/// those connections.
 async fn limit_concurrency(
     State(listings): State<Arc<Budget>>,
     ConnectInfo(connection): ConnectInfo<Connection>,

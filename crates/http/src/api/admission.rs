@@ -94,8 +94,8 @@ impl Admission {
     }
 
     /// Refuses cross-site requests and DNS rebinding, which would let a web page use its visitor's
-    /// access. A token waives only the check of the host name, because a reverse proxy may add the
-    /// token to every request of a signed-in browser.
+    /// access. A request with a token may use any host name. It must still pass the cross-site
+    /// check, because a reverse proxy may add the token to every request of a signed-in browser.
     fn check_browser(&self, caller: &Caller, headers: &HeaderMap) -> Result<(), Problem> {
         let (cross_site_header, disallowed_host) = if caller.has_token() {
             (browser::cross_site_header_for_any_host(headers), None)

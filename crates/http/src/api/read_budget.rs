@@ -25,15 +25,17 @@ pub(super) struct ReadBudget {
 /// Selects the [`ReadBudget`] of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadKind {
-    /// Concerns one message or one queue, and must not wait behind scans.
+    /// A read of one message or one queue, which must not wait behind scans.
     Lookup,
     /// Any other read.
     Scan,
 }
 
 impl ReadKind {
-    /// Returns `None` unless the request reads or scans the state. Of those that do, only
-    /// `ActOnMessages` also changes it. Its response is too small to be refused after the change.
+    /// Classifies a request, or returns `None` if it needs no read budget.
+    ///
+    /// `ActOnMessages` is the only request with a read budget that also changes the state. Its
+    /// response is small, so the budget never refuses the response after the change has been made.
     pub(super) fn of(id: OperationId, request: &RawRequest) -> Option<Self> {
         use OperationId::{
             ActOnMessages, PreviewQueue, SearchMessages, SelectMessages, ShowMessage, ShowQueue,

@@ -49,7 +49,8 @@ async fn call(
         .check_caller(admitted.caller, client, &parts.headers)
         .map_err(refuse)?;
     let caller = &admitted.caller;
-    // A reverse proxy may have added a signature in a header, but a page must know one in the URL.
+    // A signature in the URL proves that the author of the link has access. A signature in a header
+    // does not, because a reverse proxy may have added it.
     let is_presigned = caller.has_token() && !parts.headers.contains_key(header::AUTHORIZATION);
     if !is_presigned && browser::is_browser_get(&parts.method, &parts.headers) {
         let detail = "a browser must send SQS requests with POST, or to a presigned URL on a port that requires tokens";

@@ -29,7 +29,7 @@ const ANONYMOUS: &str = "-";
 /// cache's normal TTL, this makes a revocation take effect within two seconds.
 const VERIFICATION_TTL: Duration = Duration::from_millis(500);
 
-/// Which clients of a port need a token. The webhooks of Trellis always do.
+/// Which clients of a port need a token. A webhook delivery from Trellis itself always needs one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TokenPolicy {
     /// No client needs a token: the port trusts all of them.
@@ -163,7 +163,7 @@ impl AccessControl {
         self.caller_under(self.0.policy, endpoints, headers)
     }
 
-    /// As [`Self::caller`], with another policy than the port's.
+    /// Like [`Self::caller`], but applies `policy` instead of the port's policy.
     fn caller_under(
         &self,
         policy: TokenPolicy,
@@ -467,8 +467,8 @@ impl Caller {
         self.token.as_ref().map_or("-", |token| &token.name)
     }
 
-    /// The person that a reverse proxy has signed in. Any client can claim one, so it grants
-    /// nothing.
+    /// The name of the user that a reverse proxy has signed in, from `X-Forwarded-User`. Any client
+    /// can send that header, so the name grants no permissions.
     pub(crate) fn user(&self) -> Option<&str> {
         Some(self.user.as_str()).filter(|user| !user.is_empty())
     }
@@ -495,7 +495,8 @@ impl Caller {
     }
 }
 
-/// Takes the last header, because a proxy may append its own to one that its client sent.
+/// Returns the value of the last `X-Forwarded-User` header, because a proxy may append its header
+/// after one that the client sent.
 fn forwarded_user(headers: &HeaderMap) -> String {
     let last = headers.get_all("x-forwarded-user").iter().next_back();
     last.map(|user| String::from_utf8_lossy(user.as_bytes()).into_owned())

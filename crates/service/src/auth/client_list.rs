@@ -9,7 +9,8 @@ use trellis_types::{AllowList, Network, limits};
 /// What a node has verified about a connection. It contains nothing that the client merely claims.
 #[derive(Clone, Debug, Default)]
 pub struct ClientOrigin {
-    /// `None` for a Unix socket, or if a load balancer has not named its client.
+    /// The client's IP address. `None` for a Unix socket, or if a load balancer has not forwarded
+    /// the address.
     pub address: Option<IpAddr>,
     /// The DNS and URI names of the client's certificate, or `None` without a certificate.
     pub certificate_names: Option<Vec<String>>,
@@ -36,7 +37,7 @@ impl fmt::Display for ClientOrigin {
 pub struct ListedClient {
     pub name: String,
     pub permissions: Permissions,
-    /// The limit on its connections to each node.
+    /// The maximum number of connections that the client may have to each node.
     pub connections_max: Option<NonZeroUsize>,
 }
 
@@ -58,7 +59,8 @@ pub(super) struct ClientList {
 }
 
 impl ClientList {
-    /// An error is worded to be appended to the file's name.
+    /// Validates the entries and builds the list. An error is worded to be appended to the file's
+    /// name.
     pub(super) fn parse(entries: Vec<ClientEntry>) -> Result<Self, String> {
         let (mut list, mut names) = (Self::default(), BTreeSet::new());
         for entry in entries {
@@ -72,7 +74,8 @@ impl ClientList {
         Ok(list)
     }
 
-    /// A certificate takes precedence over a network, and then the first entry applies.
+    /// Returns the first entry that matches the client's certificate, or else the first entry that
+    /// matches its address.
     pub(super) fn find(&self, origin: &ClientOrigin) -> Option<&ListedClient> {
         let certified = self.by_certificate.iter().find_map(|(name, client)| {
             origin
@@ -93,7 +96,8 @@ impl ClientList {
         check_name(&entry.name)?;
         let client = ListedClient {
             name: entry.name,
-            // Refusing an empty list would leave in force the rights that it is meant to remove.
+            // An empty list revokes all rights. If it were an error, the reload would fail and the
+            // client would keep its old rights.
             permissions: if entry.rights.is_empty() {
                 Permissions::default()
             } else {
@@ -106,7 +110,8 @@ impl ClientList {
                 self.check_certificate(&name)?;
                 self.by_certificate.push((name, client));
             }
-            // An empty allow list would match every address.
+            // An entry without networks matches no client. Skip it, because an empty `AllowList`
+            // would match every address.
             (None, Some(networks)) if networks.is_empty() => {}
             (None, Some(networks)) => self.by_network.push((parse_networks(&networks)?, client)),
             _ => return Err("set either certificate or networks".to_owned()),
@@ -131,7 +136,8 @@ impl ClientList {
     }
 }
 
-/// The name becomes the label of a metric, and the token of a worker.
+/// Validates a client's name, which is used as a metric label and as the token name of the client's
+/// workers.
 fn check_name(name: &str) -> Result<(), String> {
     let max = limits::WORKER_TEXT_BYTES_MAX;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);

@@ -59,7 +59,8 @@ impl TokenRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TokenError {
     Missing,
-    /// A webhook has no token. It needs one even where other clients do not.
+    /// The request is a webhook delivery without a token. Webhook deliveries need a token even on a
+    /// port where other clients do not.
     MissingInWebhook,
     /// The token is malformed or unknown, or its secret is wrong.
     Invalid,

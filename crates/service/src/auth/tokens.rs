@@ -44,8 +44,8 @@ pub(crate) async fn find_entry(local: &LocalQueues, id: &str) -> Result<Option<S
     Ok(local.read_local(read)?.map(|stored| stored.entry))
 }
 
-/// Returns the ID and the document of each token. Callers parse them after the read, because
-/// `apply` waits for it.
+/// Returns the ID and the unparsed document of each token. Callers parse the documents after
+/// releasing the state machine, because holding it blocks `apply`.
 fn token_documents(machine: &Machine) -> Vec<(String, Bytes)> {
     let documents = machine.documents(DocumentKind::Token);
     documents

@@ -1,8 +1,8 @@
 //! Retrying, dismissing and superseding failed jobs.
 //!
 //! A retry first sends a copy, and then resolves the original. If the node fails in between, the
-//! next retry or review finds the copy by its label. Concurrent retries of a job share an
-//! idempotency key.
+//! next retry or the leader's background check ([`super::review`]) finds the copy by its label
+//! `resent_from`. Concurrent retries of a job share an idempotency key, so they send one copy.
 
 use std::{collections::BTreeSet, io};
 
@@ -82,7 +82,8 @@ pub(crate) async fn retry(
         if sends.copies.is_empty() {
             return Err(problem);
         }
-        // The client learns of the copies, and repeats this page. A lasting error reaches it then.
+        // Some copies were sent, so report them instead of the error, with a cursor that makes the
+        // client repeat this page. If the error persists, the repeated request returns it.
         progress.next = selection
             .cursor
             .clone()
@@ -98,7 +99,8 @@ pub(crate) async fn retry(
             id: message_id(copy),
         });
     }
-    // This comes last, because its records may push the oldest jobs out of a full history.
+    // Resolve the jobs only after sending the copies. Resolving adds records to history. If history
+    // is full, they could evict jobs that have not been copied yet.
     resolve(local, queue, &resolved).await?;
     Ok(progress)
 }
@@ -135,7 +137,7 @@ pub(crate) async fn supersede(
     resolve_id(cx.local, &queue, job, FailureResolution::Superseded).await
 }
 
-/// Returns one page of the selected jobs, and a response that has only its cursors.
+/// Returns one page of the selected jobs, and a response in which only the cursors are filled in.
 async fn select(
     local: &LocalQueues,
     queue: &TubeName,
@@ -190,15 +192,15 @@ fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
 #[derive(Default)]
 struct Sends<'a> {
     copies: Vec<(&'a FailedJob, JobId)>,
-    /// The jobs that have left history since they were selected.
+    /// The number of jobs that have left history since they were selected.
     expired: u64,
-    /// Why some job has no copy.
+    /// The latest error that prevented a copy from being sent.
     problem: Option<Problem>,
 }
 
 impl<'a> Sends<'a> {
-    /// Sends a copy of each job that is still unresolved. A refusal is no error, because it may
-    /// concern only one key.
+    /// Sends a copy of each job that is still unresolved. If the queue refuses a copy, this records
+    /// the refusal in `problem` and continues, because jobs with other keys may still be accepted.
     async fn add(
         &mut self,
         local: &LocalQueues,

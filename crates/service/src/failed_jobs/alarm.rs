@@ -12,11 +12,13 @@ use trellis_queue::managed::{ExitReason, Resolution};
 use super::scan::QueueHistory;
 use crate::{history::report::report_in, messages::scan::READ_BYTES_MAX};
 
-/// Failed jobs are noticeable from this number and percentage on. Fewer must be at least half.
+/// The thresholds of [`is_noticeable`]. `FAILED_MIN` or more failed jobs are noticeable if they are
+/// at least `PERCENT_MIN` percent of the finished jobs. Fewer failed jobs must be at least half.
+/// For example, 3 of 60 and 2 of 4 are noticeable, but 3 of 61 and 2 of 5 are not.
 const FAILED_MIN: u64 = 3;
 const PERCENT_MIN: u64 = 5;
 
-/// The most records from which the finished jobs of a name are estimated.
+/// The maximum number of history records that are sampled to estimate each job name's successes.
 const SAMPLE_RECORDS_MAX: u64 = 50_000;
 
 /// Whether `failed` jobs are a noticeable share of the `finished` ones, which include them.
@@ -28,8 +30,9 @@ pub(crate) fn is_noticeable(failed: u64, finished: u64) -> bool {
     }
 }
 
-/// Returns the name with the most unresolved failed jobs in the last hour, among those for which
-/// they are noticeable. `successes` counts all jobs that have succeeded in that time.
+/// Returns the job name with the most unresolved failed jobs in the last hour. Only names whose
+/// share of failures passes [`is_noticeable`] are considered. `successes` is the number of jobs of
+/// any name that have succeeded in that hour.
 pub(super) fn failing_name(
     history: &QueueHistory<'_>,
     successes: u64,
@@ -48,7 +51,8 @@ pub(super) fn failing_name(
         }
     })?;
     let (mut records, mut bytes, mut sampled, mut wants_more) = (0, 0, 0, !names.is_empty());
-    // The scan goes back in time, so it meets a late report before the exit of its job.
+    // The jobs that have a failure report. The scan goes back in time, so it sees a report that
+    // followed a job's deletion before it sees the deletion.
     let mut reported = BTreeSet::new();
     for (number, segment) in history.segments.iter().rev() {
         if !wants_more || segment.last_at < since {
@@ -79,7 +83,8 @@ pub(super) fn failing_name(
             })?;
     }
     let failing = names.into_iter().filter(|(_, counts)| {
-        // The failed jobs are counted in full, so only the others are extrapolated.
+        // Failed jobs are counted, but successes are extrapolated from the sample. A name with 10
+        // of 100 sampled successes is assumed to have 500 of the queue's 5,000.
         let succeeded = counts.sampled * successes.max(sampled) / sampled.max(1);
         is_noticeable(counts.failed, counts.failed + succeeded)
     });

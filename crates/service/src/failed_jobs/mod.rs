@@ -1,4 +1,6 @@
-//! The jobs that their framework has given up on (ADR 0032). They exist only in history.
+//! *Failed jobs* are jobs that their framework, such as Laravel, has given up on (ADR 0032). The
+//! worker has deleted them, so they exist only in history. A failed job is *resolved* once it has
+//! been retried, dismissed by an operator, or superseded by a later run of the same job.
 
 pub(crate) mod actions;
 pub(crate) mod alarm;

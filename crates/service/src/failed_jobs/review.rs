@@ -1,7 +1,9 @@
-//! The leader's review of failed jobs, which does what `apply` cannot do without reading bodies.
+//! The *review*: a background task on the leader that checks each queue's failed jobs. The checks
+//! need job bodies, which `apply` does not read.
 //!
-//! It resolves the jobs that their framework has run again, and records which name is failing. A
-//! retry does not rely on it, and two leaders may review at once.
+//! A review resolves the jobs that their framework has run again, and records which job name is
+//! failing. A retry makes its own check for later runs, so it does not depend on the review. It is
+//! safe for an old and a new leader to review at the same time.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,16 +27,18 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A review that takes longer than [`QUICK_REVIEW`] delays that queue's next one by this many times
-/// the excess, so that it uses about 2% of a core.
+/// If a queue's review takes longer than [`QUICK_REVIEW`], its next review waits for this many
+/// times the excess. For example, a review of 120 ms is followed by a pause of 5 s. This limits a
+/// queue's slow reviews to about 2% of a core.
 const QUEUE_PAUSE_FACTOR: u32 = 50;
 const QUEUE_PAUSE_MAX: Duration = Duration::from_secs(120);
 const QUICK_REVIEW: Duration = Duration::from_millis(20);
-/// The same for a round through all queues. It is shorter, because it delays every alarm.
+/// Like [`QUEUE_PAUSE_FACTOR`], for the pause after a round through all queues. The factor is
+/// smaller, because this pause delays the detection of failing jobs in every queue.
 const ROUND_PAUSE_FACTOR: u32 = 10;
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// A report is expected within this time of the job's deletion.
+/// A worker's failure report is expected within this time of the job's deletion.
 const REPORT_DELAY_MS: u64 = 10_000;
 
 /// A queue's state. While it is unchanged, another review would find nothing new.
@@ -97,7 +101,8 @@ pub async fn review_failed_jobs(local: LocalQueues) {
     }
 }
 
-/// Returns `None` if the queue has nothing to review.
+/// Captures the queue's state at the start of a review. Returns `None` if there is nothing to
+/// review.
 fn begin_review(replica: &StateView<'_>, queue: &TubeName) -> Option<Review> {
     let machine = replica.machine;
     let managed = machine.queue(queue, replica.now)?.managed?;
@@ -126,7 +131,8 @@ async fn review(
     last: &Review,
 ) -> Result<(), Problem> {
     resolve_superseded(local, queue, last.began_at).await?;
-    // Successes alone cannot make a name fail.
+    // If no job name is failing and no job has failed since the last review, the result cannot have
+    // changed.
     if state.given_up == last.state.given_up && state.failing_name.is_none() {
         return Ok(());
     }
@@ -152,7 +158,8 @@ async fn review(
     Ok(())
 }
 
-/// Resolves the failed jobs whose successor has finished at or after `since`.
+/// Resolves each failed job whose successor (a copy, or a later job with the same framework ID) has
+/// finished at or after `since`.
 async fn resolve_superseded(
     local: &LocalQueues,
     queue: &TubeName,
@@ -164,7 +171,8 @@ async fn resolve_superseded(
             let start = cursor.unwrap_or_else(|| history.start_of_counted());
             let (jobs, next) = history.page(&Conditions::default(), start)?;
             let mut successors = Successors::of(&jobs);
-            // The successor of a job that has only just failed may have overtaken it.
+            // A successor can finish before the original job is reported as failed, and therefore
+            // before `since`. For recent failures, search back to the job's creation.
             let new_jobs = jobs
                 .iter()
                 .filter(|job| job.at.after_ms(REPORT_DELAY_MS) >= since);

@@ -22,8 +22,8 @@ use crate::{
 /// The most jobs in a page. Each page costs a scan for later jobs, so pages are large.
 const PAGE_JOBS_MAX: usize = 2_000;
 
-/// A list of this many failed jobs is not read again for [`LONG_LIST_AGE_MS`] merely because more
-/// have failed.
+/// A cached list of at least this many failed jobs is expensive to rebuild. If the only change is
+/// that more jobs have failed, the list is reused until it is [`LONG_LIST_AGE_MS`] old.
 const LONG_LIST_JOBS: usize = 1_000;
 const LONG_LIST_AGE_MS: u64 = 30_000;
 
@@ -37,7 +37,7 @@ pub(crate) struct FailedJob {
     pub(super) created: Timestamp,
     pub(super) attempts: u32,
     pub(super) exit: CheckedExit,
-    /// `None` if history lacks the body.
+    /// The size of the body, or `None` if history has not kept the body.
     pub(super) body_bytes: Option<u32>,
 }
 
@@ -45,17 +45,17 @@ pub(crate) struct FailedJob {
 #[derive(Default)]
 pub(super) struct Conditions {
     pub(super) filter: Filter,
-    /// When the jobs have failed, in milliseconds since 1970.
+    /// The period in which a job must have failed, in milliseconds since 1970.
     pub(super) period: Option<Range<u64>>,
 }
 
-/// The rest of a scan, which proceeds by segment and then by ID.
+/// The position from which a scan continues. A scan proceeds by segment and then by job ID.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cursor {
     segment: u64,
     after: u64,
-    /// The segment and position at which history ended when the scan began. A copy that fails
-    /// during a retry is therefore not retried too.
+    /// The segment and position at which history ended when the scan began. The scan ignores later
+    /// records, so that a bulk retry does not retry its own copies if they fail too.
     end: (u64, u64),
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct QueueHistory<'a> {
     counts: FailureCounts,
     pub(crate) reader: &'a MessageHistory,
     pub(crate) segments: Vec<(u64, HistorySegment)>,
-    /// `None` if the queue keeps no history.
+    /// The time since which history is complete, or `None` if the queue keeps no history.
     pub(crate) complete_since: Option<Timestamp>,
     pub(crate) now: Timestamp,
 }
@@ -124,7 +124,7 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
 }
 
 impl QueueHistory<'_> {
-    /// Returns the cursor of a scan of everything that history has now.
+    /// Returns the starting cursor for a scan of all records that are now in history.
     pub(super) fn start(&self) -> Cursor {
         let end = self
             .segments
@@ -136,7 +136,8 @@ impl QueueHistory<'_> {
         }
     }
 
-    /// Like [`Self::start`], but it leaves out the segments that do not count their failed jobs.
+    /// Like [`Self::start`], but skips the segments that began below feature level 6, which do not
+    /// count their failed jobs.
     pub(super) fn start_of_counted(&self) -> Cursor {
         let first = self
             .segments
@@ -165,7 +166,7 @@ impl QueueHistory<'_> {
             } else {
                 0
             };
-            // A segment is stored from its highest ID down, so only its end has the oldest jobs.
+            // A segment is read from its highest job ID down, so the oldest jobs come last.
             let (mut oldest, mut has_more) = (VecDeque::new(), false);
             self.scan_candidates(segment, summary, &mut |stored| {
                 let id = stored.record.job;
@@ -201,7 +202,8 @@ impl QueueHistory<'_> {
         Ok((jobs, None))
     }
 
-    /// Updates a list of the jobs that the queue counts as failed. Returns whether it has them all.
+    /// Refreshes the cached list of the queue's unresolved failed jobs. Returns whether the list is
+    /// complete and up to date.
     pub(crate) fn update_list(&self, list: &mut FailedJobList) -> io::Result<bool> {
         if let Some((counts, at)) = list.made {
             let has_only_grown =
@@ -279,7 +281,7 @@ impl QueueHistory<'_> {
         Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
     }
 
-    /// Visits the exits in a segment that may be those of unresolved failed jobs.
+    /// Visits the exit records in a segment that may belong to unresolved failed jobs.
     fn scan_candidates(
         &self,
         number: u64,

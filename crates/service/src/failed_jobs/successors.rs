@@ -1,4 +1,6 @@
-//! Finds the *successors* of failed jobs: later jobs with the same framework ID, and their copies.
+//! Finds the *successors* of failed jobs. A successor does the failed job's work again, so the job
+//! needs no retry. It is either a copy that Trellis has sent, or a later job with the same
+//! *framework ID*: the ID that a framework such as Laravel writes into the body.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -18,7 +20,7 @@ use crate::{
     pool::Work,
 };
 
-/// The longest search among the jobs that are still in the queue.
+/// The time limit for searching the jobs that are still in the queue.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The most history that one search reads.
 const HISTORY_BYTES_MAX: u64 = 2 * limits::HISTORY_BYTES_DEFAULT;
@@ -34,21 +36,24 @@ const NO_ID: &str = "they have no framework ID, so a retry by their framework ca
 pub(super) enum Finding {
     NoSuccessor,
     Resolved(FailureResolution),
-    /// It may have a successor, for this reason.
+    /// The search could not rule out a successor. The text gives the reason.
     Unchecked(&'static str),
 }
 
-/// A search for the successors of some jobs. Its size does not depend on the jobs that it examines.
+/// A search for the successors of a set of failed jobs. Its memory use depends on the size of that
+/// set, and not on the number of jobs that it examines.
 #[derive(Default)]
 pub(super) struct Successors {
-    /// Whether each job has a copy.
+    /// For each failed job, whether a copy of it has been found.
     has_copy: BTreeMap<JobId, bool>,
-    /// The latest job for each of their framework IDs.
+    /// For each failed job's framework ID, the latest job that is known to have that ID.
     latest: BTreeMap<String, JobId>,
-    /// The same among the jobs that were delivered, and then deleted without an acknowledgement.
+    /// Like `latest`, but for jobs that were delivered and then deleted without an acknowledgement.
+    /// Such a job may or may not have run.
     latest_deleted: BTreeMap<String, JobId>,
     largest_body: u32,
-    /// The latest job whose body is missing, and small enough for a successor.
+    /// The latest job that could be a successor, but whose body history has not kept. A job whose
+    /// body is more than twice `largest_body` is assumed not to be a successor.
     latest_unreadable: Option<JobId>,
     complete_since: Timestamp,
     is_cut: bool,
@@ -88,8 +93,8 @@ impl Successors {
         }
     }
 
-    /// Examines the jobs in the queue. This must precede [`Self::add_finished`], which then finds
-    /// those that finish meanwhile.
+    /// Examines the jobs that are still in the queue. Call this before [`Self::add_finished`], so
+    /// that a job that finishes between the two calls is not missed.
     pub(super) async fn add_live(
         &mut self,
         local: &LocalQueues,
@@ -172,7 +177,8 @@ impl Successors {
         let Some(exit) = &record.exit else { return };
         match exit.reason {
             ExitReason::Done | ExitReason::Moved(_) | ExitReason::Replaced(_) => {}
-            // A worker's `delete` after its reservation has ended looks like an operator's.
+            // The job may have run: if a worker deletes a job after its reservation has ended, the
+            // record is the same as if an operator had deleted it.
             ExitReason::Deleted if exit.attempts > 0 && exit.keeps_body => {
                 let id = job::framework_id_of(body).filter(|id| self.latest.contains_key(id));
                 if let Some(id) = id {

@@ -1,5 +1,6 @@
-//! What the counts by name and by cause remember of each queue, so that open dashboards read each
-//! body once. Bodies and history records never change.
+//! A per-queue cache for the scans that count jobs by name and by cause. Dashboards repeat these
+//! scans, and the cache avoids reading the same bodies each time. This is safe because bodies and
+//! history records never change.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -18,11 +19,12 @@ use trellis_types::{JobId, Timestamp, TubeName};
 use super::summary::SegmentSummary;
 use crate::budget::{Budget, Capacity, Permit};
 
-/// A queue that nobody has asked about for this long is forgotten.
+/// A queue's cache is discarded after it has been unused for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(120);
-/// After this time, a scan runs without the cache, whose holder may be waiting for its own turn.
+/// How long a scan waits for the lock on a queue's cache before it runs without the cache. The scan
+/// that holds the lock may itself be waiting for a slot in the pool.
 const LOCK_WAIT: Duration = Duration::from_secs(8);
-/// Further queues are scanned without a cache.
+/// The maximum number of queues that have a cache. Other queues are scanned without one.
 const QUEUES_MAX: usize = 256;
 /// The most jobs whose names one scan remembers.
 const NAMES_MAX: usize = 50_000;
@@ -55,7 +57,7 @@ pub(crate) struct CacheGuard {
     bytes_max: usize,
 }
 
-/// The names of the jobs that this scan and the previous one have met.
+/// The names of the jobs that the current scan and the previous scan have seen.
 #[derive(Default)]
 pub(crate) struct KnownNames {
     current: HashMap<JobId, Arc<str>>,
@@ -68,7 +70,8 @@ pub(crate) struct KnownNames {
 pub(crate) struct FailedJobList {
     pub(crate) jobs: Vec<ListedFailure>,
     pub(crate) is_complete: bool,
-    /// The state of the queue in which the list was made, and the cluster time then.
+    /// The queue's counters and the cluster time when the list was built, or `None` if it has not
+    /// been built yet.
     pub(crate) made: Option<(FailureCounts, Timestamp)>,
 }
 
@@ -79,13 +82,14 @@ pub(crate) struct ListedFailure {
     pub(crate) error: String,
 }
 
-/// Any change to a queue's failed jobs changes one of these.
+/// The counters that show whether a [`FailedJobList`] is stale. Any change to a queue's failed jobs
+/// changes at least one of them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FailureCounts {
     /// Distinguishes the queue from an earlier one with its name.
     pub(crate) version: u64,
     pub(crate) given_up: u64,
-    /// How many of those have been resolved or have left history.
+    /// How many of the jobs in `given_up` have been resolved or have left history.
     pub(crate) gone: u64,
     pub(crate) reports: u64,
 }
@@ -100,7 +104,8 @@ impl ScanCache {
         }
     }
 
-    /// Waits for the other scans of this queue, whose reads the caller then need not repeat.
+    /// Locks the queue's cache. This waits for other scans of the queue, so that the caller can
+    /// reuse what they have read. After [`LOCK_WAIT`], it returns an empty temporary cache.
     pub(crate) async fn lock(&self, queue: &TubeName) -> CacheGuard {
         CacheGuard {
             cache: match timeout(LOCK_WAIT, self.get(queue).lock_owned()).await {
@@ -172,7 +177,7 @@ impl Drop for CacheGuard {
 }
 
 impl KnownNames {
-    /// Forgets the jobs that the last scan did not meet.
+    /// Starts a new scan, and forgets the jobs that the last scan did not see.
     pub(crate) fn start_scan(&mut self) {
         self.previous = std::mem::take(&mut self.current);
         self.distinct.retain(|name| Arc::strong_count(name) > 1);

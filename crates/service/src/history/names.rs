@@ -69,7 +69,8 @@ pub(crate) async fn list(
 ) -> Result<JobNames, Problem> {
     let (queue, requested_at) = (request.path, Instant::now());
     let mut cache = cx.local.scan_cache().lock(&queue).await;
-    // A scan that began after this request has seen every write that was acknowledged before it.
+    // Reuse the result of a scan that began after this request arrived. Such a scan has seen every
+    // write that was acknowledged before the request.
     if let Some((started_at, names)) = &cache.latest
         && *started_at > requested_at
     {
@@ -144,7 +145,8 @@ impl Tally {
         Ok(())
     }
 
-    /// Returns the time of the oldest record that it has counted, if it stopped at a limit.
+    /// Adds the queue's history to the counts, newest segment first. If a read limit stops the
+    /// scan, returns the time of the oldest record that was counted.
     fn add_history(
         &mut self,
         history: &QueueHistory<'_>,

@@ -93,7 +93,8 @@ pub(crate) async fn report(
     if let Some((mut stored, _)) = found
         && let Some(attempt @ 1..) = stored.record.exit.as_ref().map(|exit| exit.attempts)
     {
-        // The first report has been counted, so a further one replaces only its text.
+        // If the job already has a failure report, the queue's counters reflect that report's
+        // `will_retry`. A further report keeps the value, and replaces only the error text.
         let earlier = stored
             .record
             .deleted_with_error()

@@ -91,13 +91,15 @@ pub(crate) async fn resend(
     };
     let sent = respond(cx.local, &queue, &cx.local.execute(send).await?)?;
     if is_unresolved {
-        // The copy exists, so the request has succeeded. After an error, the review finds the copy.
+        // The copy exists, so the request has succeeded even if the original cannot be resolved
+        // now. The leader's background check (`failed_jobs::review`) then resolves it later.
         drop(resolve_id(cx.local, &queue, job, FailureResolution::Resent).await);
     }
     Ok(sent)
 }
 
-/// Returns a new message like the one that has left with this record, if its body was kept.
+/// Builds a copy of a finished message from its exit record. Returns `None` if history has not kept
+/// the body.
 pub(crate) fn copy_of(stored: StoredRecord) -> Option<Message> {
     let exit = stored.record.exit.filter(|exit| exit.keeps_body)?;
     let mut labels: BTreeMap<_, _> = exit.labels.iter().cloned().collect();

@@ -1,4 +1,5 @@
-//! The records of a history segment without their bodies, as counts by name need them.
+//! Summaries of history records, which omit the bodies and keep what is needed to count jobs by
+//! name.
 
 use std::{collections::HashSet, io, sync::Arc};
 
@@ -7,7 +8,8 @@ use trellis_node::{MessageHistory, RecordId, StoredRecord};
 use trellis_queue::managed::{AttemptOutcome, HistorySegment};
 use trellis_types::{JobId, Timestamp};
 
-/// The first records of a segment in the order of a scan, that is, from the highest ID down.
+/// The summaries of a segment's records, from the highest job ID down. The records with the lowest
+/// IDs are missing if the [`Allowance`] did not cover them.
 #[derive(Default)]
 pub(super) struct SegmentSummary {
     pub(super) records: Vec<RecordSummary>,
@@ -26,10 +28,10 @@ pub(super) struct RecordSummary {
     pub(super) details: Arc<Details>,
 }
 
-/// The part of a record that many others share.
+/// The fields that are equal in many records. Each distinct value is stored once per segment.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Details {
-    /// Only the record of an exit has a name.
+    /// The job's name. Only an exit record, which is written when a job leaves its queue, has one.
     pub(super) name: Option<String>,
     /// The number and the outcome of the attempt.
     pub(super) attempt: Option<(u32, AttemptOutcome)>,
@@ -37,7 +39,7 @@ pub(super) struct Details {
     pub(super) has_run_time: bool,
 }
 
-/// How much more history a count may include.
+/// The number of history records and bytes that a scan may still count.
 #[derive(Clone, Copy)]
 pub(super) struct Allowance {
     pub(super) records: usize,
@@ -56,8 +58,9 @@ impl Allowance {
 }
 
 impl SegmentSummary {
-    /// Adds the segment's new records, and keeps as many as `allowance` covers. What is cut off is
-    /// never needed again, because newer records only reduce a segment's allowance.
+    /// Adds the segment's new records, and keeps as many records as `allowance` covers. The dropped
+    /// records are never needed again: the allowance is spent on newer records first, so the part
+    /// that is left for older ones only shrinks.
     pub(super) fn update(
         &mut self,
         reader: &MessageHistory,
@@ -78,7 +81,8 @@ impl SegmentSummary {
         Ok(())
     }
 
-    /// New records mostly have the highest IDs, so the scan ends as soon as it has met all of them.
+    /// Reads the records that were added to the segment since the last read. The scan stops once it
+    /// has seen them all. That is usually early, because new records tend to have the highest IDs.
     fn read_new(
         &mut self,
         reader: &MessageHistory,

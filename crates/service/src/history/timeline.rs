@@ -224,7 +224,8 @@ fn read_records(
             for (_, earlier) in &mut records[..index] {
                 amend(&mut earlier.record, &report);
             }
-            // An attempt that ends after its report has taken only the short error from it.
+            // If the report arrived before its attempt ended, the attempt's record has only the
+            // shortened error. Copy the full error from the report.
             let later = records[index..].iter_mut();
             for attempt in later.filter_map(|(_, stored)| stored.record.attempt.as_mut()) {
                 let is_same = (attempt.number, &attempt.error) == (report.number, &report.error);

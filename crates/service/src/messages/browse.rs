@@ -69,8 +69,8 @@ async fn list_page(
     }
 }
 
-/// Renders messages without loading their bodies. If dead ones were asked for, they are shown as
-/// dead even if they are ready in the dead-letter queue.
+/// Renders messages without loading their bodies. If `state` is `Dead`, every message is shown as
+/// dead, even one that is ready in the dead-letter queue.
 pub(super) fn render_listed(
     local: &LocalQueues,
     queue: &TubeName,

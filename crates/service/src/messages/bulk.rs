@@ -31,8 +31,8 @@ const CHANGED_PER_STEP_MAX: u64 = 1_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most messages that one read collects.
 const PAGE_MESSAGES: usize = 1_000;
-/// After a large command, an action pauses for as long as that took, up to this limit, so that
-/// other clients make progress.
+/// After a large command, a bulk action pauses for as long as the command took, up to this limit,
+/// so that other clients make progress.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) async fn act(

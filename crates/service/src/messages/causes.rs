@@ -42,7 +42,7 @@ pub(crate) async fn list(
         let page = scan
             .next_page(&Filter::default(), (BODIES_PER_READ, EXAMINED_MAX))
             .await?;
-        // A name stands in for a missing error.
+        // Messages without an error text are grouped by their job name instead.
         let (without_error, with_error): (Vec<_>, Vec<_>) = page
             .into_iter()
             .partition(|(message, _)| message.error.trim().is_empty());

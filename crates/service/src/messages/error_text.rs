@@ -35,8 +35,8 @@ pub(crate) fn shorten_error(text: String) -> String {
     }
 }
 
-/// Keeps the beginning of an error that has no trace in it. The end of a long one tends to quote
-/// data, which would give each job a cause of its own.
+/// Shortens an error that contains no stack trace by keeping its beginning. The end of a long error
+/// often quotes the job's data, which would prevent similar errors from being grouped by cause.
 pub(crate) fn shorten_message(text: &str) -> String {
     if text.len() <= ERROR_BYTES_MAX {
         return text.to_owned();
@@ -48,7 +48,8 @@ pub(crate) fn shorten_message(text: &str) -> String {
     .concat()
 }
 
-/// Returns what history keeps of an error and its trace, unless the short error has all of it.
+/// Combines an error and its stack trace into the text that history stores. Returns `None` if there
+/// is no trace and the error is short enough to be stored whole in the message.
 pub(crate) fn full_error(error: &str, trace: &str) -> Option<WorkerResponse> {
     if trace.is_empty() && error.len() <= ERROR_BYTES_MAX {
         return None;

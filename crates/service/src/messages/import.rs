@@ -72,7 +72,7 @@ pub(crate) async fn import(
 }
 
 fn parse_message(message: ImportedMessage, caller: &Caller) -> Result<managed::Message, Problem> {
-    // No `..`: a new field must not compile until it is stored.
+    // The pattern has no `..`, so that a new field is a compile error until it is handled here.
     let ImportedMessage {
         body_base64,
         priority,

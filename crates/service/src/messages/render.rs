@@ -14,7 +14,8 @@ use trellis_types::{SessionId, Timestamp};
 use super::scan::{examine_bodies, loaded_bytes_max};
 use crate::{calendar::Calendar, local::LocalQueues, pool::Work};
 
-/// Adds what a list shows of each body, and omits the messages whose bodies do not match `filter`.
+/// Adds a summary of its body to each message, for display in a list. Omits the messages whose
+/// bodies do not match `filter`.
 pub(crate) async fn summarize(
     local: &LocalQueues,
     work: Work,
@@ -42,7 +43,8 @@ pub(crate) async fn summarize(
     .await
 }
 
-/// Adds the whole body, for which the caller has reserved memory, with its name and arguments.
+/// Adds the whole body, the job's name and its arguments to `message`. The caller must have
+/// reserved memory for the body.
 pub(crate) async fn with_details(
     local: &LocalQueues,
     mut message: Message,

@@ -1,4 +1,4 @@
-//! The scan of messages and their bodies that lists, searches, counts and selections share.
+//! Scans a queue's messages and their bodies. Lists, searches, counts and selections all use this.
 
 use std::{io, sync::Arc};
 
@@ -12,7 +12,8 @@ use crate::{history::cache::KnownNames, local::LocalQueues, pool::Work};
 
 /// The most bodies that one read of the state machine pins in order to examine them.
 pub(crate) const BODIES_PER_READ: usize = 256;
-/// A request that examines bodies ends once their sizes and seeks reach this.
+/// The limit on the bytes of bodies that one request reads. Each body counts as its size plus
+/// [`SEEK_COST_BYTES`].
 pub(crate) const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The fixed cost of one disk read.
 pub(crate) const SEEK_COST_BYTES: usize = 4 * 1024;
@@ -24,10 +25,10 @@ pub(crate) struct Scan<'a> {
     state: MessageState,
     /// The cluster time of the latest read.
     pub(crate) now: Timestamp,
-    /// `None` at the end.
+    /// The position of the next page, or `None` if the scan is complete.
     pub(crate) next: Option<SearchPosition>,
     pub(crate) examined: usize,
-    /// What the bodies that were returned count toward [`READ_BYTES_MAX`].
+    /// The total [`read_cost`] of the bodies returned so far.
     pub(crate) bytes: usize,
 }
 
@@ -49,8 +50,8 @@ impl<'a> Scan<'a> {
         })
     }
 
-    /// Returns the next messages that meet the conditions that need no body. `bounds` are the most
-    /// messages to return and to examine.
+    /// Returns the next messages that match `filter`, ignoring its conditions on the body. `bounds`
+    /// has the maximum number of messages to return, and the maximum number to examine.
     pub(crate) async fn next_page(
         &mut self,
         filter: &Filter,
@@ -80,7 +81,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// Returns what reading these bodies counts toward [`READ_BYTES_MAX`].
+/// Returns the cost of reading these bodies, in bytes that count toward [`READ_BYTES_MAX`].
 pub(crate) fn read_cost<T>(items: &[(T, PinnedBody)]) -> usize {
     items
         .iter()
@@ -88,8 +89,8 @@ pub(crate) fn read_cost<T>(items: &[(T, PinnedBody)]) -> usize {
         .sum()
 }
 
-/// Returns the size above which a body is not loaded for `filter`. Only a search for a text needs
-/// the bodies that are too large to have a name.
+/// Returns the size above which a body is not loaded for `filter`. A text search needs every body.
+/// Other filters need at most the job's name, which is not parsed from very large bodies.
 pub(crate) fn loaded_bytes_max(filter: &Filter) -> usize {
     match filter.text {
         Some(_) => usize::MAX,
@@ -110,8 +111,8 @@ pub(crate) struct Content<'a> {
     pub(crate) trailer: &'a [u8],
 }
 
-/// Loads one body at a time in the pool, and collects what `examine` returns for it. A body above
-/// `bytes_max` is not loaded, and has no content.
+/// Loads one body at a time in the pool, and collects what `examine` returns for it. A body larger
+/// than `bytes_max` is not loaded, and `examine` receives `None` for it.
 pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
     local: &LocalQueues,
     work: Work,
@@ -144,7 +145,7 @@ pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
         .await
 }
 
-/// Pairs each message with its name. Only the bodies that `known` lacks are read.
+/// Pairs each message with its job name. A body is read only if the name is not cached in `known`.
 pub(crate) async fn with_names(
     local: &LocalQueues,
     messages: Vec<(MessageView, PinnedBody)>,

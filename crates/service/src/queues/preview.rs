@@ -138,7 +138,8 @@ pub(crate) async fn preview(
     Ok(preview)
 }
 
-/// Adds the default that `apply` chooses: a tube that has had jobs buries exhausted messages.
+/// Returns the settings that `policy` results in. If `exhausted` is unset, it gets the same default
+/// as in `apply`: bury if the tube has ever had jobs, and otherwise drop.
 fn resulting_settings(
     cx: &Context<'_>,
     name: &TubeName,

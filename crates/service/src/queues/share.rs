@@ -1,4 +1,5 @@
-//! Limits the tubes and queues of a client whose permissions cover only some names.
+//! Limits how many tubes and queues a client can create if its permissions cover only some names.
+//! That limit is the client's *share*.
 
 use trellis_api::{Code, Problem, permissions::Permission, tokens::Access};
 use trellis_node::TubeKind;
@@ -6,7 +7,8 @@ use trellis_types::TubeName;
 
 use crate::{auth::access::Caller, local::LocalQueues};
 
-/// Refuses to create a tube beyond the caller's share, with the code of a put at any other limit.
+/// Fails if creating the tube would exceed the caller's share. The error code is `QueueFull`, as
+/// for a put that reaches any other limit.
 pub(crate) async fn claim_tube(
     local: &LocalQueues,
     caller: &Caller,

@@ -300,7 +300,8 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
         let failed = totals.given_up.min(unresolved);
         (failed, failed + totals.succeeded())
     });
-    // The last minutes of a quiet queue may contain nothing but one failed job.
+    // Check the last hour, and then the last few minutes. The shorter period also needs a minimum
+    // count, because in a quiet queue a single failed job could be 100% of it.
     let share = Some(hour)
         .filter(|(failed, done)| is_noticeable(*failed, *done))
         .or(Some(recent).filter(|(failed, done)| {
@@ -328,8 +329,9 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
 fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
     let (managed, recent) = (activity.queue.managed.as_ref()?, activity.recent);
     let queue = &activity.queue;
-    // Without a retry limit, a failed attempt harms only a job that still exists. One that its
-    // framework has given up on counts as a failed job instead.
+    // An empty queue without a retry limit is not failing, because its failed attempts have not
+    // cost it any job. Jobs that their framework has given up on are reported by
+    // `failed_jobs_status`.
     let has_jobs = queue.ready + queue.delayed + queue.in_flight + queue.buried > 0;
     if activity.counts_failed_jobs
         && managed.policy.max_retries.is_none()
@@ -340,8 +342,8 @@ fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
     }
     // A rejection is counted only in `died`.
     let failures = (recent.failed_attempts() - recent.given_up).max(recent.died);
-    // The attempts of failed jobs that have been resolved cannot be told from the others, so
-    // none counts until another fails.
+    // The counters do not show which failed attempts belong to jobs that have been resolved. Once
+    // all failed jobs are resolved, ignore the failed attempts until another attempt fails.
     let is_resolved = recent.given_up > 0
         && activity.unresolved_last_hour == 0
         && managed

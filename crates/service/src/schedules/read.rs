@@ -68,7 +68,7 @@ async fn list_local(
         schedules.extend(
             StoredSchedule::read(value).map(|stored| render::schedule(local, name, &stored, now)),
         );
-        // A schedule contains a whole message, so a page takes long to parse.
+        // Yield to other tasks. Each schedule contains a whole message, so parsing a page is slow.
         tokio::task::yield_now().await;
     }
     let last = found

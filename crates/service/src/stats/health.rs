@@ -29,7 +29,7 @@ pub struct QueueHealth {
     pub dead_letters: u64,
     /// The unresolved failed jobs of all queues.
     pub failed_jobs: u64,
-    /// The same for the queues that have the most.
+    /// The queues with the most unresolved failed jobs, each with its count.
     pub failed_jobs_by_queue: Vec<(String, u64)>,
     /// See [`Schedule::has_missed_run`].
     pub missed_schedules: u64,

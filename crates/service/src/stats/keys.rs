@@ -54,8 +54,10 @@ pub(crate) async fn list(
     Ok(Keys { keys, next })
 }
 
-/// Leaves `limit` keys, sorted by backlog. A full key displaces larger ones, because it may have no
-/// ready message. The largest always stays, because the dashboard asks for it to detect a flood.
+/// Truncates `keys` to `limit`, sorted by backlog. Keys at their message limit are kept in
+/// preference to others, because such a key refuses sends even if it has no ready message. The key
+/// with the largest backlog is always kept, because the dashboard checks whether it dominates the
+/// queue.
 fn keep_largest_and_full(keys: &mut Vec<KeyView>, limit: usize) {
     let by_backlog = |key: &KeyView| Reverse((key.waiting, key.is_full));
     keys.sort_by_key(by_backlog);

@@ -1,4 +1,4 @@
-//! Failed jobs: their counts, their retry and the leader's review.
+//! Tests the counting and retrying of failed jobs, and the leader's background check of them.
 
 use serde_json::{Value, json};
 use trellis_api::{RawRequest, fields::parse_json};
@@ -6,7 +6,8 @@ use trellis_service::{Caller, review_failed_jobs};
 
 use crate::fixture::Group;
 
-/// A converted tube. In a pair of groups, it belongs to the other one.
+/// A client for the queue `far`, which has the settings of a converted tube. In a pair of groups,
+/// the queue is placed on the second group.
 struct Tube<'a>(&'a Group);
 
 fn job(class: &str, uuid: impl ToString) -> Value {
@@ -69,7 +70,8 @@ impl<'a> Tube<'a> {
         self.work(None)
     }
 
-    /// Reports twice after the deletion, like a worker that has tried a second node.
+    /// Runs a job and then reports its failure twice, like a worker that repeats the report on a
+    /// second node. Returns the job's ID.
     fn fail(&self, body: Value) -> String {
         let id = self.succeed(body);
         for _ in 0..2 {

@@ -1,4 +1,5 @@
-//! A response depends only on the caller's queues, and a report changes only them.
+//! Tests that a response reveals nothing about queues that the caller cannot access, and that a
+//! failure report cannot change such queues.
 
 use serde_json::{Value, json};
 use trellis_api::RawRequest;
