@@ -16,7 +16,7 @@ pub fn translate(arguments: &[OsString]) -> Option<Vec<String>> {
         let line = [&[*program], &command[..], &words[2..]].concat();
         return Some(line.into_iter().map(str::to_owned).collect());
     }
-    // `trellis failed` and the like lack only their first word.
+    // Insert a missing `queues`: for example, `trellis failed` becomes `trellis queues failed`.
     if words
         .first()
         .is_some_and(|word| QUEUE_COMMANDS.contains(word))
@@ -87,8 +87,8 @@ fn sibling_command<'a>(words: &[&'a str]) -> Option<Vec<&'a str>> {
     })
 }
 
-/// Whether the arguments of `tubes kick` are those of `queues retry`. A number is ambiguous: it is
-/// a count for the first, and an ID for the second.
+/// Whether `tubes kick` with these arguments should be translated to `queues retry`. A number
+/// prevents the translation, because `kick` reads it as a count and `retry` as a job ID.
 fn is_retry(arguments: &[&str]) -> bool {
     let has_number = arguments.iter().any(|word| word.parse::<u64>().is_ok());
     !has_number
@@ -112,7 +112,7 @@ const QUEUE_COMMANDS: [&str; 12] = [
     "show",
     "workers",
 ];
-/// The reverse of [`QUEUE_COMMANDS`].
+/// The commands that only `trellis tubes` has, and that also make sense for queues.
 const TUBE_COMMANDS: [&str; 5] = ["convert", "jobs", "kick", "peek", "put"];
 
 /// Flags whose value is optional, so that clap takes it only after `=`.

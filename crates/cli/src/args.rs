@@ -69,7 +69,7 @@ pub struct CommonArgs {
     pub json: bool,
 }
 
-/// The endpoint of a command that both ports serve.
+/// Connection arguments for a command that can use either the admin port or the HTTP API.
 #[derive(Debug, Args)]
 pub struct EitherPortArgs {
     /// Admin endpoint of any node. Separate several with commas for failover. Default: the HTTP API
@@ -84,7 +84,7 @@ pub struct EitherPortArgs {
 }
 
 impl EitherPortArgs {
-    /// Returns `None` if the admin port is to be used.
+    /// Returns a client for the HTTP API, or `None` if the command should use the admin port.
     pub(crate) fn connect_to_api(&self) -> Option<Result<Client, Failure>> {
         let inherited = std::env::var("TRELLIS_API")
             .ok()

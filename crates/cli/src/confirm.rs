@@ -50,8 +50,9 @@ pub fn accept_loss(warnings: &[String], confirm: &ConfirmArgs) -> Result<(), Fai
     }
 }
 
-/// Warns of `risk`, and returns whether the user accepts it, as `--yes` does. Declining is no
-/// error, so that the caller can offer less. Fails if there is no terminal.
+/// Warns of `risk`, and returns whether the user accepts it. `--yes` and `--dry-run` accept without
+/// a prompt. Declining is not an error, so that the caller can offer a safer action. Fails if a
+/// prompt is needed and there is no terminal.
 pub(crate) fn accepts_risk(
     risk: &str,
     question: &str,

@@ -44,7 +44,7 @@ pub(crate) struct BeanstalkClient {
 #[derive(Debug)]
 pub(crate) struct ServerError {
     message: String,
-    /// Whether the import lacks a right, so that a retry cannot help.
+    /// Whether the server refused a command for lack of permission, so that a retry cannot help.
     pub is_refusal: bool,
 }
 
@@ -134,7 +134,8 @@ impl BeanstalkClient {
         self.send(&[Request::Quit]);
         // Errors and timeouts do not matter here, because the connection is no longer needed.
         let _ = self.socket.set_read_timeout(Some(QUIT_TIMEOUT));
-        // Each refused reserve of a pipeline takes a second, so the total time needs a limit too.
+        // The server takes a second to refuse each pipelined reserve, so replies can keep arriving
+        // for a long time. Limit the total wait, and not only each read.
         let started = Instant::now();
         while started.elapsed() < QUIT_TIMEOUT
             && matches!(self.stream.read(&mut self.buffer), Ok(1..))

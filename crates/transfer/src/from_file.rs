@@ -280,12 +280,13 @@ struct FileImport<'a> {
     delays: Delays,
     /// The source's buried jobs, including those that an earlier run has copied.
     buried: BTreeSet<JobId>,
-    /// The tubes of which a buried job has been in a batch.
+    /// The tubes whose first buried job has already been included in a batch.
     tubes_with_burial: BTreeSet<TubeName>,
 }
 
 impl FileImport<'_> {
-    /// `interruption` is the error with which the target's connection has already failed.
+    /// Copies the jobs to the target. If the connection to the target has already failed,
+    /// `interruption` is that error, and this reconnects first.
     fn run(
         &mut self,
         all_jobs: &[LoggedJob<BodyPosition>],
@@ -351,8 +352,8 @@ impl FileImport<'_> {
                 bytes <= bytes_max && queue_of(job) == queue
             });
         let length = batch.count().max(1);
-        // A target that refuses to bury also refuses to delete. To risk only one copy, a batch ends
-        // with a tube's first buried job.
+        // End the batch at a tube's first buried job. Without the `consume` permission, the import
+        // can neither bury nor delete a copy, so this leaves at most one copy in the wrong state.
         let first_burial = jobs.iter().take(length).position(|job| {
             queue.is_none()
                 && job.header.state == State::Buried
@@ -434,7 +435,8 @@ impl FileImport<'_> {
         if !batch.is_empty()
             && let Some(error) = self.copier.copy(&mut self.target, batch)?
         {
-            // Otherwise the next run would report the refused jobs as possible duplicates.
+            // The target has not stored the jobs that it refused. End the batch, so that the next
+            // run does not report them as possible duplicates.
             if error.is_refusal {
                 self.copier.progress_file.end_batch()?;
             }

@@ -54,7 +54,8 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
             notice(&format!("{from} has no tube {name}"));
         }
     }
-    // Only a notice depends on this probe, so its failure must not affect the import's connection.
+    // Probe on a separate connection and ignore errors, because the result only decides whether a
+    // notice is printed.
     let is_restricted = || Source::connect(from)?.client.is_restricted("");
     if args.tubes.is_empty() && is_restricted().unwrap_or(false) {
         notice(&format!(
@@ -111,14 +112,16 @@ fn is_same_server(source: &mut Source, target: &mut Target) -> Result<bool, Serv
     let (restricted, other) = match source.call(stats.clone())? {
         Reply::Ok(_) => return Ok(true),
         Reply::UnknownCommand => (source, target),
-        // Without a right on the tube, `use` succeeds but does not create it.
+        // Check that the tube exists on the target. If the import has no permission on the tube,
+        // `use` succeeds without creating it.
         Reply::NotFound => match target.call(stats)? {
             Reply::NotFound | Reply::UnknownCommand => (target, source),
             _ => return Ok(false),
         },
         reply => return Err(source.unexpected("stats-tube", &reply)),
     };
-    // Only Trellis restricts clients, so a beanstalkd is certainly another server.
+    // A server that restricts clients is a Trellis node. If the other server is a beanstalkd, the
+    // two must be different.
     if !other.is_trellis()? {
         return Ok(false);
     }
@@ -257,7 +260,9 @@ impl LiveImport<'_> {
                 if found.is_empty() {
                     break;
                 }
-                // A target that refuses to bury also refuses to delete, so risk only one copy.
+                // Move the first buried job alone. Without the `consume` permission, the import can
+                // neither bury nor delete a copy, so this leaves at most one copy in the wrong
+                // state.
                 if state == State::Buried && remaining == count {
                     found.truncate(1);
                 }
@@ -307,7 +312,7 @@ impl LiveImport<'_> {
             return Err(error.into());
         }
         self.copier.progress_file.end_batch()?;
-        // A batch has one tube, so one check on each side is enough.
+        // All jobs of a batch are in the same tube, so one permission check per server is enough.
         if let Some(kept) = kept_original {
             source.client.check_consume(&kept.tube, "delete jobs")?;
         }

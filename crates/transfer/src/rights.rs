@@ -1,7 +1,8 @@
 //! Finds out which rights a node with `listen_auth` gives to the import.
 //!
-//! No command lists them, and a refused command that names a job gets the same reply as if the job
-//! were gone. These probes use commands on tubes, whose refusal is unambiguous.
+//! No command lists a client's rights. A refused command on a job gets `NOT_FOUND`, as if the job
+//! did not exist. These probes therefore use commands on tubes, which are refused with the
+//! unambiguous `UNKNOWN_COMMAND`.
 
 use trellis_api::tokens::Access;
 use trellis_types::{JobId, Seconds, TubeName};
@@ -12,8 +13,9 @@ use crate::client::{BeanstalkClient, ServerError, State};
 impl BeanstalkClient {
     /// Returns whether the server may refuse a command on a tube whose name starts with `prefix`.
     ///
-    /// The probe resumes such a tube that does not exist, which needs `admin` and changes nothing.
-    /// Under most placement rules, the prefix also keeps it away from unrelated shards.
+    /// The probe sends `pause-tube` for a nonexistent tube with that prefix, which needs `admin`
+    /// and changes nothing. Under most placement rules, the prefix also routes the probe to the
+    /// same shard as the real tubes.
     pub(crate) fn is_restricted(&mut self, prefix: &str) -> Result<bool, ServerError> {
         if !self.is_trellis()? {
             return Ok(false);
@@ -30,8 +32,9 @@ impl BeanstalkClient {
         }
     }
 
-    /// Returns whether the import has `consume` on the tube. Only a reserve can tell, so the result
-    /// is `None` if that would take a job and use up one of its attempts.
+    /// Returns whether the import has `consume` on the tube. The only test is to send a reserve.
+    /// Returns `None` without testing if the reserve would take a job and use up one of its
+    /// attempts.
     pub(crate) fn may_consume(&mut self, tube: &TubeName) -> Result<Option<bool>, ServerError> {
         if !self.is_restricted(tube.as_str())? {
             return Ok(Some(true));
@@ -88,7 +91,8 @@ impl BeanstalkClient {
         }
     }
 
-    /// Fails if a job that `stats-job` did not find may only be hidden from the import.
+    /// Checks that a `NOT_FOUND` from `stats-job` means that the job is gone. Fails if the import
+    /// may instead lack the permission to see the job.
     pub(crate) fn check_missing_job(
         &mut self,
         tube: &TubeName,

@@ -32,7 +32,7 @@ impl ClockPair {
 /// Converts a job row to a binlog header. A reserved job becomes ready, as it does when beanstalkd
 /// restarts.
 pub(crate) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
-    // No `..`: a new field must not compile until an import or export copies it or ignores it.
+    // The pattern has no `..`, so that a new field is a compile error until it is handled here.
     let JobRow {
         id,
         priority,
@@ -48,11 +48,11 @@ pub(crate) fn to_binlog_header(job: &JobRow, clock: ClockPair) -> Header {
         kicks,
         body_bytes,
         trailer_bytes,
-        // A header has no place for these, so the reader of the backup keeps them beside it.
+        // A binlog job header lacks these fields, so the backup's reader stores them separately.
         order: _,
         tube: _,
         body_crc: _,
-        // The wait starts again in the target.
+        // The time that the job has spent ready restarts from zero in the target.
         ready_since: _,
         // Reservations are not copied.
         worker: _,

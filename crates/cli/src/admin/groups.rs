@@ -116,8 +116,8 @@ fn unreachable_groups(client: &Client) -> Result<Vec<UnreachableGroup>, Failure>
     Ok(status.unreachable_groups)
 }
 
-/// Adds the field `unreachable` to those groups. The overview is untyped, so that it keeps the
-/// fields of newer releases.
+/// Adds the field `unreachable`, with the reason, to each unreachable group in `overview`. The
+/// overview is untyped, so that it keeps the fields of newer releases.
 fn mark_unreachable(overview: &mut Value, unreachable: &[UnreachableGroup]) {
     for UnreachableGroup { group, reason } in unreachable {
         let all = overview["groups"].as_array_mut().into_iter().flatten();

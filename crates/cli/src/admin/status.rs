@@ -85,7 +85,7 @@ pub struct StatusSummary {
     pub(super) leader: Option<String>,
     pub(super) members: Vec<MemberStatus>,
     pub(super) unreachable_groups: Vec<UnreachableGroup>,
-    /// `None` if the node's release does not report it.
+    /// Whether the node is ready, or `None` if its release does not report readiness.
     ready: Option<bool>,
     not_ready: Vec<String>,
     forked: Option<String>,
@@ -99,7 +99,7 @@ pub struct StatusSummary {
 struct Readiness {
     ok: bool,
     checks: Vec<Check>,
-    /// Set while the node has not started.
+    /// The current stage of startup, or `None` once the node has started.
     stage: Option<String>,
 }
 

@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Fails if a shard was missing from any response. A command that changes many queues calls
-    /// this last, so that it changes those that it can reach.
+    /// this last, so that the queues on the reachable shards are still changed.
     pub(crate) fn require_all_shards(&self) -> Result<(), Failure> {
         let shards: Vec<_> = self
             .missed_groups()

@@ -53,7 +53,7 @@ fn status_cell(queue: &QueueSummary) -> String {
 /// Formats a table of queues or tubes. `heading` is the title of the name column. Dead letters that
 /// wait in a dead-letter queue are counted as dead, not as ready.
 pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
-    // A name is never cut, because it is the argument of the next command.
+    // Queue names are never truncated, because users copy them into other commands.
     let width = queues.iter().map(|queue| queue.name.len()).max();
     let width = width.unwrap_or_default().max(heading.len());
     let has_failed_jobs = queues.iter().any(|queue| queue.failed_jobs > 0);

@@ -268,7 +268,8 @@ impl Project {
     }
 }
 
-/// Says where a setting belongs that was found outside any queue or schedule.
+/// For a known setting that appears outside any queue or schedule, returns a hint that names the
+/// table in which it belongs.
 fn placement_hint(name: &str, value: &DeValue<'_>) -> Option<String> {
     let parent = match name {
         "dedup" | "labels" => "queues.consumers.from_body",

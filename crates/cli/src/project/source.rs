@@ -46,7 +46,8 @@ impl<'a> Source<'a> {
     }
 
     pub(super) fn parse(&self) -> Result<DeTable<'a>, Failure> {
-        // No TOML file starts like this. The file's name would not do, because it may be a pipe.
+        // Detect JSON by its first characters, with which no TOML file can start. The file
+        // extension cannot be used, because the input may be a pipe.
         let start = self.text.trim_start();
         if ["{", "//", "/*"].iter().any(|mark| start.starts_with(mark)) {
             let reason = "this looks like JSON or JSONC, but a project file must be TOML";

@@ -274,7 +274,8 @@ pub enum QueuesCommand {
     ///
     /// Dead letters include its buried messages and its messages in the dead-letter queue. The
     /// failure count of each message is reset. A failed job is sent as a copy, unless a later job
-    /// does the same work. If Trellis cannot check that, it asks; --yes sends the job regardless.
+    /// does the same work. If Trellis cannot check for such a job, it asks for confirmation; --yes
+    /// sends the copy without asking.
     Retry(RetryArgs),
     /// Move messages to another queue or tube, except those in flight.
     #[command(alias = "mv")]
@@ -316,7 +317,7 @@ pub enum QueuesCommand {
 pub struct RetryArgs {
     /// Queue in which the messages failed, or a pattern such as 'mail.*' or '*'.
     pub(super) queue: String,
-    /// Retry the messages in this state. IDs are retried in any of these states.
+    /// Retry the messages in this state. A message given by ID may be in any of these states.
     #[arg(long, value_enum, default_value_t = RetryState::Dead)]
     pub(super) state: RetryState,
     /// With --state delayed, also deliver messages now that were sent with a delay and have had no
@@ -338,7 +339,7 @@ pub struct RetryArgs {
 pub struct DismissArgs {
     /// Queue in which the jobs failed, or a pattern such as 'mail.*' or '*'.
     pub(super) queue: String,
-    /// Has no effect, but lets a line of `retry` be reused.
+    /// Has no effect. It is accepted so that the arguments of `retry` also work for `dismiss`.
     #[arg(long, value_parser = ["failed"], hide = true)]
     state: Option<String>,
     #[command(flatten)]
@@ -458,7 +459,7 @@ pub enum State {
     /// Out of retries, or buried by a worker.
     #[value(alias = "buried")]
     Dead,
-    /// Given up on by its framework, and unresolved.
+    /// Given up on by its framework, and not yet retried, dismissed or superseded.
     Failed,
 }
 
@@ -470,7 +471,7 @@ pub(super) enum RetryState {
     Dead,
     /// Waiting for a retry.
     Delayed,
-    /// Given up on by its framework, and unresolved.
+    /// Given up on by its framework, and not yet retried, dismissed or superseded.
     Failed,
 }
 
@@ -594,7 +595,8 @@ pub struct SendArgs {
 }
 
 impl State {
-    /// Returns `None` for failed jobs, which exist only in history.
+    /// Converts this to the state of a message that is still in its queue. Returns `None` for
+    /// failed jobs, which exist only in history.
     pub(super) fn live(self) -> Option<MessageState> {
         match self {
             Self::Ready => Some(MessageState::Ready),

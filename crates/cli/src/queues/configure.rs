@@ -118,7 +118,8 @@ pub(super) fn convert(
     plan.run(confirm, common)
 }
 
-/// Returns what is left to change in an existing queue. A retry policy is never removed silently.
+/// Returns the settings that `tubes convert` changes if the tube is already a queue. Fails if the
+/// queue has a retry limit or a backoff, which a conversion must not remove silently.
 fn repeated_conversion(
     queue: &str,
     current: &Settings,
@@ -390,8 +391,8 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Describes what a change does beyond its flags: the settings that they imply, and the resulting
-/// retry policy.
+/// Describes the indirect effects of a change: the settings that change although no flag names
+/// them, and the resulting retry policy.
 fn format_effects(queue: &PlannedQueue, requested: &Value) -> String {
     let (name, is_new) = (&queue.name, queue.before.is_null());
     let Some(settings) = &queue.impact.settings else {

@@ -23,7 +23,8 @@ use crate::{
 /// An error names at most this many full keys, so that it stays readable.
 const NAMED_KEYS_MAX: usize = 20;
 
-/// The messages that were not sent again because their keys are full.
+/// The messages that were not sent again because their keys are *full*, that is, at the limit
+/// `per_key.max_messages`.
 #[derive(Default)]
 pub(super) struct FullKeys {
     messages: u64,
@@ -49,8 +50,8 @@ impl FullKeys {
     }
 }
 
-/// The finished messages that have no copy yet. They are collected first, so that a copy that is
-/// dropped at once is not sent again.
+/// The finished messages that have not been resent yet. The list is completed before any copy is
+/// sent. Otherwise, a copy that the queue drops at once could match the search and be resent too.
 pub(super) struct Originals {
     /// Each message, with its key.
     pub(super) jobs: BTreeMap<JobId, Option<String>>,
@@ -59,7 +60,8 @@ pub(super) struct Originals {
 }
 
 impl Originals {
-    /// Finds those that match `query`, and are among `ids` if that is given.
+    /// Finds the finished messages that match `query` and have no copy. If `ids` is given, only
+    /// those messages are considered.
     pub(super) fn find(
         client: &Client,
         queue: &TubeName,
@@ -102,7 +104,8 @@ impl Originals {
         })
     }
 
-    /// Sends the copies, oldest first, and counts them in `tally`. A full key stops only its own.
+    /// Sends the copies, oldest first, and counts them in `tally`. If a key is full, its remaining
+    /// messages are skipped and counted in `full`. Messages with other keys are still sent.
     pub(super) fn send(
         &self,
         client: &Client,
@@ -113,7 +116,8 @@ impl Originals {
         let mut refused_keys = HashSet::new();
         for (job, key) in &self.jobs {
             let (id, key) = (message_id(*job), key.as_deref());
-            // The key may have room by now, but this message would overtake the refused one.
+            // An earlier message with this key was refused. Skip this message even if the key has
+            // room by now, to keep the key's messages in order.
             if key.is_some_and(|key| refused_keys.contains(key)) {
                 full.messages += 1;
                 continue;
@@ -136,7 +140,8 @@ impl Originals {
     }
 }
 
-/// A full queue has the same code, so only the setting that the error names tells them apart.
+/// Whether a send was refused because the message's key is full. A full queue has the same error
+/// code, so this also checks which setting the error message names.
 fn is_key_full(error: &ClientError) -> bool {
     error.has_code(Code::QueueFull) && error.failure.message.contains("per_key.max_messages")
 }

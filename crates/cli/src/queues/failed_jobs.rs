@@ -1,5 +1,7 @@
-//! Retries or dismisses failed jobs. The service decides which of them still need a retry. A dry
-//! run comes first, and its cursor keeps later failures out of what the user has confirmed.
+//! Retries or dismisses failed jobs. The service decides which of them still need a retry.
+//!
+//! Each command first counts the jobs in a dry run, for the user to confirm. The real run starts
+//! from a cursor that the dry run returned, which excludes the jobs that have failed since.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +39,7 @@ pub(super) enum Verb {
     Dismiss,
 }
 
-/// An action whose jobs have been counted.
+/// A retry or dismissal whose jobs have been counted in a dry run, but not yet changed.
 pub(super) struct Plan<'a> {
     client: &'a Client,
     verb: Verb,
@@ -46,7 +48,7 @@ pub(super) struct Plan<'a> {
     needs_confirmation: bool,
 }
 
-/// Jobs of one queue.
+/// A part of a [`Plan`]: a set of jobs in one queue, and the counts from their dry run.
 struct Part {
     queue: TubeName,
     jobs: Jobs,
@@ -55,7 +57,8 @@ struct Part {
 
 enum Jobs {
     Selected(FailedJobSelection),
-    /// For a release that has no route to retry them.
+    /// Jobs that the CLI has listed and resends itself, because the node runs an older release that
+    /// has no route for retrying failed jobs.
     Listed(Originals),
 }
 
@@ -68,7 +71,8 @@ struct Progress {
 }
 
 impl<'a> Plan<'a> {
-    /// Plans for the jobs that match the filter and period of `query`, or for the first of them.
+    /// Builds a plan for the jobs that match the filter and period of `query`. If `limit` is given,
+    /// the plan includes at most that many jobs.
     pub(super) fn matching(
         client: &'a Client,
         verb: Verb,
@@ -203,7 +207,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Asks what is necessary, and acts. A dry run returns what `--yes` would do.
+    /// Asks for confirmation if necessary, and executes the plan. A dry run changes nothing, and
+    /// returns the counts that are expected with `--yes`.
     pub(super) fn run(&self, confirm: &ConfirmArgs) -> Result<Tally, Failure> {
         let mut expected = Tally::default();
         self.parts
@@ -217,7 +222,8 @@ impl<'a> Plan<'a> {
         if confirm.dry_run {
             return Ok(expected);
         }
-        // A user who has declined the whole is asked about the rest.
+        // Unchecked jobs are those for which a later run cannot be ruled out. If the user has
+        // declined to retry them, ask whether to retry the other jobs.
         let has_declined = expected.unchecked > 0;
         if expected.done > 0 && !force && (self.needs_confirmation || has_declined) {
             confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
@@ -284,7 +290,7 @@ impl<'a> Plan<'a> {
         )
     }
 
-    /// Names the queues that change.
+    /// Returns the names of the queues that the plan changes, or the pattern if there are none.
     pub(super) fn queues(&self) -> String {
         let mut names: Vec<_> = self
             .parts
@@ -320,14 +326,15 @@ impl<'a> Plan<'a> {
 }
 
 impl Part {
-    /// Whether it has no job to send or to resolve.
+    /// Whether this part has no job to send or to resolve.
     fn is_empty(&self) -> bool {
         let tally = self.expected.tally;
         tally.done + tally.superseded + tally.unchecked == 0
     }
 }
 
-/// Returns one selection for `query`, or as many as `ids` needs.
+/// Builds the dry-run requests for `query`. There is one request, unless `ids` must be split to fit
+/// the API's limit on IDs per request.
 fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJobSelection> {
     let selection = |ids| FailedJobSelection {
         ids,

@@ -1,4 +1,5 @@
-//! Notices that point to the command that was probably meant. A failed request only omits them.
+//! Hints that suggest the command that the user probably meant. If a request for a hint's data
+//! fails, the error is ignored.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,8 @@ use crate::{
 const SCANNED_QUEUES_MAX: usize = 10;
 const SUGGESTIONS_MAX: usize = 5;
 
-/// Follows a command for dead letters, and names its counterpart if there are failed jobs.
+/// If the queues of `pattern` have failed jobs, suggests running `command` for them. This is called
+/// after a command for dead letters, which does not cover failed jobs.
 pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str, flags: &str) {
     let count: u64 = match pattern.strip_suffix('*') {
         Some(prefix) => all_queues(client, prefix)
@@ -36,7 +38,8 @@ pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str,
     }
 }
 
-/// Follows an empty result, and suggests similar names unless `--name` was absent or right.
+/// Suggests job names that resemble `typed`, the value of `--name`, after a command has matched
+/// nothing. Prints nothing if the flag was not given or a job has exactly that name.
 pub(super) fn suggest_names(client: &Client, pattern: &str, typed: Option<&str>) {
     let Some(typed) = typed else {
         return;

@@ -183,7 +183,8 @@ fn format_timeline(timeline: &Timeline, copies: &[Message]) -> String {
     }
 }
 
-/// Formats each whole error with its trace, once for consecutive attempts that share it.
+/// Formats the full error and stack trace of each attempt. Consecutive attempts with the same error
+/// share one entry.
 fn format_full_errors(attempts: &[Attempt]) -> String {
     let mut text = String::new();
     for same in attempts.chunk_by(|a, b| a.full_error == b.full_error) {

@@ -15,10 +15,12 @@ use crate::{
     exit::{Exit, Failure},
 };
 
-/// A UUID in more jobs than this is probably that of a tenant or a batch.
+/// The maximum number of jobs that a search for a UUID returns. A UUID that occurs in more jobs
+/// probably identifies a tenant or a batch, and not a job.
 const CANDIDATES_MAX: usize = 1_000;
 
-/// Returns the queue of some jobs, which a pattern leaves open, and their IDs.
+/// Resolves `jobs`, which are IDs or UUIDs, to message IDs. Also returns their queue, because
+/// `pattern` may match several. Fails if the jobs are found in different queues.
 pub(super) fn locate(
     client: &Client,
     pattern: &str,
@@ -26,7 +28,7 @@ pub(super) fn locate(
 ) -> Result<(TubeName, Vec<String>), Failure> {
     let (mut queue, mut ids) = (None, Vec::new());
     for job in jobs {
-        // This is how `artisan queue:retry` selects every job.
+        // Laravel users may type `all`, which selects every job in `artisan queue:retry`.
         if job == "all" {
             return Err(Failure::new(
                 Exit::Failed,
@@ -50,8 +52,9 @@ pub(super) fn locate(
     Ok((queue_name(queue.as_deref().unwrap_or(pattern))?, ids))
 }
 
-/// Finds the job with an ID, the latest job with a framework ID, or the only job that contains a
-/// UUID. An action must not pick one of several jobs that merely mention it.
+/// Finds the message that `job`, an ID or a UUID, refers to. If several jobs contain the UUID, this
+/// returns the latest one that has it as its framework ID (the ID that a framework such as Laravel
+/// assigns). It never chooses among jobs that merely mention the UUID.
 fn find_one(client: &Client, pattern: &str, job: &str) -> Result<Message, Failure> {
     let (mut query, extent) = (SearchQuery::default(), Extent::new(CANDIDATES_MAX));
     restrict_to_job(&mut query, job)?;

@@ -91,8 +91,8 @@ pub(super) fn dead_letters(
     Ok(())
 }
 
-/// Lists a queue's own dead letters, and then those that it holds for other queues, which the API
-/// lists as ready.
+/// Lists a queue's own dead letters, and then the dead letters that other queues have moved to it.
+/// The API lists the moved ones as ready messages.
 fn print_dead_letters(
     queue: &str,
     content: &ContentArgs,

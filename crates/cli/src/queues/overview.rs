@@ -137,7 +137,8 @@ fn format_stats(stats: Stats) -> String {
             ("postponed", rates.postponed),
             ("died", rates.died),
         ];
-        // A late report can make a difference negative.
+        // A failure report can be counted in a later period than the deletion of its job, so the
+        // subtractions above can give a negative rate.
         let rounded = |rate: f64| (rate.max(0.0) * 100.0).round() / 100.0;
         let rates = rates.map(|(name, rate)| format!("{name} {}", json!(rounded(rate))));
         text += &format!("per minute: {}\n", rates.join(", "));

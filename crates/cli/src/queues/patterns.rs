@@ -60,7 +60,8 @@ pub(super) fn expand_pattern(client: &Client, pattern: &str) -> Result<Vec<Strin
     Ok(queues.into_iter().map(|queue| queue.name).collect())
 }
 
-/// The error for a pattern that matches nothing, unless that may be due to an unreachable shard.
+/// Returns the error for a pattern that matches no queue. If a shard did not respond, the error
+/// reports that instead, because the shard may have matching queues.
 pub(super) fn no_match(client: &Client, prefix: &str) -> Failure {
     let reason = format!("no tube or queue name starts with {prefix:?}");
     client
@@ -117,8 +118,9 @@ pub(super) fn read_each<T>(
     Ok(results)
 }
 
-/// Prints a report on one queue, or a section for each that matches a pattern. `format` returns
-/// `None` if there is nothing to report, and the line `nothing` is printed if it always does.
+/// Prints a report on one queue, or a section for each queue that matches a pattern. `format`
+/// returns `None` for a queue with nothing to report. If no queue has anything to report, the text
+/// in `nothing` is printed.
 pub(super) fn print_each<T: DeserializeOwned>(
     client: &Client,
     pattern: &str,

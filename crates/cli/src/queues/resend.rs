@@ -76,7 +76,8 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
 
 fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {
     let plan = Plan::matching(client, Verb::Retry, &args.queue, query, None)?;
-    // The service selects only unresolved jobs, but scripts read `already_resent`.
+    // Scripts read `already_resent` from the output. The service skips retried jobs without
+    // counting them, so count them here.
     let mut already_resent = 0;
     read_each(client, &args.queue, |queue| {
         for_each_match(client, queue.as_str(), query.clone(), |message| {

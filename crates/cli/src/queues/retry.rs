@@ -124,7 +124,8 @@ fn act_on_ids(
     Ok(())
 }
 
-/// Separates the IDs of failed jobs from the others, and explains those that need nothing more.
+/// Splits `ids` into failed jobs and other messages. Prints a notice for each message that has
+/// finished without failing, or whose failure is already resolved.
 fn split_failed(
     client: &Client,
     queue: &TubeName,

@@ -55,7 +55,8 @@ pub(super) fn search(args: &SearchArgs) -> Result<(), Failure> {
     print_results(name, query, &args.page, &args.common)
 }
 
-/// Whether an argument that may name a queue or a job names a job. An existing queue comes first.
+/// Whether the argument `name` refers to a job rather than a queue. If it looks like a job ID but a
+/// queue has that name, it refers to the queue.
 pub(super) fn names_job(name: &str, common: &CommonArgs) -> Result<bool, Failure> {
     if !is_job_reference(name) {
         return Ok(false);
@@ -120,7 +121,8 @@ pub(super) fn for_each_match(
     }
 }
 
-/// Reads one page. An older release records no resolutions, so that condition is then dropped.
+/// Reads one page of search results. If the node runs an older release that refuses the filter
+/// `only_unresolved`, this removes the filter from `query` and tries again.
 pub(super) fn read_page(
     client: &Client,
     queue: &str,

@@ -10,7 +10,7 @@ use trellis_types::TubeName;
 use super::patterns::print_each;
 use crate::{args::CommonArgs, exit::Failure, output::table::align_columns};
 
-/// The columns with numbers. The last is a maximum, and the others are sums.
+/// The number of numeric columns. The last column holds a maximum, and the others hold sums.
 const COUNTS: usize = 9;
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {

@@ -135,7 +135,7 @@ impl SettingsArgs {
         }
     }
 
-    /// Changes only how long history is kept, or nothing.
+    /// Returns arguments that set only how long history is kept. With `None`, they change nothing.
     pub(super) fn only_history(history_s: Option<u32>) -> Self {
         Self {
             history: history_s.map(Some),

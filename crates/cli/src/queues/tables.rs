@@ -43,7 +43,7 @@ fn content_heading(messages: &[Message]) -> &'static str {
     }
 }
 
-/// Keeps the end of a long name, because classes share their namespaces.
+/// Shortens a long job name to its end, because class names often start with the same namespace.
 fn short_name(name: &str) -> String {
     match name.char_indices().nth_back(NAME_CHARS - 1) {
         Some((start @ 1.., _)) => format!("…{}", one_line(&name[start..])),

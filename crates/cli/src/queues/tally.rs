@@ -5,7 +5,8 @@ use serde_json::json;
 
 use crate::{args::CommonArgs, output::print};
 
-/// The fields are the output of `--json`.
+/// The number of messages that an action has processed or skipped. The field names are the keys of
+/// `--json`.
 #[derive(Clone, Copy, Default, Serialize)]
 pub(super) struct Tally {
     pub(super) done: u64,

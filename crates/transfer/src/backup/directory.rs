@@ -246,7 +246,7 @@ enum ListedBackup {
     },
     Unreadable {
         file: String,
-        /// Always false. Every item has this key.
+        /// Always false. It is included so that every item in the JSON list has the key `whole`.
         whole: bool,
         error: String,
     },

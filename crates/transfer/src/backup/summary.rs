@@ -20,7 +20,7 @@ pub struct BackupSummary {
     written_ms: u64,
     version: String,
     feature_level: u32,
-    /// `None` if the header's field is malformed.
+    /// The ID of the cluster, or `None` if that field of the header is malformed.
     pub(super) cluster: Option<String>,
     /// The ID of the node that wrote the backup.
     node: String,
@@ -32,7 +32,7 @@ pub struct BackupSummary {
     /// `None` if the first block is unreadable.
     #[serde(flatten)]
     lineage: Option<Lineage>,
-    /// `None` if the trailer is missing.
+    /// The counts from the backup's trailer, or `None` if the trailer is missing.
     #[serde(flatten)]
     counts: Option<Counts>,
 }

@@ -25,7 +25,7 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
     let marker = target
         .use_marker_tube()
         .map_err(|connection_error| connection_error.to_string())?;
-    // Without a right on the tube, `use` succeeds but does not create it.
+    // If the import has no permission on the marker tube, `use` succeeds without creating it.
     let lacks_marker = matches!(
         target.client.call(Request::StatsTube(marker.clone())),
         Ok(Reply::NotFound | Reply::UnknownCommand)

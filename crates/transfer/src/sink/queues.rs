@@ -159,11 +159,12 @@ impl RestorePlan {
             next.filter(|candidate| self.new_queues.iter().all(|new| new.name != **candidate))
             && let Some(queue) = managed.queue(current)
         {
-            // No `..`: a new field must not compile until an import copies it or ignores it.
+            // The pattern has no `..`, so that a new field is a compile error until it is handled
+            // here.
             let QueueConfig {
                 policy,
                 annotations,
-                // The target chooses its own.
+                // The target assigns its own version and salt.
                 version: _,
                 salt: _,
                 // A queue that was being deleted is recreated with the messages that it still had.
@@ -294,7 +295,7 @@ impl RestorePlan {
                         // Empty values are omitted, because these fields require feature level 3.
                         headers: (!saved.headers.is_empty()).then(|| headers.collect()),
                         id_prefix: Some(saved.id_prefix).filter(|prefix| !prefix.is_empty()),
-                        // It is restored with the queue's settings.
+                        // The concurrency limit is restored with the queue's settings.
                         concurrency: None,
                     };
                 }

@@ -1,8 +1,8 @@
 //! The data in a backup that plain jobs lack: queue settings, and the keys, labels and failure
 //! history of messages.
 //!
-//! The patterns in this file name every row and field, so that a new one does not compile until an
-//! import copies it or ignores it.
+//! The patterns in this file list every kind of row and every field. Adding a row or field is
+//! therefore a compile error until the import copies it or explicitly ignores it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub(crate) struct ManagedMetadata {
 /// The part of a tube's row that an import copies.
 struct SavedTube {
     name: TubeName,
-    /// `None` if the tube is not paused.
+    /// When the tube's pause ends, or `None` if the tube is not paused.
     paused_until: Option<Timestamp>,
 }
 
@@ -239,7 +239,7 @@ impl ManagedMetadata {
             failures,
             // The target knows the source queue only by name.
             tube: _,
-            // It identifies a lease, which is valid only in the source.
+            // The attempt number identifies a lease, which is valid only in the source.
             attempt: _,
         } = dead_letter;
         DeadLetterOrigin {

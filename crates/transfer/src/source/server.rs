@@ -151,7 +151,8 @@ impl Source {
         Ok(tubes)
     }
 
-    /// Checks the rights for the jobs that are copied without being reserved first.
+    /// Checks the permissions to peek at and delete the jobs that cannot be reserved: delayed jobs,
+    /// buried jobs, and the jobs of a paused tube.
     pub(crate) fn check_rights(&mut self, tube: &SourceTube) -> Result<(), ServerError> {
         if tube.counts.delayed + tube.counts.buried > 0 || tube.pause_remaining > Seconds(0) {
             self.client.check_read(&tube.name, "peek at jobs")?;
@@ -172,7 +173,7 @@ impl Source {
             let previous = reserved.len();
             self.client.send(&requests);
             let mut replies = Vec::with_capacity(count);
-            // Each refused reserve takes a second, so do not wait for more than one.
+            // The server takes a second to refuse each reserve, so stop at the first refusal.
             while replies.len() < count && replies.last() != Some(&Reply::UnknownCommand) {
                 self.client.receive(1, &mut replies)?;
             }

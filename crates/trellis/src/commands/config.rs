@@ -48,8 +48,9 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A node without a configured name keeps the one in its data directory, which usually only the
-/// node's user can read. Other settings, such as `initial_members`, are checked against that name.
+/// Returns why the node's name cannot be determined, or `None` if it can. Without the setting
+/// `name`, the name comes from the data directory, which usually only the node's user can read. The
+/// name is needed to check other settings, such as `initial_members`.
 fn why_name_is_unknown(config: &Config) -> Option<String> {
     if !config.name.is_empty() {
         return None;

@@ -198,7 +198,8 @@ fn listen_addresses(args: &ProxyArgs) -> Result<Vec<ListenAddress>, Failure> {
     Ok(addresses)
 }
 
-/// Fails if the proxy would connect to itself. `origin` names what has set `addresses`.
+/// Fails if the proxy would connect to itself. `origin` says where `addresses` were configured, for
+/// the error message.
 fn check_targets<'a>(
     targets: &[Target],
     addresses: impl IntoIterator<Item = &'a ListenAddress>,

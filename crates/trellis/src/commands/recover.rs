@@ -26,8 +26,8 @@ use crate::{
     serve::{process::restrict_umask, storage},
 };
 
-/// What the surviving node has, and what it knows of the others. The field names are the keys of
-/// `--json`.
+/// Describes the surviving node's data, and what the node knows about the other members. The field
+/// names are the keys of `--json`.
 #[derive(Default, Serialize)]
 struct SurvivorReport {
     cluster: String,
@@ -55,7 +55,7 @@ struct OtherMember {
     name: String,
     address: String,
     present: bool,
-    /// Its response, or why there was none.
+    /// The member's response, or the reason why it did not respond.
     says: String,
 }
 
@@ -64,7 +64,7 @@ struct OtherMember {
 struct RecoveryReport {
     #[serde(flatten)]
     survivor: SurvivorReport,
-    /// Always true. It is false in the report of a skipped recovery.
+    /// Always true here. The separate report of a skipped recovery has this key set to false.
     recovered: bool,
     new_cluster: String,
 }

@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 struct RestoreReport {
     #[serde(flatten)]
     backup: BackupSummary,
-    /// Always true. It is false in the report of a skipped restore.
+    /// Always true here. The separate report of a skipped restore has this key set to false.
     restored: bool,
     new_cluster: String,
     new_node: String,

@@ -163,8 +163,8 @@ impl Settings {
     fn check_config(config: &Config) -> Result<Self, ConfigError> {
         let mut warnings = Vec::new();
         let name = if config.name.is_empty() {
-            // A renamed host must not lock the node out of its data. If the directory cannot be
-            // read, each command reports that in its own way.
+            // Prefer the name in the data directory, so that renaming the host does not lock the
+            // node out of its data. A read error is ignored here, because each command reports it.
             let recorded = trellis_store::local_name(&config.data_dir);
             recorded.ok().flatten().unwrap_or_else(host_name)
         } else {

@@ -41,8 +41,8 @@ impl Runtimes {
         })
     }
 
-    /// Returns the runtime for work that can run in parallel. With 0 threads, that is the one of
-    /// consensus.
+    /// Returns the runtime for work that can run in parallel. If it is configured with 0 threads,
+    /// this returns the consensus runtime instead.
     pub(super) fn requests(&self) -> Handle {
         let runtime = self.requests.as_ref().unwrap_or(&self.consensus);
         runtime.handle().clone()
@@ -79,7 +79,8 @@ fn build(name: &str, threads: usize) -> io::Result<Runtime> {
         .build()
 }
 
-/// Even the smallest machine has one, so that no request can delay a heartbeat.
+/// Returns the default number of threads for requests. It is at least 1, so that requests do not
+/// run on the consensus thread, where they could delay a heartbeat.
 fn request_threads(cores: usize) -> usize {
     (cores / 2).max(1)
 }

@@ -23,7 +23,7 @@ pub(crate) struct PortSecurity {
     /// The sources of metrics for the ports that use TLS.
     pub tls_monitors: Vec<PortMonitor>,
     pub access_file: Option<AccessFile>,
-    /// `None` without `listen_auth`.
+    /// The access rules of the beanstalkd port, or `None` if `listen_auth` is `none`.
     pub client_access: Option<ClientAccess>,
     pub api_access: AccessControl,
     /// Checks only `listen_allow`, because Adf.QueueServer clients do not support tokens.

@@ -187,7 +187,8 @@ fn a_node_serves_the_socket_that_its_service_manager_listens_on() {
 #[test]
 fn the_hosts_name_does_not_silently_replace_a_name_that_cannot_be_read() {
     let dir = temporary_dir().expect("a directory");
-    // Permissions would not stop root, but nobody can read below a link to itself.
+    // Make the data directory unreadable with a symlink to itself. File permissions would not work
+    // if the test runs as root.
     let data = dir.path().join("data");
     std::os::unix::fs::symlink(&data, &data).expect("a link");
     let data = data.to_str().expect("a UTF-8 path");

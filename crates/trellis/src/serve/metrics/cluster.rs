@@ -50,7 +50,7 @@ fn add_identity(metrics: &mut Metrics, version: &str, node: &str, name: &str) {
     );
 }
 
-/// The gauges that a process reports with or without a node.
+/// The gauges that are reported even before the node has started.
 struct Readiness {
     is_quarantined: bool,
     is_ready: bool,

@@ -54,7 +54,8 @@ impl MetricsCollector {
         metrics
     }
 
-    /// Returns `None` if the node or its state machine is not available.
+    /// Returns the metrics of a running node, or `None` if the node or its state machine is not
+    /// available.
     fn with_node(&self) -> Option<Metrics> {
         let node = self.node.get()?;
         let data_plane = node.data_plane();
@@ -62,7 +63,7 @@ impl MetricsCollector {
         // The state machine's time advances only with log entries, so an idle cluster needs the
         // node's estimate of cluster time.
         let cluster_time = data_plane.cluster_time().unwrap_or_default();
-        // The state machine is locked here, so values are only copied.
+        // The closure holds the state machine's lock, so it only copies values out.
         let (server, tubes, queues) = data_plane.with_machine(|machine| {
             let now = cluster_time.max(machine.now());
             let scanned = || machine.tubes().take(SCANNED_TUBES_MAX);

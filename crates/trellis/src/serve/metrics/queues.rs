@@ -125,7 +125,7 @@ struct LabeledQueue {
     name: TubeName,
     /// The counters since the queue was created.
     totals: Totals,
-    /// The durations since this node started.
+    /// The wait and run times of the queue's messages since this node started.
     times: Times,
 }
 
@@ -162,7 +162,9 @@ impl QueueScan {
         }
     }
 
-    /// An autoscaler reads a missing series as 0, so every queue that wants a worker has one.
+    /// Adds the number of workers that each queue needs. Every queue that needs a worker gets a
+    /// series, even if it is not among the busiest, because an autoscaler reads a missing series as
+    /// 0.
     pub(super) fn add_workers_wanted(
         &self,
         metrics: &mut Metrics,

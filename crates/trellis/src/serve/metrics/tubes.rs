@@ -111,7 +111,8 @@ impl TubeScan {
         scan
     }
 
-    /// `server` must come from the same state as the scan.
+    /// Adds the metrics of the scanned tubes. `server` must come from the same read of the state
+    /// machine as the scan.
     pub(super) fn add_to(&self, metrics: &mut Metrics, server: &ServerView) {
         metrics.gauge(
             "tubes_paused",
