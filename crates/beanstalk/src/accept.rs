@@ -21,16 +21,18 @@ use crate::{
 /// does not spin (edge 143).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a connection over its client's limit stays open. Some libraries reconnect at once.
+/// How long a connection that exceeds its client's connection limit stays open before it is closed.
+/// The delay slows down libraries that reconnect at once.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-/// Whose address a connection has.
+/// The party to which a connection's remote address belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AddressOf {
     DirectClient,
     /// The client that a PROXY header names.
     BalancedClient,
-    /// A load balancer whose header names no client. Its network's rights are not that client's.
+    /// A load balancer whose PROXY header names no client. The unknown client must not get the
+    /// rights that are granted to the load balancer's network.
     Balancer,
 }
 

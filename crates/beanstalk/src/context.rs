@@ -65,8 +65,9 @@ pub(crate) struct FrontendContext {
     pub large_bodies: Arc<LargeBodyLimiter>,
     /// See [`FrontendSettings::pipelined_commands_max`].
     pub pipelines: Arc<AllowancePool>,
-    /// The bytes of pipelined puts. The limit is half of [`FrontendSettings::input_bytes_max`],
-    /// because all of these puts can reach the log at once, which copies them several times.
+    /// Limits the total size of pipelined puts. The limit is only half of
+    /// [`FrontendSettings::input_bytes_max`], because all of these puts can reach the log at once,
+    /// and writing to the log copies each body several times.
     pub pipelined_puts: Arc<AllowancePool>,
     /// See [`FrontendSettings::watches_max`].
     pub watches: Arc<AllowancePool>,

@@ -8,10 +8,11 @@ use tokio::sync::watch;
 use trellis_node::ClientRights;
 use trellis_service::{ClientAccess, ClientOrigin, ListedClient};
 
-/// The restricted clients of this node.
+/// Identifies this node's restricted clients, whose rights come from the access file, and counts
+/// their connections.
 pub(crate) struct Clients {
     access: ClientAccess,
-    /// The number of connections by client name. No number is 0.
+    /// The number of connections by client name. A client without connections has no entry.
     connections: Mutex<BTreeMap<String, usize>>,
 }
 
@@ -27,7 +28,8 @@ impl Clients {
         })
     }
 
-    /// Counts a new connection. Returns `None` if it is not restricted.
+    /// Identifies the client of a new connection, and counts the connection toward that client's
+    /// limit. Returns `None` if the client is not restricted.
     pub(crate) fn admit(
         self: &Arc<Self>,
         origin: ClientOrigin,
@@ -52,7 +54,7 @@ impl Clients {
         Ok(Some(Box::new(identity)))
     }
 
-    /// Changes a client's number of connections, and returns the new one.
+    /// Adds `change` to a client's connection count, and returns the new count.
     fn count_connections(&self, name: &str, change: isize) -> usize {
         let mut connections = self.connections.lock();
         let count = connections
@@ -66,7 +68,8 @@ impl Clients {
     }
 }
 
-/// The client of one restricted connection, which counts until this is dropped.
+/// The client of one restricted connection. The connection counts toward the client's connection
+/// limit until this value is dropped.
 pub(crate) struct Identity {
     clients: Arc<Clients>,
     origin: ClientOrigin,
@@ -79,7 +82,8 @@ impl Identity {
         Arc::clone(&self.rights)
     }
 
-    /// Calls `apply` whenever the rights change. A lower connection limit closes no connection.
+    /// Calls `apply` whenever the client's rights change. Lowering the client's connection limit
+    /// does not close existing connections.
     pub(crate) async fn follow(mut self: Box<Self>, apply: impl Fn(Arc<ClientRights>)) {
         while self.reloads.changed().await.is_ok() {
             let rights = rights_of(self.clients.access.identify(&self.origin), &self.origin);

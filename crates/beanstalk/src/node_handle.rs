@@ -40,7 +40,8 @@ pub trait SessionHandle: Send + Sync + 'static {
     /// Submits requests in order.
     fn submit(&self, requests: &mut Vec<SessionRequest>);
 
-    /// Restricts the requests that have not started, and a blocked reserve.
+    /// Sets the client's rights. They apply to a blocked reserve and to all requests that have not
+    /// started.
     fn set_rights(&self, rights: Arc<ClientRights>);
 
     /// Returns whether the frontend may read more requests from this connection.

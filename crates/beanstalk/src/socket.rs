@@ -76,8 +76,9 @@ impl Socket {
         socket.set_tcp_user_timeout(Some(keep_alive.disconnect_timeout()))
     }
 
-    /// Returns whether this is a Unix socket, or both of its ends are loopback addresses. The
-    /// client's alone proves nothing, because a sidecar connects from one for other machines.
+    /// Returns whether this is a Unix socket, or both of its ends are loopback addresses. Checking
+    /// only the client's address is not enough, because a sidecar proxy forwards connections of
+    /// other machines from a loopback address.
     pub(crate) fn is_local(&self) -> bool {
         let stream = match self {
             Self::Tcp(stream) => stream,

@@ -470,7 +470,8 @@ impl ClusterContext {
             .map(|verdict| verdict.evidence.to_string())
     }
 
-    /// Adopts the leader's list of the members that do not catch up, and logs the new ones.
+    /// Stores the leader's list of the members that are failing to catch up, and logs a warning for
+    /// each member that is new to the list.
     pub(crate) fn set_catch_up_failures(&self, failures: BTreeMap<NodeId, String>) {
         let before = std::mem::replace(&mut *self.catch_up_failures.lock(), failures.clone());
         for (node, reason) in failures {

@@ -53,8 +53,8 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// applies them before any client is served.
     fn set_initial_settings(&self, settings: Vec<Setting>);
 
-    /// Tells the node how many bytes of entries a majority of disks can store. If it leads, and
-    /// they are used up before the next call, it refuses puts.
+    /// Sets the disk quota: the number of bytes of entries that a majority of disks can still
+    /// store. A leader that uses up the quota before the next call refuses puts.
     fn set_disk_quota(&self, bytes: u64);
 
     /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).

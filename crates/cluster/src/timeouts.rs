@@ -49,8 +49,9 @@ pub(crate) const DISK_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// How long the leader waits for a leadership transfer, or for a member's response.
 pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a leader starts no transfer after one has failed. Each attempt stops all writes, and
-/// begins a new term before a faulty leader can resign.
+/// How long a leader waits after a failed leadership transfer before it starts another. Each
+/// attempt stops all writes and begins a new term. With frequent attempts, no term would last long
+/// enough for a faulty leader to resign.
 pub(crate) const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(4);
 
 /// How long a member that is being removed waits for its drain before it responds to the leader.

@@ -80,9 +80,10 @@ struct Inner {
     snapshot_space_error: SharedSpaceError,
     snapshot_progress: SharedProgress,
     backlog: ApplyBacklog,
-    /// The term whose entries wait, and until when.
+    /// The term of the leader whose entries are paused, and the time at which the pause ends.
     append_pause: Mutex<Option<(u64, Instant)>>,
-    /// Locked during a vote.
+    /// Decides how long pre-votes are refused after a vote. The lock is held while a vote request
+    /// is handled.
     vote_grace: tokio::sync::Mutex<VoteGrace>,
     /// See [`RaftInbound::report_idle_with`].
     is_idle: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,

@@ -8,7 +8,8 @@ use crate::{Membership, Position};
 /// Receives the results of applied entries, in log order. The apply task calls these methods, so
 /// they must not block.
 pub trait ApplyObserver: Send + 'static {
-    /// Shows an entry's changes before the state store takes them. [`Self::on_applied`] follows.
+    /// Called with an entry's changes before they are passed to the state store, and before
+    /// [`Self::on_applied`].
     fn on_changes(&mut self, changes: &[Change], machine: &Machine);
 
     /// Called after an entry with commands has been applied. `machine` is at exactly that entry.

@@ -126,8 +126,8 @@ pub trait BodyStore: Send + Sync {
     /// must be called from [`Consensus::between_entries`](crate::Consensus::between_entries).
     fn history(&self, machine: &Machine) -> Box<dyn HistorySource>;
 
-    /// Returns whether changes arrive faster than the disk takes them. Bulk work should then wait,
-    /// so that `apply` need not.
+    /// Returns whether changes arrive faster than they can be written to disk. Callers should then
+    /// postpone bulk work, so that `apply` does not have to wait for the disk.
     fn has_backlog(&self) -> bool {
         false
     }

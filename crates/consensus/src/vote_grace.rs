@@ -1,4 +1,5 @@
-//! The time that a voter gives its candidate to take office (design 14.5).
+//! The grace period that a voter gives the candidate it voted for to finish the election
+//! (design 14.5).
 //!
 //! openraft's election timeout is fixed, so with slow disks each election would be interrupted by
 //! the next. A voter therefore refuses pre-votes for a multiple of the time that its vote took to
@@ -10,12 +11,14 @@ use tokio::time::Instant;
 
 use crate::settings::ELECTION_TIME_MAX;
 
-/// An election takes two more syncs in sequence and, if they exceed the leader lease, openraft's
-/// pause after a lost majority.
+/// The grace period as a multiple of the time that the vote took to sync: a sync of 200 ms gives
+/// 1.6 s. The period must cover two more syncs in sequence. If those outlast the leader lease, it
+/// must also cover the pause that openraft makes after a leader loses its majority.
 const SYNCS_PER_ELECTION: u32 = 8;
 
-/// The limit for the first slow vote after a commit. One slow sync does not show that the next will
-/// be slow too, and the candidate may fail.
+/// The maximum grace period after the vote is synced, unless the previous election was also slow
+/// and failed. One slow sync does not show that the next will be slow too, and a long grace period
+/// would delay the replacement of a candidate that fails.
 const FIRST_GRACE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]

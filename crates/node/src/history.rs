@@ -73,7 +73,8 @@ impl DataPlane {
 }
 
 impl MessageHistory {
-    /// Makes all scans call `hook` before each record. It may block, or end the scan with an error.
+    /// Makes all scans call `hook` before each record. The hook may block, or end the scan with an
+    /// error.
     #[must_use]
     pub fn before_each_record(self, hook: impl Fn() -> io::Result<()> + Send + 'static) -> Self {
         Self {

@@ -1,5 +1,5 @@
-//! Reports the commands that were refused for lack of a right. The protocol cannot tell the client
-//! why, so the operator must be able to.
+//! Logs and counts the commands that were refused for lack of a permission. The beanstalkd protocol
+//! cannot tell the client the reason, so the operator needs another way to find it.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -9,7 +9,7 @@ use trellis_tls::RateLimitedLog;
 
 use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted};
 
-/// How long a refusal takes if clients would repeat the command at once, as they do a reserve.
+/// The delay before refusing a command that clients retry at once, such as a reserve.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 static LOG: LazyLock<RateLimitedLog> =

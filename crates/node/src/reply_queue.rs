@@ -75,7 +75,7 @@ pub enum CloseReason {
 /// Buffers a session's replies between the session table and the [`ReplySink`].
 pub(crate) struct ReplyQueue {
     sink: Arc<dyn ReplySink>,
-    /// Names a restricted client as a worker.
+    /// The client's rights, if it is restricted. They supply the client's name in lists of workers.
     client: Mutex<Option<Arc<ClientRights>>>,
     pending: Mutex<PendingReplies>,
     /// Locked for the duration of a delivery. It is swapped with the pending replies, so that both

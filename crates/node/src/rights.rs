@@ -9,26 +9,29 @@ use trellis_api::{
 use trellis_types::{JobId, TubeName};
 use trellis_wire::beanstalk::Request;
 
-/// Who a beanstalkd client is, and what it may do. A session that has these is *restricted*.
+/// Who a beanstalkd client is, and what it may do. A session with `ClientRights` is *restricted*. A
+/// tube on which the client has no permission is *foreign*.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientRights {
     /// The client's name in the access file; empty if it has no entry.
     pub name: String,
-    /// Its verified address and certificate, for the log.
+    /// The client's verified address and certificate, for the log.
     pub origin: String,
     pub permissions: Permissions,
 }
 
-/// Permissions of which a command needs one. A refusal names the first.
+/// A list of permissions, any one of which allows a command. If the command is refused, the log
+/// names the first permission.
 pub(crate) type AnyOf = &'static [Access];
 
 pub(crate) const CONSUME: AnyOf = &[Access::Consume];
 pub(crate) const SEE_TUBE: AnyOf = &[Access::Read, Access::Produce, Access::Consume];
-/// With one of these, `use` and `watch` create the tube and keep it in existence.
+/// The permissions with which `use` and `watch` create a tube and keep it in existence.
 pub(crate) const KEEP_TUBE: AnyOf = &[Access::Produce, Access::Consume];
 
 impl ClientRights {
-    /// `tube` is a name, or `*` for all tubes.
+    /// Returns whether the client has one of the `needed` permissions on `tube`, which is a name,
+    /// or `*` for all tubes.
     pub(crate) fn allows(&self, needed: AnyOf, tube: &str) -> bool {
         needed
             .iter()
@@ -56,7 +59,7 @@ impl fmt::Display for ClientRights {
     }
 }
 
-/// Returns the watched tubes from which a client may reserve. Without `rights`, those are all.
+/// Returns the watched tubes from which a client may reserve: all of them if `rights` is `None`.
 pub(crate) fn consumable<'a>(
     rights: Option<&ClientRights>,
     watched: &'a [TubeName],
@@ -69,17 +72,19 @@ pub(crate) fn consumable<'a>(
 /// What a restricted client needs for a command.
 pub(crate) enum Need<'a> {
     Nothing,
-    /// A permission on any tube, because the command can create the record of a resumable session.
+    /// A permission on at least one tube, because the command can create the replicated record of a
+    /// resumable session.
     AnyRight,
-    /// Room in its share of the tubes, if the command creates this one.
+    /// If the command creates this tube, the client must be below its share: the number of tubes
+    /// that one client may have.
     Share(&'a TubeName),
     Tube(AnyOf, &'a TubeName),
     /// `consume` on at least one of these tubes.
     Watched(&'a [TubeName]),
     /// A permission on the job's tube.
     Job(AnyOf, JobId),
-    /// The same, unless the session has reserved the job. A client that loses a right can thus
-    /// finish its jobs.
+    /// A permission on the job's tube, unless the session has reserved the job. A client that loses
+    /// a permission can thus finish its jobs.
     JobUnlessHeld(AnyOf, JobId),
 }
 
@@ -94,7 +99,8 @@ impl<'a> Need<'a> {
             | Request::Release { job, .. }
             | Request::Bury { job, .. }
             | Request::Touch(job) => Self::JobUnlessHeld(CONSUME, *job),
-            // Frameworks read a job's attempts before they finish it.
+            // `consume` is enough, because worker frameworks read a job's attempt count before they
+            // finish the job.
             Request::StatsJob(job) => Self::JobUnlessHeld(&[Access::Read, Access::Consume], *job),
             Request::Peek(job) => Self::Job(&[Access::Read], *job),
             Request::PeekReady | Request::PeekDelayed | Request::PeekBuried => {

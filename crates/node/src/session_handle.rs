@@ -164,8 +164,8 @@ impl Session {
         }
     }
 
-    /// Waits until the node's budget, and that of the group which owns the used tube, have capacity
-    /// for a body of `bytes`.
+    /// Waits until a body of `bytes` fits both in the node's budget and in the budget for puts to
+    /// the group that owns the used tube.
     ///
     /// Nothing is reserved, so that a client that announces a large body and sends nothing blocks
     /// nobody.

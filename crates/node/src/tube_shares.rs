@@ -1,4 +1,5 @@
-//! Keeps a client whose rights are limited to some names from using up a shard's tubes or queues.
+//! Keeps a client whose rights cover only some names from using up a shard's limit on tubes or
+//! queues. Such a client may have only a fixed fraction of each limit, called its *share*.
 //!
 //! Each node decides from its own state, so a client can exceed its share by what it creates
 //! through other nodes within [`COUNT_LIFETIME`].
@@ -13,7 +14,7 @@ use trellis_consensus::{Consensus, time};
 use trellis_queue::TubeCursor;
 use trellis_types::{TubeName, limits};
 
-/// Counting reads every name, so a count is reused for this long.
+/// How long the count of a client's tubes or queues is cached. Counting reads every tube name.
 const COUNT_LIFETIME: Duration = Duration::from_secs(1);
 
 /// What a client wants to create. A queue is also a tube.
@@ -23,7 +24,7 @@ pub enum TubeKind {
     Queue,
 }
 
-/// The client already has its share.
+/// The client already has as many tubes or queues as its share allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this client's permissions already cover its share of {share} {noun}: delete some")]
 pub struct ShareExhausted {
@@ -31,7 +32,7 @@ pub struct ShareExhausted {
     noun: &'static str,
 }
 
-/// The recent counts of each client, with the time at which they were taken.
+/// The cached number of tubes and of queues of each client, with the time of each count.
 #[derive(Default)]
 pub(crate) struct TubeShares(Mutex<BTreeMap<(String, TubeKind), (u64, Instant)>>);
 
@@ -77,7 +78,8 @@ impl TubeShares {
     }
 }
 
-/// Reads the names in pages, because `apply` waits for each read.
+/// Counts the tubes or queues whose names `is_own` accepts. The names are read in pages, because
+/// each read blocks `apply`.
 async fn count_own(
     consensus: &Consensus,
     kind: TubeKind,

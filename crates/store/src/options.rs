@@ -147,8 +147,8 @@ pub struct StateOptions {
     /// The number of closed windows that may wait for the writer. When that many are waiting and
     /// the open window is full, `apply` blocks.
     pub queued_windows_max: usize,
-    /// How long the writer may read bodies for the history records of one window. It leaves the
-    /// remaining bodies to the copier.
+    /// How long the writer may spend reading bodies for the history records of one window. The
+    /// copier thread adds the remaining bodies to their records later.
     pub body_read_time: Duration,
     /// The size of the written windows that triggers a flush, which makes them durable.
     pub flush_bytes: u64,

@@ -39,7 +39,8 @@ impl RateLimitedLog {
         }
     }
 
-    /// Like [`Self::new`], but the number is in the field `commands` instead of `connections`.
+    /// Like [`Self::new`], but log lines report the number of occurrences in the field `commands`
+    /// instead of `connections`.
     pub fn for_commands(message: &'static str) -> Self {
         Self {
             counts_commands: true,
@@ -93,7 +94,7 @@ fn sanitize(text: &str) -> String {
         }
     };
     let text: String = text.chars().take(REASON_CHARS_MAX).map(escaped).collect();
-    // Operators select the lines of the audit log by this field.
+    // Operators find audit lines by searching for `audit=`, so a client's text must not contain it.
     text.replace("audit=", r"audit\=")
 }
 

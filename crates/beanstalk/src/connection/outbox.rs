@@ -175,8 +175,9 @@ impl Outbox {
         }
     }
 
-    /// Returns whether the reader may decode a put, after `unsubmitted` requests that it is about
-    /// to submit. If not, there is no capacity until the next reply.
+    /// Returns whether the reader may decode a put. `unsubmitted` is the number of earlier requests
+    /// that the reader has decoded but not yet submitted. After a result of false, the outbox
+    /// reports no capacity until the next reply.
     pub(crate) fn try_admit_put(&self, unsubmitted: usize, body_bytes: usize) -> bool {
         let mut state = self.state.lock();
         let unanswered = state.unanswered + unsubmitted;

@@ -15,8 +15,8 @@ use trellis_wire::beanstalk::{
 use super::outbox::Outbox;
 use crate::node_handle::{NodeHandle, SessionHandle};
 
-/// A check for jobs asks other groups, but only the next check has their answers. A session with
-/// jobs is therefore also checked this long before a heartbeat.
+/// How long before a heartbeat the node makes an extra check of whether the session still has jobs.
+/// A check queries the other groups, but their answers are available only to the next check.
 const JOB_CHECK_LEAD: Duration = Duration::from_millis(250);
 
 /// A connection whose hello the node has accepted.

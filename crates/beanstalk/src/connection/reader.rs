@@ -40,8 +40,9 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// How often a connection that is waiting for a large body checks whether that body is overdue.
 const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a large body keeps its permit, and thus its turn, while it waits for capacity. Without
-/// a limit, puts to a failed shard would block the large puts to all shards.
+/// How long a connection keeps its permit to read a large body while it waits for capacity in the
+/// put budget. Without a limit, puts to a failed shard would hold all permits and block the large
+/// puts to every other shard.
 const PERMIT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// How long input is discarded after the node has closed a connection on its own initiative.
@@ -58,7 +59,7 @@ pub(crate) struct Connection<B: NodeHandle> {
     session: B::Session,
     /// The client's address, for the log.
     address: Option<IpAddr>,
-    /// Set if the client is restricted.
+    /// The client's identity and rights, or `None` if the access file does not restrict the client.
     identity: Option<Box<Identity>>,
 }
 
@@ -146,7 +147,7 @@ pub(crate) async fn serve<B: NodeHandle>(
         let writing = outbox.run_writer(&socket);
         let following = async {
             match identity {
-                // Boxed, so that an unrestricted connection needs no memory for it.
+                // The future is boxed, so that it takes no memory in an unrestricted connection.
                 Some(identity) => {
                     Box::pin(identity.follow(|rights| session.set_rights(rights))).await
                 }
@@ -376,7 +377,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                 self.outbox.on_submit(replies_expected, has_unbounded_reply);
                 self.session.submit(&mut self.requests);
                 self.requests.clear();
-                // A permit covers one body, which was the first of these requests.
+                // A permit covers only one large body, which belonged to the first submitted
+                // request.
                 self.large_body_permit = None;
             }
             if has_hung_up {

@@ -180,8 +180,9 @@ impl WriteBuffer {
                     Some(reply) => self.append(&reply, scratch),
                     None => {
                         self.push_scratch(scratch);
-                        // If consecutive replies share a body's memory, only the first counts it.
-                        // The next one is counted when it reaches the front and is encoded.
+                        // If consecutive replies share one copy of a body, only the first reply is
+                        // charged for the memory. Each later reply is charged when it reaches the
+                        // front of the buffer and is encoded.
                         let is_shared = matches!(
                             self.chunks.back(),
                             Some(WriteChunk::Pending(last, _)) if last.shares_memory_with(&pending)

@@ -3,9 +3,10 @@
 //! The node's budget counts a put only once it is on its way to the log. Before that, the put may
 //! wait in its session, for example behind a read or a blocked reserve. Such puts are counted here.
 //!
-//! A put that does not fit stays unread until an earlier request of its connection is answered. A
-//! connection's first unanswered request always fits, so blocked reserves cannot keep out the puts
-//! for which they wait.
+//! A put that exceeds the limit stays unread until an earlier request of its connection is
+//! answered. A connection's first unanswered request is exempt. Otherwise puts behind blocked
+//! reserves could use up the limit, and no producer could send the job that those reserves wait
+//! for.
 
 use std::collections::VecDeque;
 

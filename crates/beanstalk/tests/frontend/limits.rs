@@ -379,7 +379,7 @@ async fn pipelined_puts_beyond_the_limit_stay_unread_and_block_no_other_client()
     for (first, reply) in [("reserve", "TIMED_OUT"), ("peek-ready", "NOT_FOUND")] {
         let fixture = Fixture::new();
         fixture.defer_replies();
-        // Pipelined puts may take half of this, which is two of them.
+        // Pipelined puts may use half of the input budget: 140,000 bytes, enough for two puts.
         let address = fixture.start_with_input_budget(280_000).await;
         let mut greedy = fixture.connect_client(address).await;
         greedy.send_text(&format!("reserve\r\n{put}{put}")).await;

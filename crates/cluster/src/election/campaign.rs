@@ -9,22 +9,23 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 use trellis_consensus::{ConsensusSettings, Membership, Position};
 use trellis_types::NodeId;
 
-/// How long a fit node may need to win, after the leader lease and its election timeout.
+/// The time allowed for a fit node to win an election, once the leader lease and the node's
+/// election timeout have expired.
 const ELECTION_TIME: Duration = Duration::from_millis(500);
 
 /// How suitable a voter considers itself as the leader, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fitness {
-    /// It never campaigns.
+    /// The voter's state cannot be trusted, so the voter never campaigns.
     Quarantined,
-    /// It has just resigned as the leader.
+    /// The voter has recently resigned as the leader.
     Resigned,
-    /// Its disk has stalled or is low on space.
+    /// The voter's disk has stalled or is low on space.
     DiskFault,
-    /// It is unfit and runs a release before 0.5.0, which campaigns only after some seconds without
-    /// a leader.
+    /// The voter runs a release before 0.5.0, and reports that it is unfit without giving a reason.
+    /// Such a voter campaigns only after some seconds without a leader.
     LegacyUnfit,
-    /// It counts as slow, but may have recovered.
+    /// The leader has judged the voter to be slow, but the voter may have recovered since.
     Slow,
     Draining,
     Fit,
@@ -45,11 +46,12 @@ pub(crate) enum State {
     Leaderless,
 }
 
-/// What a voter thinks of the leader that a poll names.
+/// A polled voter's opinion of the leader that the poll asks about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderOpinion {
     Present,
-    /// The voter agrees to replace the leader, but does not know that it has left.
+    /// The voter has not heard from the leader recently, and agrees to replace it. The voter has no
+    /// evidence that the leader has resigned or exited.
     Silent,
     Left,
 }
@@ -69,12 +71,12 @@ pub(crate) struct Voter<'a> {
     pub(crate) fitness: Fitness,
     pub(crate) membership: &'a Membership,
     pub(crate) settings: &'a ConsensusSettings,
-    /// Whether it leads or follows a leader, according to Raft.
+    /// Whether this voter is the leader or follows a leader, according to Raft.
     pub(crate) knows_leader: bool,
     pub(crate) has_leader_left: bool,
-    /// The time since its last contact with a valid leader.
+    /// The time since this voter's last contact with a valid leader.
     pub(crate) silence: Duration,
-    /// The time since it last campaigned, or since its role or term changed.
+    /// The time since this voter last campaigned, or since its role or term changed.
     pub(crate) election_age: Duration,
 }
 
@@ -83,9 +85,9 @@ pub(crate) enum Decision {
     Follow,
     /// Campaign at once, and override the leader's lease.
     Replace,
-    /// Like [`Self::Replace`], although this node cannot win. That ends the leader's term, without
-    /// which the voters that can win would never campaign: they have not heard that the leader has
-    /// left, or are [`Fitness::LegacyUnfit`].
+    /// Campaign as for [`Self::Replace`], although this node cannot win. The purpose is to end the
+    /// leader's term. Until then, the voters that can win do not campaign, because they have not
+    /// heard that the leader has left, or are [`Fitness::LegacyUnfit`].
     Depose,
     /// Campaign with a pre-vote, which cannot disturb a leader.
     Campaign,
@@ -106,8 +108,8 @@ impl Voter<'_> {
         }
     }
 
-    /// Decides from the `answers` of the reachable voters, including this one. A leader that this
-    /// voter follows is not among them.
+    /// Decides whether to campaign. `answers` holds the answers of this voter and of the other
+    /// reachable voters, except the leader that this voter follows.
     pub(crate) fn decide(&self, answers: &BTreeMap<NodeId, Answer>) -> Decision {
         match self.state() {
             State::Led => Decision::Follow,
@@ -142,12 +144,14 @@ impl Voter<'_> {
         }
     }
 
-    /// Whether a leader that has served in this term is silent for a majority. One that sends but
-    /// cannot receive keeps renewing its lease, so a pre-vote could fail for seconds.
+    /// Whether the leader was working earlier in this term, but a majority now reports it as
+    /// silent. The caller then skips the pre-vote, which could fail for seconds: a leader that can
+    /// send but cannot receive keeps renewing its lease on the followers.
     fn has_majority_lost_leader(&self, answers: &BTreeMap<NodeId, Answer>) -> bool {
         // A new leader with slow disks is silent too, and must not be interrupted.
         let has_served = self.knows_leader && self.silence < self.election_age;
-        // `Left` may come from a voter that already follows a later leader.
+        // `Left` does not count, because it may come from a voter that already follows a later
+        // leader.
         let agreeing = answers
             .iter()
             .filter(|(id, answer)| **id == self.id || answer.leader == LeaderOpinion::Silent)
@@ -155,8 +159,9 @@ impl Voter<'_> {
         has_served && self.membership.is_majority(&agreeing.collect())
     }
 
-    /// How long this voter lets an election run before it starts another. A leader that has
-    /// resigned waits longer, because its fault may hide a better candidate from its poll.
+    /// How long this voter lets an election run before it starts another. A former leader that has
+    /// resigned waits longer, because the fault that made it resign may also keep its poll from
+    /// reaching a better candidate.
     fn election_wait(&self) -> Duration {
         match self.fitness {
             Fitness::Resigned => self.settings.election_max * 2,
@@ -173,7 +178,7 @@ impl Voter<'_> {
             Fitness::Draining | Fitness::Slow | Fitness::LegacyUnfit | Fitness::DiskFault => {
                 self.silence > turn
             }
-            // A slow node of release 0.4.0 waits for two turns.
+            // A slow node of release 0.4.0 campaigns after `turn * 2`. Give that node time to win.
             Fitness::Resigned => self.silence > turn * 2 + ELECTION_TIME,
             Fitness::Quarantined => false,
         }

@@ -1,7 +1,8 @@
 //! The `Lifeline` stream that every follower keeps open to its leader (design 14.2).
 //!
-//! It carries the leader's verdicts and its resignation. If it breaks and a new connection is
-//! refused, the leader's host is up but its process has exited.
+//! The stream carries the leader's verdicts on which nodes are slow, and the leader's resignation.
+//! If the stream breaks and a new connection is refused, the leader's host is up but its process
+//! has exited.
 
 use std::{
     future::pending,
@@ -22,16 +23,16 @@ use crate::ClusterContext;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A follower takes no entries for this long after a resignation. Otherwise the logs would change
-/// between the poll and the vote, and the candidate could lose to an unfit voter.
+/// A follower accepts no entries for this long after its leader resigns. Otherwise the logs would
+/// change between the poll and the vote, and the chosen candidate could lose to an unfit voter.
 const APPEND_PAUSE: Duration = Duration::from_secs(1);
 
-/// The least time between two pauses in one term. The followers may be unable to elect a leader,
-/// while theirs resigns again and again.
+/// The minimum time between two [`APPEND_PAUSE`]s in one term. If the followers cannot elect a
+/// successor, the leader may resign repeatedly, and each pause would stop all writes.
 const APPEND_PAUSE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Follows the lifeline of each leader. While that leader refuses connections, `exited_term` holds
-/// its term. Returns when consensus stops.
+/// Keeps a lifeline open to the current leader. While that leader refuses connections,
+/// `exited_term` holds the leader's term. Returns when consensus stops.
 pub(super) async fn watch_leaders(
     context: &ClusterContext,
     consensus: &Consensus,
@@ -58,7 +59,8 @@ pub(super) async fn watch_leaders(
             lifeline.keep_open(leader).await;
         };
         tokio::select! {
-            // A former leader's last message must not pass for one of its successor.
+            // Check the role first, so that a former leader's last message is not mistaken for a
+            // message from the new leader.
             biased;
             changed = role.changed() => if changed.is_err() { return },
             () = follow => {}
@@ -76,7 +78,8 @@ struct Lifeline<'a> {
 }
 
 impl Lifeline<'_> {
-    /// Never returns.
+    /// Reopens the stream whenever it breaks, and checks whether the leader has exited. Never
+    /// returns.
     async fn keep_open(mut self, leader: NodeId) {
         let (context, term) = (self.context, self.term);
         loop {
@@ -95,17 +98,19 @@ impl Lifeline<'_> {
         }
     }
 
-    /// Returns when the stream breaks or cannot be opened.
+    /// Opens the stream and stores each set of verdicts that arrives. Returns when the stream
+    /// breaks or cannot be opened.
     async fn adopt_verdicts(&mut self, leader: &Member) -> Option<()> {
         let context = self.context;
-        // Only this connection carries no large message, which a faulty link might never deliver.
+        // Use the heartbeat connection. On any other, the verdicts could be stuck behind a large
+        // message that a faulty link never delivers.
         let mut peer = context
             .peers
             .peer_client(leader.id, &leader.address, ChannelKind::Heartbeat)
             .ok()?;
         let call = timeout(OPEN_TIMEOUT, peer.lifeline(pb::LifelineRequest {}));
         let mut stream = call.await.ok()?.ok()?.into_inner();
-        // A firewall may have refused the previous connection.
+        // The leader is running. An earlier refused connection may have been due to a firewall.
         self.exited_term.send_replace(None);
         loop {
             context.set_verdicts(stream.message().await.ok()??.into());

@@ -1,8 +1,8 @@
-//! Decides when a leader gives way, and who campaigns (design 14 and 18.4).
+//! Decides when a leader resigns, and which voter campaigns (design 14 and 18.4).
 //!
-//! The decisions do no I/O. [`resignation`] is the leader's, and [`campaign`] is every voter's.
-//! Each returns a named result with its reason, which the log prints. [`lifeline`] and [`poll`]
-//! collect a voter's inputs, and [`task`] acts on its decision.
+//! [`resignation`] makes the leader's decision, and [`campaign`] makes each voter's decision.
+//! Neither does I/O. Each returns an enum value whose `Display` text gives the reason for the log.
+//! [`lifeline`] and [`poll`] collect a voter's inputs, and [`task`] acts on the voter's decision.
 //!
 //! A wrong decision costs an election but is safe. Raft still decides who wins, and reads do not
 //! rely on the leader lease.

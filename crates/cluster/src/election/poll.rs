@@ -17,11 +17,11 @@ use crate::ClusterContext;
 /// How long a voter may take to check the leader itself and respond.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The part of that time for which it tries to connect to the leader.
+/// The part of [`POLL_TIMEOUT`] that the polled voter may spend on connecting to the leader.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(75);
 
-/// Returns the answers of this node, and of the voters that respond. It does not ask the leader
-/// that it follows.
+/// Returns the answers of this node and of the voters that respond. The leader that this node
+/// follows is not polled.
 pub(super) async fn poll_voters(
     context: &ClusterContext,
     consensus: &Consensus,
@@ -56,8 +56,9 @@ async fn ask(context: &ClusterContext, voter: &Member, request: pb::GoneRequest)
         .ok()?;
     let response = timeout(POLL_TIMEOUT, peer.gone(request)).await.ok()?.ok()?;
     let reply = response.into_inner();
-    // A voter in a later term has campaigned. It loses if a leader that has resigned has sent this
-    // node more entries since that voter's poll.
+    // A voter in a later term has already campaigned, so it counts as agreeing that the leader has
+    // left. This node may still need to campaign: that voter loses if the resigned leader has sent
+    // this node more entries since that voter's poll.
     let leader = if reply.is_leader_only_silent {
         LeaderOpinion::Silent
     } else if reply.leader_gone || reply.term > request.term {
@@ -106,7 +107,8 @@ async fn opinion_of(context: &ClusterContext, leader: &Member, term: u64) -> Lea
     let is_refused = context.peers.is_connection_refused(&leader.address);
     let has_exited =
         !context.has_leader_resigned(term) && timeout(PROBE_TIMEOUT, is_refused).await == Ok(true);
-    // The resignation often arrives during that probe, because the caller has only just heard it.
+    // Check for a resignation again. The polling node has only just received the resignation, so it
+    // often reaches this node during the probe above.
     if has_exited || context.has_leader_resigned(term) {
         LeaderOpinion::Left
     } else if context.is_leader_silent() {

@@ -1,8 +1,10 @@
 //! Decides whether the leader asks its followers to replace it (design 18.4).
 //!
-//! In an *outage*, nothing reaches a majority, so another leader can do no worse. In a *degraded*
-//! cluster, entries commit late. All nodes may then be equally slow, so leaders resign ever more
-//! rarely.
+//! The leader resigns in two situations. In an *outage*, nothing reaches a majority, so another
+//! leader can do no worse. In a *degraded* cluster, entries commit, but late. All nodes may then be
+//! equally slow, so each successive leader waits longer before it resigns.
+//!
+//! A follower's [`Debt`] measures for how long the follower has been late.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,36 +27,41 @@ use crate::{
 /// an election within the five seconds after which clients get errors.
 const RESIGN_AFTER: Duration = Duration::from_millis(2_250);
 
-/// Replaces [`RESIGN_AFTER`] for an outage once every voter could have led. One large entry may
-/// take that long on every link, and each election starts its transfer again.
+/// Replaces [`RESIGN_AFTER`] in an outage once there have been as many resignations as voters. The
+/// cause may then be one large entry that is slow to send on every link, and each election restarts
+/// the transfer of that entry.
 const SHARED_OUTAGE_AFTER: Duration = Duration::from_millis(3_500);
 
-/// A follower that was last late longer ago than this may have recovered, and starts no
-/// resignation.
+/// A follower counts toward a new resignation only if it was late within this time. Otherwise the
+/// follower may have recovered.
 const LATE_WITHIN: Duration = Duration::from_millis(600);
 
-/// A debt can exceed [`RESIGN_AFTER`], so that one prompt reply does not withdraw a resignation.
+/// The maximum debt of a follower. It exceeds [`RESIGN_AFTER`], so that one prompt reply does not
+/// make the leader withdraw its resignation.
 const DEBT_MAX: Duration = Duration::from_secs(3);
 
-/// The followers' debt after a resignation. They must show that the new leader is better.
+/// Each follower's initial debt if the previous leader resigned. If the followers stay late, the
+/// debt reaches [`RESIGN_AFTER`] in 1 s instead of 2.25 s.
 const INHERITED_DEBT: Duration = Duration::from_millis(1_250);
 
 /// Earlier resignations are forgotten once a majority has not been late for this long.
 const RESTORED_AFTER: Duration = Duration::from_secs(3);
 
-/// How long the successive leaders of a degraded cluster stay, once a minority has resigned in
-/// vain.
+/// The minimum time for which each successive leader of a degraded cluster leads before it resigns,
+/// once earlier resignations have not helped. See [`Resignation::backoff`].
 const BACKOFF_SECONDS: [u64; 5] = [4, 16, 60, 240, 960];
 
+/// Whether the leader stays or resigns, and why.
+///
 /// Each check derives the state from the followers, so any state can follow any other. The first
 /// row that applies decides.
 ///
 /// | State | When |
 /// | --- | --- |
 /// | `Leading` | The leader and the followers that are prompt or catching up are a majority |
-/// | `NoSuccessor` | The reachable followers are no majority |
-/// | `ResignedInOutage` | The leader and the followers that are not blocked are no majority |
-/// | `BackingOff` | Earlier leaders have resigned in vain, and this one's time is not over |
+/// | `NoSuccessor` | The reachable followers are not a majority |
+/// | `ResignedInOutage` | The leader and the followers that are not blocked are not a majority |
+/// | `BackingOff` | Earlier resignations did not help, and this leader's backoff has not ended |
 /// | `ResignedDegraded` | Otherwise |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
@@ -81,7 +88,7 @@ pub(crate) struct Resignation {
     elected_at: Instant,
     /// The leaders that have resigned since a majority was last prompt, oldest first.
     predecessors: Vec<NodeId>,
-    /// The followers' debts, without the time in which they were catching up.
+    /// Each follower's debt. A follower does not count as late while it is catching up.
     debts: BTreeMap<NodeId, Debt>,
     state: State,
 }
@@ -182,7 +189,10 @@ impl Resignation {
         }
     }
 
-    /// As many leaders as a minority may each have had a fault of their own, so those do not wait.
+    /// Returns how long this leader must lead before it may resign from a degraded cluster.
+    ///
+    /// A minority of the voters may be faulty, so that many leaders resign without a backoff. With
+    /// five voters, the first two leaders do not wait, the third waits 4 s, and the fourth 16 s.
     fn backoff(&self, membership: &Membership) -> Duration {
         match self.predecessors.len().checked_sub(membership.minority()) {
             Some(step) => Duration::from_secs(BACKOFF_SECONDS[step.min(BACKOFF_SECONDS.len() - 1)]),

@@ -25,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two polls while this node has no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Never returns.
+/// Watches the leader, and starts a campaign when this node should replace it. Never returns.
 pub(crate) async fn control_campaigns(context: Arc<ClusterContext>, consensus: Consensus) {
     let exited_term = watch::Sender::new(None);
     let campaigner = Campaigner {
@@ -167,8 +167,9 @@ impl Campaigner<'_> {
     }
 }
 
-/// Gives up a leadership that this node has won during its drain. The drain itself transfers the
-/// one that the node had when it began, but does not wait out the delay after a failed transfer.
+/// Transfers leadership away if this node is elected while it is draining, or if an earlier
+/// transfer has failed. The drain itself transfers leadership only if the node leads when the drain
+/// begins, and does not wait for the retry delay after a failure.
 async fn transfer_while_draining(context: &ClusterContext, consensus: &Consensus) {
     let mut ticks = time::ticker(CHECK_INTERVAL);
     let mut is_transfer_due = false;

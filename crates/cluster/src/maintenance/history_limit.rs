@@ -30,7 +30,8 @@ const LIMIT_STEP_BYTES: u64 = 1024 * 1024;
 
 #[derive(Default)]
 pub(crate) struct HistoryLimiter {
-    /// When each member last used space for a catch-up.
+    /// When each member last used extra disk space for a catch-up: a follower to receive a
+    /// snapshot, or the leader to retain log entries.
     borrowed_space_at: BTreeMap<NodeId, Instant>,
 }
 
@@ -82,7 +83,8 @@ impl HistoryLimiter {
 
     /// Returns the recently reported disks of the voters. It skips those that need or have just
     /// installed a snapshot, because they are using the space that the limit reserves for it.
-    /// It also skips this leader while it keeps log for a catch-up, which it frees when necessary.
+    /// It also skips this leader while the leader retains log entries for a member that is catching
+    /// up, because those entries are purged if the space is needed.
     fn voter_disks(&mut self, context: &ClusterContext, consensus: &Consensus) -> Vec<DiskSpace> {
         let (membership, metrics) = (consensus.membership(), consensus.metrics());
         let lagging = metrics.peers.iter().filter(|peer| {

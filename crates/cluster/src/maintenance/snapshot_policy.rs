@@ -8,7 +8,8 @@
 //!
 //! The log is purged only up to a durable snapshot. A bounded amount before that is retained for
 //! lagging and absent members, so that they can catch up without a snapshot. For a member that is
-//! catching up, only the free space bounds it. See design 10.3, 10.10 and 11.5.
+//! catching up, the retained log is limited only by the free disk space. See design 10.3, 10.10 and
+//! 11.5.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -81,7 +82,7 @@ pub(crate) struct StorageView {
     pub(crate) log_bytes: u64,
     /// The size of the stored state.
     pub(crate) state_bytes: u64,
-    /// Whether the state still needs the bodies of some deleted jobs.
+    /// Whether the state still keeps the bodies of deleted jobs, to copy them into message history.
     pub(crate) has_deferred_copies: bool,
     /// The last applied index.
     pub(crate) applied: u64,
@@ -93,8 +94,8 @@ pub(crate) struct StorageView {
     /// The highest index up to which a purge leaves [`StorageView::retained_log_bytes`] of log.
     /// `None` if the log is no larger than that.
     pub(crate) retention_index: Option<u64>,
-    /// The lowest matched index among the members that are catching up. `None` if there are none,
-    /// or if the disk has no room for their log.
+    /// The lowest matched index among the members that are catching up. `None` if there are no such
+    /// members, or if the disk has no room to retain the entries that they need.
     pub(crate) catch_up_index: Option<u64>,
     /// The size of the volume, or 0 if it is unknown.
     pub(crate) volume_bytes: u64,

@@ -66,7 +66,8 @@ fn check_stall(
     let submitted = metrics.last_log.unwrap_or_default();
     let oldest_write_age = context.disk.oldest_write_age();
     // On a follower, openraft reports progress only up to the last entry that is known to match the
-    // current leader's log. A faulty leader may never confirm the rest.
+    // current leader's log. A faulty leader may never confirm the later entries, so a follower
+    // without a pending write counts as having written all of them.
     let is_idle_follower = metrics.role.leader_term().is_none() && oldest_write_age.is_none();
     let progress = ProgressSample {
         submitted,

@@ -157,8 +157,8 @@ impl Maintenance {
         }
     }
 
-    /// Updates whether this node is excluded, its write budget and the cluster's. The leader also
-    /// updates the "puts refused" flag.
+    /// Updates whether this node is excluded for lack of disk space, and the write budgets of this
+    /// node and of the cluster. The leader also updates the "puts refused" flag.
     async fn check_disks(&mut self) {
         let Self {
             context,
@@ -259,7 +259,8 @@ impl Maintenance {
         let all_could_report = self
             .leader_since
             .is_some_and(|since| time::since(since) >= LIVE_REPORT_AGE_MAX);
-        // A missing report means that the voter stores nothing only once it has had time to report.
+        // A voter without a report is assumed to have no disk space, but only after this node has
+        // led long enough for every voter to report.
         let unreported = (
             DiskSpace::default(),
             if all_could_report { u64::MAX } else { 0 },
@@ -279,10 +280,12 @@ impl Maintenance {
         };
         let current = consensus.with_machine(|machine| machine.server().puts_refused);
         if !all_could_report {
-            // A follower keeps a quota too, so that it has one from the first entry of its term. It
-            // cannot propose the refusal here, so it leaves one byte whose use triggers that.
-            // A node that is low on space must not refuse puts for a majority that has space. If it
-            // is elected, it transfers leadership at its next check.
+            // A follower sets a quota too, so that the quota is in force as soon as the node is
+            // elected. The node cannot propose "puts refused" here. It keeps the quota at one byte
+            // or more, so that the entry that uses up the quota triggers the refusal.
+            //
+            // A node that is low on space must not refuse puts while a majority has space. If such
+            // a node is elected, it transfers leadership at its next check.
             let quota = if grace.is_some() {
                 majority_budget
             } else {
@@ -435,7 +438,8 @@ impl Maintenance {
         let own_row = context.member_table.get(context.id());
         let space = own_row.map(|(report, _)| report.disk).unwrap_or_default();
         let volume_bytes = space.total;
-        // The higher of the two thresholds releases the log before this node becomes low on space.
+        // Use the higher of the two free-space thresholds, so that the entries retained for a
+        // catch-up are purged before this node becomes low on space.
         let has_room = !context.disk_threshold.is_low(space, true);
         let catching_up = context.catching_up.lock().clone();
         let catch_up_index = catching_up

@@ -29,8 +29,8 @@ use trellis_types::NodeId;
 
 use crate::health::stall::STALL_TIMEOUT;
 
-/// How long ago the first entry that a learner has not synced may have been committed, when it is
-/// promoted. A voter that is further behind is late (design 18.1).
+/// The maximum [`MemberView::sync_delay`] at which a learner may be promoted. A voter that is
+/// further behind counts as late (design 18.1).
 const PROMOTION_DELAY_MAX: Duration = STALL_TIMEOUT;
 
 /// The leader's view of one member.
@@ -46,7 +46,7 @@ pub(crate) struct MemberView {
     pub has_open_incarnation: bool,
     /// The number of entries by which the member trails the leader's log, if known.
     pub lag: Option<u64>,
-    /// How long ago the first entry that the member has not synced was committed, if known.
+    /// The time since the commit of the oldest entry that the member has not synced, if known.
     pub sync_delay: Option<Duration>,
     /// The highest feature level that the member's binary supports, if it has reported one.
     pub level: Option<u32>,
@@ -319,7 +319,7 @@ impl ClusterView {
 
     /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if
     /// given. The target must acknowledge Raft messages and must not be quarantined. An unfit voter
-    /// is a worse choice, and one that is seconds behind is the last.
+    /// is chosen only after the fit voters, and a voter that is seconds behind is chosen last.
     pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
         let voters = self.membership.voters.last()?;
         voters

@@ -8,20 +8,25 @@ use std::{
 
 use trellis_consensus::SnapshotProgress;
 
-/// The period that decides whether a member's lag counts against the leader.
+/// The period over which [`CatchUp::is_gaining`] measures progress. The lag of a member that gains
+/// is no reason for the leader to resign.
 const SHORT_PERIOD: Duration = Duration::from_secs(2);
 
-/// The period that decides whether a member can catch up. It outlasts a burst of writes.
+/// The period over which [`CatchUp::deserves_log`] measures progress. It is longer than a typical
+/// burst of writes.
 const LONG_PERIOD: Duration = Duration::from_secs(30);
 
-/// A member has this long to start gaining.
+/// How long the leader retains the log for a member that has fallen behind and is not yet gaining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// A member's delay shrinks if it receives entries this much faster than they were appended. All
-/// members behind one narrow link receive them at about the same pace.
+/// The minimum pace at which a member's delay counts as shrinking. At 125%, the member receives in
+/// 2 s the entries that the leader appended over 2.5 s. If the leader's own link is the bottleneck,
+/// all members receive entries at about the same pace.
 const PACE_PERCENT_MIN: u32 = 125;
 
-/// Sizes in the log are exact only to a MiB, so a smaller lead may be an error of rounding.
+/// The margin used when the bytes that a member received are compared with the bytes that the
+/// leader appended. Log sizes are exact only to a MiB, so a smaller difference may be due to
+/// rounding.
 const LEAD_BYTES_MIN: u64 = 3 * 512 * 1024;
 
 /// A gap of this length between two samples means that the member was absent.
@@ -40,9 +45,9 @@ pub(crate) struct Sample {
     /// When the first entry that the member lacks was appended, if the leader still knows.
     pub(crate) missing_since: Option<Instant>,
     pub(crate) needs_snapshot: bool,
-    /// Whether the leader is verifying that snapshot, which precedes the transfer.
+    /// Whether the leader is verifying the snapshot that the member needs, before sending it.
     pub(crate) is_verifying: bool,
-    /// `None` for a release before 0.5.0.
+    /// The member's progress in receiving snapshots. `None` if it runs a release before 0.5.0.
     pub(crate) snapshot: Option<SnapshotProgress>,
 }
 
@@ -74,7 +79,7 @@ pub(crate) struct CatchUp {
     /// verified or installed. Oldest first.
     samples: VecDeque<Sample>,
     advanced_at: Instant,
-    /// The end of its latest absence.
+    /// When the member last returned from an absence. See [`ABSENCE_MIN`].
     returned_at: Option<Instant>,
     /// Whether the member has received a snapshot since it fell behind.
     had_snapshot: bool,
@@ -121,13 +126,13 @@ impl CatchUp {
         self.latest.at
     }
 
-    /// For how long the member has received nothing of what it lacks.
+    /// How long the member has been waiting for missing entries or a snapshot without any progress.
     pub(crate) fn blocked_for(&self) -> Duration {
         self.latest.at - self.advanced_at
     }
 
-    /// Whether the member is behind, and gains at the moment. One that has just returned is
-    /// assumed to, because its replication takes a moment to resume.
+    /// Whether the member is behind and is currently gaining. A member that has just returned from
+    /// an absence is assumed to be gaining, because replication takes a moment to resume.
     pub(crate) fn is_gaining(&self, bytes_after: BytesAfter<'_>) -> bool {
         let has_just_returned = self
             .returned_at
@@ -139,8 +144,9 @@ impl CatchUp {
                     && self.has_own_bandwidth(bytes_after)))
     }
 
-    /// Whether the member's progress shows that the leader's link is not the bottleneck. A narrow
-    /// link also holds back new entries, so a member behind it can appear to gain.
+    /// Whether the member's progress shows that the leader's link is not the bottleneck. A
+    /// saturated link at the leader also slows the arrival of new writes, so a member can appear to
+    /// gain only because the leader appends less.
     fn has_own_bandwidth(&self, bytes_after: BytesAfter<'_>) -> bool {
         let (start, end) = (self.first_within(SHORT_PERIOD), &self.latest);
         let (Some(from), Some(to), false) =
@@ -297,7 +303,8 @@ mod tests {
 
     #[test]
     fn a_member_does_not_gain_merely_because_writes_have_slowed_down() {
-        // Each 100 ms, it receives `entries` that the leader once appended in `appended_in_ms`.
+        // Every 100 ms, the member receives `entries` entries, which the leader appended over a
+        // period of `appended_in_ms`.
         for (entries, appended_in_ms, expected) in [
             (20, 15, false),
             (20, 100, false),

@@ -3,15 +3,18 @@
 use std::time::{Duration, Instant};
 
 const REPAY_DIVISOR: u32 = 3;
-/// A follower is late for at least this long at a time. Packet loss causes many short delays.
+/// Each run of late observations counts as lasting at least this long, so that the many short
+/// delays caused by packet loss add up.
 const EPISODE_MIN: Duration = Duration::from_millis(450);
 const RECENT: Duration = Duration::from_secs(2);
-/// The debt from one pause of the leader's process, which must not be enough to resign.
+/// The maximum time that one update accounts for. A single long pause of the leader's process must
+/// not add enough debt to make the leader resign.
 const STEP_MAX: Duration = Duration::from_secs(1);
 /// An unreachable node keeps its debt for this long, because it may be pausing repeatedly.
 const KEPT_FOR: Duration = Duration::from_secs(5);
 
-/// The time for which a follower was late, less a third of the time for which it was not.
+/// The time for which a follower was late, minus a third of the time for which it was on time. For
+/// example, being late for 2 s adds a debt of 2 s, which takes 6 s on time to repay.
 ///
 /// A spike of a second or two is thus forgotten, while the debt of a node that is late for more
 /// than a quarter of the time keeps growing.

@@ -1,7 +1,8 @@
 //! Decides which followers are slow (design 18.2).
 //!
-//! Slowness is relative: only the time for which a follower is late *beside a prompt majority*
-//! counts toward a verdict.
+//! A *verdict* is the leader's decision that a follower is slow. Slowness is relative: a follower's
+//! [`Debt`], the time for which it was late, counts toward a verdict only while a majority of the
+//! voters is prompt.
 
 use std::{
     cmp::Reverse,
@@ -27,15 +28,17 @@ pub const SLOW_NODE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 const PROMPT_DEBT_MAX: Duration = Duration::from_millis(1_250);
 /// A follower with this debt is slow, until it has repaid all of it.
 const SLOW_DEBT: Duration = Duration::from_secs(5);
-/// The debt of a leader that has just resigned, and the limit for a node that has no clients yet.
+/// The initial debt of a former leader that has just resigned. It is also the maximum debt of a
+/// node that serves no clients yet, so that such a node is not newly judged slow.
 const SUSPECT_DEBT: Duration = Duration::from_millis(2_250);
 
-/// All verdicts end after this time without a prompt majority. A faulty leader is replaced sooner,
-/// so its successor still inherits them.
+/// All verdicts are withdrawn after this time without a prompt majority. A faulty leader is
+/// replaced sooner, so its successor still inherits the verdicts.
 const SHARED_SLOWNESS_AFTER: Duration = Duration::from_secs(4);
 
-/// Beyond this delay, a follower's clients should move whatever the cause, before their commands
-/// time out.
+/// The longest delay that [`may_have_small_share`] attributes to the leader's link. Beyond it, the
+/// follower's clients should move to another node whatever the cause, before their commands time
+/// out.
 const SMALL_SHARE_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// If a node is slow again this soon, its debt doubles, up to [`RELAPSES_MAX`] times. Its own
@@ -47,7 +50,7 @@ const RELAPSES_MAX: u32 = 3;
 struct Account {
     /// The debt from all delays. It decides whether the follower is prompt.
     total_debt: Debt,
-    /// The debt from delays beside a prompt majority. It decides whether the follower is slow.
+    /// The debt from delays while a majority was prompt. It decides whether the follower is slow.
     own_debt: Debt,
     is_slow: bool,
     /// The latest delay.
@@ -109,14 +112,14 @@ impl Account {
         (self.is_slow, self.own_debt.amount) = (true, self.slow_debt());
     }
 
-    /// Ends a verdict early. Another one takes as long as the first, so verdicts cannot alternate
-    /// quickly.
+    /// Withdraws the verdict and clears the debt. The follower must build up the full debt again
+    /// before the next verdict, so its status cannot flap.
     fn withdraw_verdict(&mut self) {
         (self.is_slow, self.own_debt.amount) = (false, Duration::ZERO);
     }
 }
 
-/// The leader's accounts of its followers during one term.
+/// Tracks each follower's debts and verdict during one term of the leader.
 #[derive(Debug)]
 pub(crate) struct Judge {
     leader: NodeId,
@@ -197,7 +200,8 @@ impl Judge {
         membership.is_majority(&prompt.chain([self.leader]).collect())
     }
 
-    /// Keeps the verdicts of the `minority` that was late most recently.
+    /// Keeps at most `minority` verdicts, for the nodes that were late most recently, and withdraws
+    /// the other verdicts.
     fn limit_verdicts(&mut self, minority: usize) {
         let mut slow: Vec<_> = self
             .accounts
@@ -210,8 +214,9 @@ impl Judge {
             .for_each(Account::withdraw_verdict);
     }
 
-    /// Returns the slow nodes, as far as they are a minority together with the voters that serve no
-    /// clients.
+    /// Returns the slow nodes that can stop serving clients while a majority still serves. For
+    /// example, if one of five voters already serves no clients, at most one other node is
+    /// returned.
     fn dispensable_slow_nodes(
         &self,
         followers: &Observations,
@@ -228,7 +233,8 @@ impl Judge {
             .filter(|node| !is_serving(node))
             .collect();
         let mut slow = BTreeMap::new();
-        // A node that has recovered is the first to be ready again.
+        // Sort the nodes that were not late recently to the end. If a slow node must keep serving,
+        // it is then one that has probably recovered.
         let mut accounts = Vec::from_iter(&self.accounts);
         accounts.sort_by_key(|(_, account)| !account.total_debt.was_late_within(SLOW_DEBT));
         for (node, account) in accounts {

@@ -20,18 +20,21 @@ use crate::{ClusterContext, DataPlaneControl, timeouts::LIVE_REPORT_AGE_MAX};
 /// A follower's distance is its shortest round trip in this many checks, up to [`DISTANCE_MAX`].
 const DISTANCE_CHECKS: usize = 10;
 const DISTANCE_MAX: Duration = Duration::from_millis(200);
-/// TCP takes this many round trips for a job of the default maximum size on an idle connection.
+/// The multiple of a follower's distance that is added to its allowed delay. TCP takes this many
+/// round trips to send a job of the default maximum size on an idle connection.
 const DISTANCE_FACTOR: u32 = 3;
 
-/// Work causes delay too. Each of these rates adds a millisecond to the limit, up to
-/// [`LOAD_ALLOWANCE_MAX`].
+/// Load raises the delay that a follower is allowed. Each multiple of these rates adds a
+/// millisecond, up to [`LOAD_ALLOWANCE_MAX`]. For example, 800 commands per second add 100 ms.
 const COMMANDS_PER_SECOND_PER_MS: u64 = 8;
 const BYTES_PER_SECOND_PER_MS: u64 = 32 * 1024;
 const LOAD_ALLOWANCE_MAX: Duration = Duration::from_millis(350);
 const LOAD_WINDOW_SECONDS: u64 = 3;
 
-/// Entries are *queuing* if they trail a heartbeat by `slow_node_ms` divided by this. On a link
-/// with spare capacity, they arrive first.
+/// Entries are *queuing* on a link if a heartbeat overtakes them by more than `slow_node_ms`
+/// divided by this value. With `slow_node_ms` at 100, the follower then lacks an entry that was
+/// appended more than 10 ms before the heartbeat was sent. On a link with spare capacity, the entry
+/// arrives first.
 const QUEUING_DIVISOR: u32 = 10;
 /// A link is *congested* if entries were queuing at this many of the last 64 checks.
 const CONGESTED_CHECKS: u32 = 2;
@@ -39,7 +42,8 @@ const CONGESTED_CHECKS: u32 = 2;
 /// A member is *behind* if it lacks an entry that was committed this long ago.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
 
-/// The progress of an unreachable member is kept for this long, and with it the log that it needs.
+/// How long the leader remembers the progress of an unreachable member. If the member was catching
+/// up, the log entries that it needs are retained for as long.
 const PROGRESS_KEPT_FOR: Duration = Duration::from_secs(10);
 
 /// What the latest checks have shown of the connections to one follower.
@@ -48,7 +52,8 @@ struct LinkHistory {
     round_trips: VecDeque<Duration>,
     /// One bit for each of the latest checks, which is set if entries were queuing.
     queuing: u64,
-    /// The follower's last applied batch, and when a check first saw it.
+    /// The sequence number of the last applied batch of commands from this follower, and when a
+    /// check first saw that number.
     last_batch: Option<(u64, Instant)>,
 }
 
@@ -122,7 +127,8 @@ impl<'a> Measurements<'a> {
             }
             self.record_progress(peer.node, &metrics, now);
             let is_serving = report.is_some_and(|(report, _)| report.is_serving);
-            // Releases before 0.4.0 report neither, so they are no measure for the others.
+            // A node of a release before 0.4.0 reports neither `is_serving` nor its progress in
+            // heartbeats, so the other followers cannot be compared with it.
             let is_measured = is_serving || self.consensus.last_heartbeat(peer.node).is_some();
             if is_measured && membership.is_voter(peer.node) {
                 observations.insert(peer.node, self.observe_voter(peer, is_serving, now));
@@ -192,7 +198,7 @@ impl<'a> Measurements<'a> {
         now: Instant,
     ) -> Observation {
         let context = self.context;
-        // During a stall of its own disk, the leader cannot expect more of the others.
+        // No follower counts as late if detection is off, or if the leader's own disk has stalled.
         if context.slow_node_delay.is_zero() || context.stalled.load(Ordering::Relaxed) {
             return Observation {
                 is_serving,
@@ -203,7 +209,7 @@ impl<'a> Measurements<'a> {
         let distance = self.links.entry(peer.node).or_default().distance(reply);
         let limit = context.slow_node_delay + self.load_allowance(now) + distance * DISTANCE_FACTOR;
 
-        // Until it replies, the follower is as late as the term is old.
+        // Until the follower's first reply, its delay is measured from the start of the term.
         let last_sent_at = reply.map_or(self.term_started_at, |reply| reply.sent_at);
         let responding = now
             .saturating_duration_since(last_sent_at + self.consensus.settings().heartbeat)
@@ -217,7 +223,8 @@ impl<'a> Measurements<'a> {
             .consensus
             .with_machine(|machine| machine.incarnation(peer.node));
         let link = self.links.entry(peer.node).or_default();
-        // Replies to pings queue behind batches, so they are late in an overload too.
+        // A late ping alone does not show that the follower's commands are blocked, because replies
+        // to pings queue behind batches in an overload. Its batches must have stopped too.
         let commands_blocked_for = link
             .age_of_batch(incarnation.map_or(0, |view| view.last_seq), now)
             .min(forwarding.unwrap_or_default());
@@ -249,7 +256,7 @@ impl<'a> Measurements<'a> {
         }
     }
 
-    /// Returns the delay that the cluster's recent work explains.
+    /// Returns the extra delay that followers are allowed because of the cluster's recent load.
     fn load_allowance(&self, now: Instant) -> Duration {
         let window = Duration::from_secs(LOAD_WINDOW_SECONDS);
         let Some(start) = self
@@ -270,8 +277,9 @@ impl<'a> Measurements<'a> {
     }
 }
 
-/// Returns the first of the `delays`, unless a later one is far longer. A late heartbeat explains
-/// the other delays, and a late entry explains a late sync.
+/// Returns the first of the `delays`, unless a later one is more than twice as long. Causes come
+/// before their effects in `delays`: a late heartbeat explains the other delays, and a late entry
+/// explains a late sync.
 fn main_delay(delays: impl Iterator<Item = Evidence>) -> Option<Evidence> {
     delays.reduce(|first, next| {
         if next.delay > first.delay * 2 {

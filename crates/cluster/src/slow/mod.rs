@@ -1,10 +1,10 @@
 //! Finds the nodes that run but are too slow to be useful, whatever the cause.
 //!
-//! The leader [measures](measure) how late each follower is, and whether one that is behind
-//! [catches up](catch_up). It then reaches *verdicts*: a follower that is later than a majority is
-//! [slow](judge), and if a majority is late, the leader [resigns](crate::election::resignation). It
-//! sends the verdicts on the lifelines, and every node keeps the latest ([`verdicts`]). [`task`]
-//! does the I/O.
+//! The leader [measures](measure) how late each follower is, and whether a follower that is behind
+//! [catches up](catch_up). It then reaches *verdicts*: a follower that is late while a majority is
+//! prompt is [slow](judge), and if a majority is late, the leader
+//! [resigns](crate::election::resignation). The leader sends the verdicts on each follower's
+//! `Lifeline` stream, and every node keeps the latest [`verdicts`]. [`task`] does the I/O.
 //!
 //! The leader can judge itself, because one that is unable to run this sends no heartbeats either,
 //! and is replaced by a normal election. A wrong verdict moves clients or leadership, but breaks no

@@ -11,15 +11,16 @@ pub(crate) type Observations = BTreeMap<NodeId, Observation>;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Observation {
-    /// Set if the follower is late.
+    /// The delay that makes the follower late, and its symptom. `None` if the follower is on time.
     pub(crate) late: Option<Evidence>,
-    /// Whether entries have recently queued on their way to it.
+    /// Whether entries have recently queued on their way to the follower.
     pub(crate) is_congested: bool,
-    /// Whether its client listeners are open.
+    /// Whether the follower's client listeners are open.
     pub(crate) is_serving: bool,
-    /// Whether it lacks entries that were committed a while ago, and gains on the log.
+    /// Whether the follower is behind, but receives entries faster than the leader appends them.
     pub(crate) is_catching_up: bool,
-    /// For how long it has received nothing of what it lacks, or its commands have not arrived.
+    /// How long replication to the follower, or the forwarding of its commands to the leader, has
+    /// made no progress. This is the longer of the two times.
     pub(crate) blocked_for: Duration,
 }
 

@@ -27,7 +27,8 @@ pub(crate) struct Verdicts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) evidence: Evidence,
-    /// What the node has yet to repay. A leader of release 0.4.0 does not report it.
+    /// The node's remaining [debt](super::debt::Debt). The verdict ends when the debt reaches zero.
+    /// `None` if the leader runs release 0.4.0, which does not report debts.
     pub(crate) debt: Option<Duration>,
 }
 

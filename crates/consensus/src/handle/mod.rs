@@ -323,12 +323,13 @@ impl Consensus {
         self.0.stream_floor.store(index, Ordering::Relaxed);
     }
 
-    /// Whether this node is verifying a snapshot. It sends almost nothing of it meanwhile.
+    /// Whether this node is verifying a snapshot before sending it. The transfer makes almost no
+    /// progress during the verification.
     pub fn is_verifying_snapshot(&self) -> bool {
         self.0.verifications.load(Ordering::Relaxed) > 0
     }
 
-    /// Makes the entries that the leader of `term` sends to this node wait for `time`.
+    /// Pauses, for the duration `time`, the appending of entries from the leader of `term`.
     pub fn pause_appends(&self, term: u64, time: Duration) {
         self.0.inbound.pause_appends(term, time);
     }

@@ -68,7 +68,7 @@ pub(crate) struct DownloadState {
     progress: SharedProgress,
 }
 
-/// What this node's replies to heartbeats report about its downloads.
+/// This node's progress in receiving snapshots, which it reports in its replies to heartbeats.
 pub(crate) type SharedProgress = Arc<parking_lot::Mutex<SnapshotProgress>>;
 
 /// The reason why the most recently offered snapshot does not fit on the disk, or `None` if it
@@ -321,7 +321,8 @@ impl SnapshotDownload {
     }
 }
 
-/// Reports an install until it is dropped, which also happens if the leader cancels the transfer.
+/// Keeps `is_installing` set until the guard is dropped. The flag is thus cleared even if the
+/// leader cancels the transfer.
 struct InstallGuard(SharedProgress);
 
 impl InstallGuard {

@@ -36,7 +36,8 @@ const READ_AHEAD_PARTS: usize = 4;
 /// from that position, at no more than the configured rate.
 ///
 /// The task sets `all_read` after the last chunk. It ends early if the returned receiver is
-/// dropped, and a read error stops the process. `verifications` counts it while it verifies.
+/// dropped, and a read error stops the process. The task adds one to `verifications` for as long as
+/// it verifies the snapshot.
 pub(crate) fn read_parts(
     vote: RaftVote,
     snapshot: Arc<dyn Snapshot>,

@@ -20,7 +20,8 @@ use tokio::{sync::Notify, time::Instant};
 use crate::raft::{Entry, LogId, RaftVote, TypeConfig};
 
 /// The maximum size of the entries in one read for replication. A single larger entry is still
-/// returned. As in the real log, it is small, so that a follower's progress shows on a narrow link.
+/// returned. As in the real log, the limit is small, so that the leader sees a follower's progress
+/// even on a slow link.
 const READ_BYTES_MAX: usize = 32 * 1024;
 
 /// A Raft log in memory that distinguishes appended entries from synced ones. Clones share the log.

@@ -125,7 +125,8 @@ impl MemoryState {
         self.0.inner.lock().windows_max = Some(max);
     }
 
-    /// Makes all later reads of history find nothing, which shows who still reads it.
+    /// Makes all later reads of history find nothing, so that a test can detect code that depends
+    /// on such reads.
     pub fn hide_history(&self) {
         self.0.inner.lock().is_history_hidden = true;
     }

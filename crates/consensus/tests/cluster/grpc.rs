@@ -63,7 +63,8 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
         node: NodeId(id),
     });
     let transport = Arc::new(GrpcTransport::new(Peers::new(identity.clone())));
-    // Sockets need the real clock, and these tests stop only followers.
+    // Sockets need the real clock, so long election timeouts prevent spurious elections. These
+    // tests stop only followers, so they never wait for a failover.
     let settings = ConsensusSettings {
         election_min: Timers::TOLERANT_ELECTION.0,
         election_max: Timers::TOLERANT_ELECTION.1,

@@ -266,8 +266,8 @@ impl DataPlane {
         read(&self.0.queue_metrics.lock())
     }
 
-    /// Returns [`Machine::workers_wanted`] for the queue's run time. Below feature level 6, only
-    /// this node's own measurement of that is available.
+    /// Returns [`Machine::workers_wanted`], based on how long the queue's jobs take to run. Below
+    /// feature level 6, the run time is not replicated, so this node's own measurement is used.
     pub fn workers_wanted(
         &self,
         machine: &Machine,
@@ -308,8 +308,9 @@ impl DataPlane {
         self.0.bodies.has_backlog()
     }
 
-    /// Counts a tube or queue that does not exist yet against the share of `client`, which has
-    /// the names that `is_own` selects.
+    /// Counts a tube or queue that does not exist yet against the *share* of `client`, which is the
+    /// number of tubes or queues that one client may have. `is_own` returns whether a name belongs
+    /// to the client.
     pub async fn claim_tube(
         &self,
         client: &str,
@@ -430,8 +431,8 @@ impl DataPlane {
         })
     }
 
-    /// Returns the beanstalkd clients of this group that have recently polled `tube`, or any tube,
-    /// and whether the list was cut. Nodes of earlier releases report none.
+    /// Returns the beanstalkd clients of this group that have recently polled `tube` (any tube if
+    /// `None`), and whether the list was truncated. Nodes of earlier releases report no clients.
     pub async fn pollers(&self, tube: Option<&TubeName>) -> (Vec<pb::Poller>, bool) {
         match self.0.running.get() {
             Some(running) => stats::collect_pollers(&self.0, running, tube).await,

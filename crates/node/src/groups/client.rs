@@ -272,7 +272,8 @@ impl RouterTask {
         // itself.
         self.record_stats(&mut stats);
         self.send_batch(&mut batch);
-        // The client may send its next put as soon as it has a reply.
+        // Update the account before the replies are delivered, because the client may send its next
+        // put as soon as it has a reply.
         self.update_put_account(replies.len());
         let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
         self.reply_queue

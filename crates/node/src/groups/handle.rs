@@ -62,7 +62,7 @@ impl Groups {
         )
     }
 
-    /// Makes later calls try this node last.
+    /// Makes later calls try the node at `address` last.
     pub(super) fn avoid(&self, group: GroupId, address: &str) {
         self.data_plane
             .0

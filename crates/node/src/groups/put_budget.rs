@@ -1,8 +1,8 @@
 //! Limits the memory of the puts that routers have not answered yet.
 //!
-//! The node's own budget counts only the commands for its log. Routed puts therefore have one more
-//! budget for each target group. They do not share one, because a failed group would fill it and
-//! delay the puts to all other groups.
+//! The node's own budget counts only the commands for its own log. Routed puts therefore count
+//! toward a separate budget for each target group. With a single shared budget, the puts to a
+//! failed group would fill it and delay the puts to all other groups.
 //!
 //! Only a connection's first unanswered request is counted here. The target of a later put is
 //! unknown while its body is read, because a `use` may precede it. The frontend limits those puts.
@@ -46,7 +46,7 @@ pub(crate) struct PutAccount {
     target: Target,
     budget: Arc<Budget>,
     unanswered: usize,
-    /// The body of the first unanswered request.
+    /// The budget charge for the body of the first unanswered request, if that request has a body.
     charge: Option<Charge>,
 }
 

@@ -14,7 +14,8 @@ use crate::{
     drain_policy::{ClientDrain, ConnectionActivity, DrainAction},
 };
 
-/// Shorter than the time between two heartbeats to a proxy, so that a poll precedes each.
+/// The minimum time between two polls of a client's reservations. It is shorter than the interval
+/// of the heartbeats to a proxy, so that each heartbeat reports a fresh result.
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 
 impl Router {

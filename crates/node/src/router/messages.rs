@@ -40,7 +40,7 @@ pub(crate) enum GroupRequest {
     EndWait,
     /// The client has closed its sending side, so reserves no longer block.
     HalfClose,
-    /// Restricts the requests that follow.
+    /// Sets the client's rights for the requests that follow.
     Rights(Arc<ClientRights>),
 }
 

@@ -87,7 +87,7 @@ pub(crate) struct Router {
     group_timeout: Duration,
     used: TubeName,
     watched: Vec<TubeName>,
-    /// Set if the client is restricted.
+    /// The client's rights, or `None` if the client is not restricted.
     rights: Option<Arc<ClientRights>>,
     /// The requests that have not been answered to the client, oldest first.
     slots: VecDeque<Slot>,
@@ -146,8 +146,9 @@ struct Slot {
     started_at: Option<Instant>,
     /// When the request was last sent to a group.
     sent_at: Option<Instant>,
-    /// A dismissal, or a change of the routing table or the rights, interrupted this reserve. Its
-    /// `TIMED_OUT` means that it must be routed again.
+    /// Whether the router has interrupted this reserve, because the routing table or the client's
+    /// rights changed, or because a slow node is closing its sessions. A `TIMED_OUT` reply then
+    /// means that the reserve must be routed again.
     rerouted: bool,
 }
 

@@ -215,7 +215,7 @@ impl Router {
             Request::Reserve | Request::ReserveWithTimeout(_) if self.quiet_since.is_some() => {
                 Plan::Reply(SessionReply::TimedOut)
             }
-            // The home group refuses it.
+            // The client may not reserve from any watched tube. The home group sends the refusal.
             Request::Reserve | Request::ReserveWithTimeout(_)
                 if self.consumable().next().is_none() =>
             {

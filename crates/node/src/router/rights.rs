@@ -1,5 +1,5 @@
 //! Passes a client's rights to its group sessions, which check its commands (ADR 0035). The router
-//! itself only keeps foreign tubes out of reserves and polls.
+//! itself only limits reserves and polls to the tubes from which the client may reserve.
 
 use std::sync::Arc;
 
@@ -34,7 +34,8 @@ impl Router {
         }
     }
 
-    /// A group session may do everything until it receives this.
+    /// Sends the client's rights to its session in `group`. That session is unrestricted until it
+    /// receives them.
     pub(super) fn send_rights(&mut self, group: GroupId) {
         if let Some(rights) = self.rights.clone() {
             self.actions

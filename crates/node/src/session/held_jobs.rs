@@ -1,13 +1,15 @@
-//! The current reservations of restricted sessions. A command for such a job needs no lookup.
+//! Tracks the jobs that restricted sessions have currently reserved. A session's command for its
+//! own reserved job is allowed without looking up the job's tube.
 //!
 //! A session's own list of jobs cannot serve this purpose, because it keeps expired reservations.
-//! Such a job may since have moved to a tube on which the client has no rights.
+//! A job whose reservation has expired may have moved to a tube on which the client has no rights.
 
 use rustc_hash::FxHashMap;
 use trellis_queue::{Change, Key, Machine};
 use trellis_types::{ConnectionId, JobId, SessionId};
 
-/// The size limit. A command for a further job only takes longer.
+/// The maximum number of tracked jobs. A command for an untracked job still works, but needs a
+/// lookup.
 const HELD_JOBS_MAX: usize = 65_536;
 
 #[derive(Default)]

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::budget::{Budget, Charge};
 
-/// This many unapplied commands, or bytes of them, keep the log busy.
+/// The log is *congested* once this node's unapplied commands reach this number or this size.
 const CONGESTED_COMMANDS: usize = 4_096;
 const CONGESTED_BYTES: usize = 2 * 1024 * 1024;
 
@@ -20,15 +20,16 @@ pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
     pub(crate) tubes: TubeRefs,
     pub(crate) budget: Arc<Budget>,
-    /// Counts the requests that wait in their sessions because of congestion.
+    /// Counts the bytes of *held* requests, which wait in their sessions while the log is
+    /// congested.
     held: Arc<Budget>,
     /// The cluster's feature level, as of the last entry or snapshot.
     pub(super) level: u32,
 }
 
 impl Outbound {
-    /// Whether pipelined requests should wait in their sessions, because they would only delay the
-    /// next command of every other client.
+    /// Whether the log is congested. Pipelined requests should then wait in their sessions, because
+    /// submitting them would only delay the next command of every other client.
     pub(crate) fn is_congested(&self) -> bool {
         if self.budget.used() >= CONGESTED_BYTES {
             return true;
@@ -38,8 +39,9 @@ impl Outbound {
         unsent.chain(inflight).sum::<usize>() >= CONGESTED_COMMANDS
     }
 
-    /// Lets `bytes` of requests wait in their session, unless too many already do. They must then
-    /// go into batches, because only those stop the frontends from reading more.
+    /// Accounts for `bytes` of requests that will wait in their session. Returns `None` if too many
+    /// bytes are already waiting. The caller must then add the requests to a batch, because only
+    /// batched requests count toward the budget that stops the frontends from reading more.
     pub(crate) fn try_hold(&self, bytes: usize) -> Option<Charge> {
         self.held
             .has_capacity()

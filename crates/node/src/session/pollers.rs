@@ -7,7 +7,8 @@ use trellis_types::{ConnectionId, TubeName};
 
 use super::table::SessionTable;
 
-/// The most tubes of all sessions together. It limits the reply, and how long the table is locked.
+/// The maximum number of polled tubes that one listing covers, summed over all sessions. It limits
+/// the size of the reply, and how long the session table is locked.
 const TUBES_MAX: usize = 10_000;
 
 impl SessionTable {
@@ -18,7 +19,8 @@ impl SessionTable {
         }
     }
 
-    /// Returns a reply with only the pollers of one tube, or of all.
+    /// Returns a census reply that contains only the clients that have recently polled `only_tube`,
+    /// or any tube if `only_tube` is `None`.
     pub(crate) fn pollers(&self, only_tube: Option<&TubeName>, now: Instant) -> pb::CensusReply {
         let (mut counts, mut examined) = (BTreeMap::new(), 0);
         for session in self.sessions.values() {

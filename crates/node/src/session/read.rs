@@ -43,7 +43,7 @@ pub(crate) enum ReadQuery {
 pub(crate) enum RightsCheck {
     /// The [`JobLocation`] of this job.
     Job(JobId),
-    /// Whether this tube exists, or the client's share has room for it.
+    /// Whether this tube exists, or the client may create it without exceeding its share of tubes.
     Share(TubeName, Arc<ClientRights>),
     /// The delay before a reserve is refused.
     RefusedReserve,

@@ -1,4 +1,5 @@
-//! The tubes that a session has polled. An empty poll is a read, so only its own node knows of it.
+//! The tubes that a session has polled for jobs. A poll that finds no job writes nothing to the
+//! log, so only the session's own node knows of it.
 
 use std::{
     collections::BTreeMap,
@@ -7,9 +8,9 @@ use std::{
 
 use trellis_types::TubeName;
 
-/// How long a poll counts. Frameworks sleep for a few seconds between two polls.
+/// How long a poll is remembered. Worker frameworks sleep for a few seconds between two polls.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
-/// Limits a session's memory, and the work for each poll.
+/// The maximum number of tubes remembered per session. It limits memory and the work for each poll.
 const TUBES_MAX: usize = 64;
 
 /// When each tube was last polled. The watch list is not enough, because some workers watch their

@@ -17,7 +17,8 @@ impl SessionTable {
         }
     }
 
-    /// Decides on the request that named `job`. A foreign job looks like a missing one.
+    /// Allows or refuses the request that was waiting for the lookup of `job`. If the client lacks
+    /// the permission, it gets the same reply as for a missing job.
     ///
     /// Returns true if the caller must call [`Self::refuse_job`] after a delay.
     pub(crate) fn on_job_checked(

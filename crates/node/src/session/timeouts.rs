@@ -2,7 +2,7 @@
 //! majority (design 9).
 //!
 //! - A command in an unsent batch is withdrawn. It has no effect, and the session stays open.
-//!   The requests that congestion holds behind it fail with it.
+//!   Later requests of the session that are held back by a congested log fail too.
 //! - A command that a leader may have received has an unknown outcome, so its session is closed.
 //!   The batch is still resent.
 //! - A read fails, and the session stays open.

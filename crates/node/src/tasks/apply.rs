@@ -25,7 +25,8 @@ pub struct DataPlaneObserver {
     effects: Effects,
     puts_refused: bool,
     level: u32,
-    /// False if no restricted session has a job, which saves locking the table for each entry.
+    /// Whether a restricted session may have a reserved job. While this is false, an entry's
+    /// changes need not be checked, which saves locking the session table.
     has_held_jobs: bool,
 }
 

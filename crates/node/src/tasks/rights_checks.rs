@@ -39,8 +39,9 @@ pub(super) fn start_local_checks(
     });
 }
 
-/// Completes the checks of jobs, and removes them from `reads`. The node must have applied a read
-/// index, because an older state could lack a job, or show it in a tube that it has left.
+/// Completes the checks that look up a job's tube, and removes them from `reads`. The node must
+/// have applied the log up to a read index, because an older state could lack a job, or show the
+/// job in a tube that it has left.
 pub(super) fn check_jobs(
     context: &Arc<NodeContext>,
     running: &RunningParts,

@@ -68,7 +68,8 @@ pub(crate) async fn collect_counters(
     cluster
 }
 
-/// Returns the pollers of the members that respond, and whether a member has more.
+/// Returns the clients that have recently polled for jobs on the members that respond, and whether
+/// any member truncated its list.
 pub(crate) async fn collect_pollers(
     context: &NodeContext,
     running: &RunningParts,

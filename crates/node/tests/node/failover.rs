@@ -79,8 +79,9 @@ async fn clients_of_followers_see_no_error_or_duplicate_when_the_leader_dies() {
     cluster.shutdown().await;
 }
 
-/// Bounds the pause of P4. On the paused clock it is the sum of the timers that a failover waits
-/// for, whatever the machine's speed. An isolated leader closes none of its streams.
+/// Checks how long clients wait during a failover (promise P4 in design 1). On Tokio's paused
+/// clock, the wait is the sum of the failover's timers, whatever the machine's speed. An isolated
+/// leader is a separate case, because it closes none of its streams.
 #[tokio::test(start_paused = true)]
 async fn clients_of_followers_pause_for_one_election_when_the_leader_dies_or_is_isolated() {
     // The leader lease and an election timeout of up to 900 ms each, and then the backoffs of Raft
@@ -193,7 +194,8 @@ async fn a_reservation_that_a_lagging_node_reports_too_late_has_no_effect() {
     cluster.shutdown().await;
 }
 
-/// On the paused clock, the producers would finish during the first wait.
+/// This test uses the real clock. On the paused clock, the producers would finish during the test's
+/// first wait, and the transfers would run without load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leadership_transfer_under_load_loses_and_duplicates_nothing() {
     let mut cluster = Cluster::on_threads(3).await;

@@ -184,7 +184,7 @@ fn a_follower_whose_disk_hangs_is_slow_for_everyone() {
             (name != slow, name == slow)
         );
     }
-    // The slow node would respond, so only a `stats` that does not ask it omits it.
+    // The slow node would respond if asked, so its absence proves that `stats` has skipped it.
     cluster.wait("stats to skip the slow node", |cluster| {
         (cluster.silent_nodes(&leader) == [slow]).then_some(())
     });

@@ -180,7 +180,7 @@ async fn a_message_lease_outlives_its_node_and_a_repeated_pull_returns_it() {
     cluster.shutdown().await;
 }
 
-/// On threads, the cancellation races with the send.
+/// This test runs on several threads, so that the cancellation races with the send.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_canceled_pull_takes_no_message() {
     let mut cluster = with_queue(Cluster::on_threads(3).await).await;

@@ -1,4 +1,5 @@
-//! Restricted beanstalkd clients: changes of their rights, their share, and the feature level.
+//! Tests of restricted beanstalkd clients: changes of their rights, the limit on their number of
+//! tubes, and the required feature level.
 
 use std::{sync::Arc, time::Duration};
 
@@ -173,7 +174,7 @@ async fn a_refused_delete_is_delayed_only_if_the_client_may_read_the_job() {
         assert_eq!(start.elapsed().as_secs(), seconds, "{name}");
     }
 
-    // With a delay for each, a pipeline could exceed the commit timeout.
+    // Pipelined refusals are not delayed, because the delays could add up to the commit timeout.
     let job = put_into(node, "visible").await;
     client.send(vec![Request::Delete(job); 20]);
     assert_eq!(client.receive_many(20).await, ["NotFound"; 20]);

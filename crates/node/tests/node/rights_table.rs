@@ -1,4 +1,5 @@
-//! Every beanstalkd command, with each permission, on own, foreign and missing tubes and jobs.
+//! Tests every beanstalkd command with each permission, on tubes and jobs that the permission
+//! covers (own), that it does not cover (foreign), and that do not exist (missing).
 
 use futures::future::join_all;
 use trellis_harness::{
@@ -15,7 +16,8 @@ use crate::{
     shards::{job_of, two_groups},
 };
 
-/// A single node would keep an orphaned reservation only briefly.
+/// The tests use three nodes, because a single node keeps the reservation of a disconnected worker
+/// only briefly.
 const NODES: &[&str] = &["a", "b", "c"];
 const NOT_FOUND: &str = "NotFound";
 const EVERYONE: &[&str] = &["none", "read", "produce", "consume", "admin"];
@@ -27,7 +29,7 @@ struct Jobs {
     ready: JobId,
     delayed: JobId,
     buried: JobId,
-    /// Its worker's connection has broken, so another one can take it over.
+    /// A reserved job whose worker's connection has broken, so another connection can take it over.
     orphaned: JobId,
 }
 
@@ -85,8 +87,9 @@ fn commands(name: &TubeName, jobs: Jobs) -> Vec<Request> {
     ]
 }
 
-/// Returns the permissions besides `admin` that allow a command, the start of its reply, and its
-/// refusal. A new command does not compile until it is here. Add it to [`commands`] too.
+/// Returns the permissions besides `admin` that allow a command, the start of the reply if it is
+/// allowed, and the reply if it is refused. The match is exhaustive, so a new command must be added
+/// here. Add it to [`commands`] too.
 #[deny(clippy::wildcard_enum_match_arm)]
 fn entry(request: &Request) -> (&'static [&'static str], &'static str, &'static str) {
     match request {

@@ -61,7 +61,7 @@ async fn a_thousand_pipelined_puts_from_every_node_are_answered_in_order() {
     cluster.shutdown().await;
 }
 
-/// On threads, a read races with the apply of the put.
+/// This test runs on several threads, so that a read races with the apply of the put.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acknowledged_put_is_visible_on_every_node() {
     let mut cluster = Cluster::on_threads(3).await;

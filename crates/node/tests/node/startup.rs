@@ -113,7 +113,7 @@ fn a_disk_that_lost_acknowledged_entries_is_noticed_by_the_others() {
 #[test]
 fn a_duplicate_of_a_running_node_stops_without_an_election() {
     let all = ["n1", "n2", "n3"];
-    // Only the copy may be the cause of an election.
+    // Long timeouts prevent spurious elections, so only the cloned node could cause one.
     let mut cluster = Cluster::with_timers(&all, Timers::Tolerant);
     cluster.start_all();
     cluster.wait_ready(&all);

@@ -28,7 +28,8 @@ fn url_without_credentials(url: &str) -> String {
     format!("{scheme}//{}", &rest[host..])
 }
 
-/// The target of a redirect from `url`, without credentials. It often repeats the path.
+/// Returns the target of a redirect from `url`, without credentials. The target often repeats the
+/// path of `url`, which is redacted if it is long enough to be a secret.
 pub(super) fn location_text(location: &str, url: &Url) -> String {
     let location = url_without_credentials(location);
     match url.path().trim_end_matches('/') {

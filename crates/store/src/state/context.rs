@@ -265,7 +265,8 @@ impl StateContext {
         !should_stop()
     }
 
-    /// Requests a flush if copies into history have made one due.
+    /// Counts `bytes` that were copied into history as unflushed, and requests a flush if one is
+    /// due.
     pub(super) fn on_bodies_copied(&self, bytes: u64) {
         self.metrics.bytes.inc_by(bytes);
         let mut queue = self.queue.lock();

@@ -1,11 +1,12 @@
 //! Copies bodies into history in the background, so that no window waits for disk reads (ADR 0033).
 //!
-//! If the writer has no time to read a body, it stores an *incomplete* record, and a *marker* under
-//! the job's ID. Readers then take the body from its own row. The copier completes the records and
-//! deletes the marker in one atomic batch.
+//! If the writer has no time to read a body, it stores an *incomplete* history record, which lacks
+//! the body. It also stores a *marker*, a row under the job's ID that lists the job's incomplete
+//! records. Readers of such a record fetch the body from the bodies column family. The *copier*
+//! thread later completes the records and deletes the marker in one atomic batch.
 //!
-//! Invariant: the body of an incomplete record is stored. If its job is deleted, the body belongs
-//! to the marker, and is deleted with that.
+//! Invariant: the body that an incomplete record needs is always stored. If the job is deleted, the
+//! marker takes ownership of the body, and the body is deleted together with the marker.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -31,7 +32,7 @@ use super::schema::{
 };
 use crate::{codec, rocks};
 
-/// Precedes the value of an incomplete record. No protobuf message starts with it.
+/// The prefix of an incomplete record's value. No protobuf message starts with a zero byte.
 pub(super) const INCOMPLETE: &[u8] = &[0];
 
 /// The limits of one step of the copier.
@@ -40,21 +41,23 @@ const STEP_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// The deferred copies of one generation.
 pub(super) struct DeferredCopies {
-    /// Held while markers change or segments are deleted, but never while a body is read.
+    /// The copier's position. The lock is held while markers change or history segments are
+    /// deleted, but never while a body is read.
     progress: Mutex<Progress>,
-    /// False if there is certainly no marker.
+    /// Whether any marker may exist.
     is_pending: AtomicBool,
     /// Keeps the copier from running during a test.
     #[cfg(test)]
     pub(super) is_paused: AtomicBool,
 }
 
-/// The copier passes over the markers in the order of their IDs, as the bodies lie on the disk.
-/// Each pass has an end, so that newer markers cannot keep it from returning to lower IDs.
+/// The copier's position. The copier visits the markers in passes, in order of job ID, which is
+/// also the order of the bodies on disk. Each pass ends at a fixed ID, so that a stream of new
+/// markers cannot keep the copier from returning to lower IDs.
 struct Progress {
     /// The IDs that the current pass has not finished.
     pass: Range<u64>,
-    /// Covers the markers that have changed since this pass began.
+    /// A range of job IDs that includes every marker that has changed since the current pass began.
     next_pass: Option<Range<u64>>,
 }
 
@@ -158,7 +161,8 @@ impl DeferredCopies {
 
         let mut progress = self.progress.lock();
         match copies.last() {
-            // The last marker may have more records.
+            // The next step starts at the last marker again, which may have more incomplete
+            // records.
             Some(last) => progress.pass.start = last.job.0,
             None => match progress.next_pass.take() {
                 Some(pass) => progress.pass = pass,
@@ -173,8 +177,8 @@ impl DeferredCopies {
         Ok(bytes)
     }
 
-    /// Adds a copy to `batch`. Since it was prepared, the writer may have changed its marker or
-    /// deleted its segments.
+    /// Adds the completed records of `copy` to `batch`. Since `copy` was prepared, the writer may
+    /// have changed the job's marker or deleted the records' segments, so both are read again.
     fn finish(&self, db: &DB, copy: PreparedCopy, batch: &mut WriteBatch) -> io::Result<()> {
         let PreparedCopy { job, records } = copy;
         let mut marker = self.marker(db, job)?.unwrap_or_default();
@@ -214,13 +218,15 @@ impl DeferredCopies {
     }
 }
 
-/// Returns the body that was read for a history record of `job`. A missing one means damage.
+/// Returns the body that was read for a history record of `job`. Fails if the body is missing,
+/// which means that the store is damaged.
 pub(super) fn required_body(job: JobId, body: Option<impl Into<Bytes>>) -> io::Result<Bytes> {
     body.map(Into::into)
         .ok_or_else(|| codec::invalid_data(format!("the body of job {job} is missing")))
 }
 
-/// Returns a record's value with its body, or `None` if it no longer needs one.
+/// Returns the value of an incomplete record with the body added, or `None` if the record is
+/// already complete or has been deleted.
 fn completed_record(db: &DB, job: JobId, location: RecordLocation) -> io::Result<Option<Vec<u8>>> {
     let stored = get(db, HISTORY_CF, record_key(job, location))?.unwrap_or_default();
     let Some(value) = stored.strip_prefix(INCOMPLETE) else {

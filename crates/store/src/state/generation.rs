@@ -53,7 +53,8 @@ pub(crate) struct Generation {
     pub(super) db: DB,
     pub(super) history_options: Options,
     pub(super) copies: DeferredCopies,
-    /// The bytes of bodies that were copied into history, and that no flush request has counted.
+    /// The bytes of bodies that were copied into history, and are not yet counted toward the next
+    /// flush.
     pub(super) copied_bytes: AtomicU64,
     /// See [`StateOptions::body_read_time`].
     pub(super) body_read_time: Duration,

@@ -36,7 +36,8 @@ const READ_WINDOWS_MAX: usize = 8;
 
 impl Generation {
     /// Writes history records, before their window is written. If a crash preserves only the
-    /// records, replaying the log writes the same ones again. Returns those that lack their body.
+    /// records, replaying the log writes the same ones again. Returns the locations of the records
+    /// that were written without their body, for the copier to complete.
     pub(super) fn write_records(
         &self,
         window: &WriteWindow,
@@ -52,7 +53,7 @@ impl Generation {
             created.map_err(rocks::io_error)?;
         }
         let family = &rocks::family(&self.db, HISTORY_CF)?;
-        // Bodies lie on the disk in the order of their IDs.
+        // Read the bodies in order of job ID, which is their order on disk.
         let mut records: Vec<_> = window.records.iter().collect();
         records.sort_by_key(|pending| pending.segment_record.record.job);
         let (mut batch, mut incomplete) = (WriteBatch::default(), Vec::new());
@@ -117,7 +118,8 @@ impl Generation {
         };
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(keys.end);
-        // The snapshot keeps the bodies of the incomplete records that the iterator sees.
+        // Read from a RocksDB snapshot, so that the body of an incomplete record stays readable
+        // even if the copier deletes that body during the scan.
         let snapshot = self.db.snapshot();
         let complete = |key: &[u8], value: &[u8]| -> io::Result<Vec<u8>> {
             let id = RecordId::from_key(key)

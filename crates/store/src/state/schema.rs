@@ -150,7 +150,7 @@ pub(super) fn orphan_key(job: JobId) -> Vec<u8> {
     [ORPHAN_PREFIX, &job.0.to_be_bytes()].concat()
 }
 
-/// Decodes the end of a marker's key.
+/// Decodes the job ID that follows the prefix in a marker's key.
 pub(super) fn decode_job_key(key: &[u8]) -> io::Result<JobId> {
     Ok(JobId(u64::from_be_bytes(
         key.try_into().map_err(codec::invalid_data)?,
@@ -161,8 +161,8 @@ pub(super) fn copy_key(job: JobId) -> Vec<u8> {
     [COPY_PREFIX, &job.0.to_be_bytes()].concat()
 }
 
-/// History records of at least this size are stored in blob files. Smaller ones compress better
-/// together.
+/// History records of at least this size are stored in blob files. Smaller records stay in table
+/// files, where they are compressed together and take less space.
 const HISTORY_BLOB_BYTES_MIN: u64 = 512;
 
 /// The format of RocksDB's table files. Snapshots send these files to other nodes, and a node
@@ -209,8 +209,8 @@ fn enable_blobs(family: &mut Options, bytes_min: u64) {
     family.set_min_blob_size(bytes_min);
     family.set_blob_compression_type(DBCompressionType::Lz4);
     family.set_enable_blob_gc(true);
-    // At first, a blob file is deleted only when all its values are. `Generation::update_blob_gc`
-    // raises this value when there is much garbage.
+    // With a cutoff of 0, a blob file is deleted only once all its values are deleted.
+    // `Generation::update_blob_gc` raises the cutoff when there is much garbage.
     family.set_blob_gc_age_cutoff(0.0);
 }
 
@@ -226,7 +226,8 @@ pub(super) fn history_options(options: &StateOptions) -> Options {
     family.set_max_write_buffer_number(4);
     family.set_write_buffer_size(options.memtable_bytes / 4);
     enable_blobs(&mut family, HISTORY_BLOB_BYTES_MIN);
-    // A few records of a quiet queue would otherwise keep the files that a busy one has filled.
+    // Force the compaction of blob files that are half garbage. Otherwise a few records of a quiet
+    // queue would keep alive the files that a busy queue has filled.
     family.set_blob_gc_force_threshold(0.5);
     family.set_target_file_size_base(options.table_bytes / 2);
     family.set_max_bytes_for_level_base(options.level_bytes / 4);

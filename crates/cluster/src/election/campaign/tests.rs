@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// The values that a voter of this release can have. They stand for every history of verdicts and
-/// resignations, which reaches the decision only through them.
+/// Every fitness that a voter of this release can have. Past verdicts and resignations affect the
+/// decision only through the fitness, so these values cover all histories.
 const FITNESSES: [Fitness; 6] = [
     Fitness::Quarantined,
     Fitness::Resigned,
@@ -60,7 +60,7 @@ impl Poll {
     }
 }
 
-/// Returns every sequence of `len` of the `values`.
+/// Returns every sequence of length `len` whose elements come from `values`.
 fn sequences<T: Copy>(values: &[T], len: usize) -> Vec<Vec<T>> {
     (0..len).fold(vec![Vec::new()], |prefixes, _| {
         let extend = |prefix: Vec<T>| {
@@ -72,8 +72,9 @@ fn sequences<T: Copy>(values: &[T], len: usize) -> Vec<Vec<T>> {
     })
 }
 
-/// Returns every order of `len` logs, with ties. An ID only breaks a tie, so sorting the voters by
-/// their logs loses no case.
+/// Returns the last log indexes of `len` voters, in every ascending arrangement with or without
+/// ties: `[0, 0]` and `[0, 1]` for two voters. Other orders add no case, because a voter's ID only
+/// breaks ties.
 fn log_orders(len: usize) -> BTreeSet<Vec<u64>> {
     let running_sum = |steps: Vec<u64>| (0..len).map(|n| steps[..n].iter().sum()).collect();
     sequences(&[0, 1], len)

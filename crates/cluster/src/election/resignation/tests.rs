@@ -35,7 +35,7 @@ impl Fixture {
     }
 }
 
-/// Calls `check` with every behavior of the followers and every length of the history.
+/// Calls `check` with every combination of follower behaviors and number of earlier resignations.
 fn for_every_cluster(check: impl Fn(Fixture, &[Pattern])) {
     const BEHAVIORS: [Pattern; 5] = [".", "L", "B", "c", "x"];
     for voters in [3, 5] {

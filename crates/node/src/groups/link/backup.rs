@@ -71,7 +71,8 @@ impl Groups {
             )));
         };
         let mut errors = Vec::new();
-        // The node that served a backup should also be the one that records it.
+        // The order is stable, so that the node that served a backup also receives the report that
+        // the backup was stored.
         for address in GroupClient::stable_addresses(self.context.id(), &entry) {
             // A separate connection keeps the backup from delaying forwarded requests.
             let peers = &self.context.peers;

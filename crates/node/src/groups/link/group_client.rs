@@ -1,5 +1,5 @@
 //! The connections to the nodes of other groups, and the order in which to try those nodes. Each
-//! caller decides for itself when a call may be repeated on the next one.
+//! caller decides for itself when a failed call may be retried on the next node.
 
 use std::collections::{HashMap, hash_map::Entry};
 
@@ -53,8 +53,8 @@ impl GroupClient {
         }))
     }
 
-    /// Returns a group's addresses in the order in which to try them. Until one has failed, the
-    /// first depends on this node's ID, which spreads the load.
+    /// Returns a group's addresses in the order in which to try them. Until a call has failed, the
+    /// first address depends on this node's ID, which spreads the load.
     pub(crate) fn addresses<'a>(
         &self,
         node_id: NodeId,
@@ -77,7 +77,8 @@ impl GroupClient {
         rotated(node_id, group, None)
     }
 
-    /// Makes later calls of this kind try this node last, because it is lost, slow or draining.
+    /// Makes later calls of this kind try the node at `address` last, because that node is
+    /// unreachable, slow or draining.
     pub(crate) fn avoid(&self, group: GroupId, address: &str, kind: ChannelKind) {
         self.last_failed
             .lock()

@@ -14,9 +14,11 @@ use crate::{
     router::{EventCallback, GroupEvent, GroupSessionEnd},
 };
 
-/// Wraps the callback of a new session, so that such an end is logged and causes no busy loop.
+/// Wraps the callback of a new session. If the session ends before its first reply, the wrapper
+/// logs a refusal and delays the event, so that the client cannot reconnect in a busy loop.
 ///
-/// A first write that times out looks the same. Its client has already waited much longer.
+/// A timeout of the session's first write looks the same, and is delayed too. That is harmless,
+/// because the client has already waited much longer than the delay.
 pub(super) fn delay_refusal(on_event: EventCallback, client: Arc<ClientRights>) -> EventCallback {
     let has_responded = AtomicBool::new(false);
     Arc::new(move |event| {

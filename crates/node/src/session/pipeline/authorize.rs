@@ -20,9 +20,9 @@ use crate::{
 pub(super) enum Verdict {
     Allowed,
     Refused(SessionReply),
-    /// This read decides.
+    /// The result of this read decides whether the request is allowed.
     Check(ReadQuery),
-    /// A read must decide, which can start only when earlier requests are answered.
+    /// The decision needs a read, which cannot start until the earlier requests are answered.
     Wait,
 }
 
@@ -73,7 +73,8 @@ impl SessionState {
                 Verdict::Allowed
             }
             Need::Watched(tubes) => {
-                // The first is often `default`, which the client did not ask for.
+                // Report the last watched tube. The first is often `default`, which the client did
+                // not ask to watch.
                 if let Some(tube) = tubes.last().filter(|_| index == 0) {
                     self.report_refusal(CONSUME, tube, outbound, context.metrics);
                 }
@@ -108,9 +109,10 @@ impl SessionState {
         is_allowed
     }
 
-    /// Returns whether the first request deletes a job that the client may read. Libraries clear a
-    /// tube with `peek-ready` and `delete` until it is empty, so a prompt refusal would cause a
-    /// busy loop. Without `read`, a delay would reveal that the job exists.
+    /// Returns whether the refusal of the first request should be delayed, which is the case for a
+    /// `delete` of a job that the client may read. Libraries clear a tube by repeating `peek-ready`
+    /// and `delete`, so an immediate refusal would cause a busy loop. If the client lacks the
+    /// `read` permission, a delay would reveal that the job exists.
     pub(crate) fn delays_refusal(&self, job: &JobLocation, outbound: &Outbound) -> bool {
         // Such a loop waits for each reply. In a pipeline, the delays would add up.
         self.slots.len() == 1
@@ -134,15 +136,19 @@ impl SessionState {
         }
     }
 
-    /// Below the feature level, a restricted client has no rights. Otherwise the setting would seem
-    /// to work while an older member let every client in.
+    /// Returns whether the client has one of the `needed` permissions on `tube`.
+    ///
+    /// Until the cluster's feature level includes [`Feature::ClientRights`], a restricted client
+    /// has no permissions. Otherwise access control would seem to work while a member of an older
+    /// release still let every client in.
     pub(super) fn may(&self, needed: AnyOf, tube: &str, outbound: &Outbound) -> bool {
         self.rights
             .as_ref()
             .is_none_or(|rights| outbound.has(Feature::ClientRights) && rights.allows(needed, tube))
     }
 
-    /// Returns `None` for a request that no right allows.
+    /// Returns what the client needs for the request at `index`, or `None` if a restricted client
+    /// may never make that request.
     fn need(&self, index: usize) -> Option<Need<'_>> {
         Some(match &self.slots[index].request {
             SessionRequest::Beanstalk(request) => Need::of(request, &self.used, &self.watched),
@@ -152,7 +158,8 @@ impl SessionState {
             SessionRequest::TubeRef(change) if change.is_add => Need::Share(&change.tube),
             SessionRequest::TubeRef(_) | SessionRequest::Invalid { .. } => Need::Nothing,
             SessionRequest::Command(command) => match &**command {
-                // This creates no record, and the secret proves that the jobs are this client's.
+                // Resuming a session that has jobs creates no session record, and the session's
+                // secret proves that the jobs belong to this client.
                 Command::Resume(resume) if resume.request.has_jobs => Need::Nothing,
                 Command::Resume(_) => Need::AnyRight,
                 _ => return None,
@@ -162,7 +169,7 @@ impl SessionState {
     }
 
     /// Returns whether a request before `index` releases or buries the job, which can move it to a
-    /// foreign dead-letter queue.
+    /// dead-letter queue on which the client has no permission.
     fn is_given_up_before(&self, index: usize, id: JobId) -> bool {
         self.slots.iter().take(index).any(|slot| {
             matches!(

@@ -24,8 +24,9 @@ use crate::{
     },
 };
 
-/// Congestion does not hold this many requests at the front of a pipeline, if none exceeds
-/// [`SMALL_REQUEST_BYTES`]. A client that sends a few may close without reading the replies.
+/// The number of requests at the front of a pipeline that are submitted even while the log is
+/// congested, if none exceeds [`SMALL_REQUEST_BYTES`]. A client may send a few requests and close
+/// without reading the replies, which would lose any request that was held back.
 const SHORT_PIPELINE: usize = 8;
 const SMALL_REQUEST_BYTES: usize = 4 * 1024;
 
@@ -33,8 +34,9 @@ impl SessionState {
     /// Starts queued requests until one must wait, and collects the replies that are ready.
     pub(crate) fn drive(&mut self, context: &mut DriveContext<'_>) -> DriveOutcome {
         self.collect_replies();
-        // Held requests have no timeout of their own, because a busy log must not fail them. They
-        // fail with an earlier request, or each would wait for a whole timeout in turn.
+        // Requests that are held back by congestion have no timeout of their own, because a busy
+        // log must not fail them. They fail when an earlier request times out. Otherwise each of
+        // them would wait for a whole timeout in turn.
         let fails_held = self.held.take().is_some() && context.timeout_cutoff.is_some();
         while self.queued > 0 && !self.is_reading() {
             let index = self.slots.len() - self.queued;
@@ -213,13 +215,15 @@ impl SessionState {
 
     /// Returns whether the request at `index` waits while the log is congested.
     fn may_hold(&self, index: usize, bytes: usize) -> bool {
-        // Only the reply to an earlier request drives the session again.
+        // The first request is never held, because only the reply to an earlier request would start
+        // it later.
         index > 0
             && (index >= SHORT_PIPELINE || bytes > SMALL_REQUEST_BYTES)
             // A reply to a closed socket ends the session, which would lose the held requests.
             && !self.has_hung_up
             && !self.closing
-            // A timeout that has started is noticed only in a batch.
+            // A request whose timeout is already running must join a batch, because held requests
+            // are not checked for timeouts.
             && self.slots[index].waiting_since.is_none()
     }
 

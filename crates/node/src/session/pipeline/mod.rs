@@ -114,20 +114,20 @@ pub(crate) struct SessionState {
     reserve_chunk_size: usize,
     /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
-    /// Set if the queued requests wait, because the log was congested when the session was last
-    /// driven.
+    /// The budget charge for the queued requests that are held back, because the log was congested
+    /// when the session was last driven. `None` if no request is held back.
     held: Option<Charge>,
     /// The replies that have left their slots and are not in the reply queue yet.
     ready_replies: Vec<SessionReply>,
     /// Whether the session is on the table's list of sessions to drive after the current entry.
     pub(crate) dirty: bool,
     pub(crate) kind: SessionKind,
-    /// Set if the session is restricted.
+    /// The client's rights, or `None` if the session is not restricted.
     pub(crate) rights: Option<Arc<ClientRights>>,
     /// The first request has just passed its [`RightsCheck`](super::read::RightsCheck).
     has_passed_check: bool,
-    /// The tube references of a routed, remote or restricted session. Those of any other are
-    /// [`Self::used`] and [`Self::watched`].
+    /// The tube references of a routed, remote or restricted session. Any other session references
+    /// exactly the tubes in [`Self::used`] and [`Self::watched`].
     pub(crate) listed_tube_refs: Vec<(TubeName, TubeRefKind)>,
 }
 

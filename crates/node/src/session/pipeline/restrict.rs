@@ -1,7 +1,8 @@
 //! How a client's rights affect its session's tube references and its blocked reserve.
 //!
-//! A restricted client may use and watch any tube, but must not create a foreign one or keep it in
-//! existence. Its session therefore lists the references that it really has.
+//! A tube reference creates the tube and keeps it in existence. A restricted client may use and
+//! watch any tube, but gets a reference only if it may produce to or consume from that tube. Its
+//! session therefore lists its references separately from the used and watched tubes.
 
 use std::{sync::Arc, time::Instant};
 

@@ -250,7 +250,8 @@ impl LeaderTask {
                 // applied.
                 return None;
             }
-            // Mass expiries and the deletion of a queue are timers too.
+            // Timers also drive bulk work, such as mass expiries and the deletion of a queue, so
+            // ticks slow down while the store has a backlog.
             if self.context.bodies.has_backlog()
                 && time::since(self.tick_proposed_at) < TIMER_LAG_MAX
             {
