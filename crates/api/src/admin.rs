@@ -1,7 +1,7 @@
 //! The members and groups that the admin port reports.
 //!
-//! The CLI reads them from older and newer releases, so an absent field has its default and an
-//! unknown one is ignored. They are not part of the OpenAPI document.
+//! The CLI reads these types from nodes of older and newer releases, so an absent field gets its
+//! default and an unknown field is ignored. The types are not part of the OpenAPI document.
 
 use serde::{Deserialize, Serialize};
 use trellis_types::GroupId;
@@ -39,7 +39,8 @@ pub struct MemberStatus {
     pub why_absent: Option<String>,
     /// The evidence that the member is slower than its peers, or `None` if it is not.
     pub slow: Option<String>,
-    /// Why the member does not catch up with the leader. Absent if it does, or is not behind.
+    /// Why the member is failing to catch up with the leader. Absent if the member is catching up
+    /// or is not behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_catching_up: Option<String>,
     /// The age of the member's latest report in milliseconds, or `None` if there is none.
@@ -47,8 +48,8 @@ pub struct MemberStatus {
     /// The number of entries by which the member trails the leader's log. Only the leader fills
     /// this in.
     pub lag: Option<u64>,
-    /// Whether the member is quarantined. An outdated report that says it is not gives `None`,
-    /// because a node with corrupt files stops reporting.
+    /// Whether the member is quarantined. `None` if its latest report says "not quarantined" but is
+    /// outdated, because a node with corrupt files stops reporting.
     pub quarantined: Option<bool>,
     /// The last applied index that the member reported.
     pub applied: Option<u64>,
@@ -108,8 +109,8 @@ pub struct ListedRule {
     pub pattern: String,
     /// The owning groups. If there are several, the name of a tube determines its owner.
     pub groups: Vec<GroupId>,
-    /// The rule is not in effect yet. The groups that have received it accept no new jobs for these
-    /// tubes.
+    /// Whether the rule is still being distributed, and so is not in effect yet. The groups that
+    /// have received the rule accept no new jobs for the matching tubes.
     pub placing: bool,
 }
 
@@ -119,6 +120,6 @@ pub struct ListedRule {
 pub struct UnreachableGroup {
     /// The group number.
     pub group: GroupId,
-    /// What the node has observed, for an operator.
+    /// Why the node cannot use the group, as text for an operator.
     pub reason: String,
 }

@@ -42,8 +42,8 @@ pub struct Cause {
     /// The error, with `#` for each number and ID other than a status code. The filter `cause`
     /// selects these messages.
     pub cause: String,
-    /// For failed jobs and for messages without an error, their number by job name, for up to 100
-    /// names. Omitted if none has a name.
+    /// The number of messages by job name, for up to 100 names. Only failed jobs and messages
+    /// without an error are counted. Omitted if none of them has a name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub names: BTreeMap<String, u64>,

@@ -22,8 +22,8 @@ pub struct Exit {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Resolution, required = false)]
     pub resolution: Option<Resolution>,
-    /// Whether the outcome is `done`, but the attempt failed and the framework has sent a copy.
-    /// Omitted if false.
+    /// Whether the attempt failed and the framework retried the job by sending a copy. The outcome
+    /// is then `done`, because the worker deleted the original. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub retried_as_copy: bool,
@@ -63,7 +63,7 @@ pub enum ExitOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Resolution {
-    /// Trellis has sent a copy.
+    /// Trellis has retried the job by sending a copy of it.
     Retried,
     /// An operator has decided against a retry.
     Dismissed,

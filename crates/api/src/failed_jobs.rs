@@ -9,7 +9,7 @@ use crate::{
     search::{Filter, FilterSchema},
 };
 
-/// The most IDs in a [`FailedJobSelection`].
+/// The maximum number of IDs in a [`FailedJobSelection`].
 pub const IDS_MAX: usize = 250;
 
 /// Unresolved failed jobs that meet all given conditions.
@@ -44,13 +44,14 @@ pub struct FailedJobSelection {
     )]
     #[schema(value_type = String, required = false, format = DateTime)]
     pub until: Option<String>,
-    /// Confirms that there is intentionally no condition.
+    /// Confirms that a selection without conditions is meant to select all unresolved failed jobs.
     #[serde(default)]
     pub all: bool,
     /// Only count the jobs.
     #[serde(default)]
     pub dry_run: bool,
-    /// For a retry: also send the jobs that are counted as `unchecked`.
+    /// Also retry the jobs that would be skipped as `unchecked`, because Trellis cannot tell
+    /// whether they have run again.
     #[serde(default)]
     pub force: bool,
     /// The `next` or `start` value of an earlier response.
@@ -66,23 +67,24 @@ pub struct FailedJobSelection {
 /// What one request has done with failed jobs, or in a dry run would do.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct FailedJobProgress {
-    /// The jobs that were retried or dismissed.
+    /// The number of jobs that were retried or dismissed.
     pub done: u64,
-    /// The jobs that were not retried, because a later job does the same work. They are resolved.
+    /// The number of jobs that were not retried, because a later job does the same work. These jobs
+    /// now count as resolved.
     pub superseded: u64,
-    /// The jobs that were not retried, because Trellis cannot tell whether they have run since.
-    /// With `force`, they are part of `done` instead.
+    /// The number of jobs that were not retried, because Trellis cannot tell whether they have run
+    /// again since they failed. With `force`, they are retried and counted in `done` instead.
     pub unchecked: u64,
-    /// An explanation of `unchecked` for people.
+    /// A human-readable explanation of why jobs were counted as `unchecked`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub unchecked_reason: Option<String>,
-    /// The jobs that cannot be retried, because history lacks their body.
+    /// The number of jobs that cannot be retried, because history lacks their body.
     pub without_body: u64,
     /// The copies that this request has sent, oldest first.
     pub copies: Vec<JobCopy>,
-    /// The `cursor` that begins the same selection again, without the jobs that have failed since.
-    /// Use it after a dry run.
+    /// A `cursor` that restarts this selection from its beginning, and excludes jobs that have
+    /// failed in the meantime. Pass it after a dry run to act on the jobs that were counted.
     pub start: String,
     /// The `cursor` of the remaining jobs. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -100,13 +100,13 @@ pub struct Attempt {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub error: String,
-    /// Up to 8 KiB of the error and its trace, for the latest 20 attempts that have more than
-    /// `error`.
+    /// Up to 8 KiB of the error and its stack trace. Present only if `error` does not contain the
+    /// whole text, and only for the latest 20 such attempts.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub full_error: String,
-    /// Whether the outcome is `failed`, but the worker only released the job, in a queue without a
-    /// retry limit. Omitted if false.
+    /// Whether the worker only postponed the job: it released the job without an error, in a queue
+    /// without a retry limit. The outcome is still shown as `failed`. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub postponed: bool,

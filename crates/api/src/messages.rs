@@ -35,8 +35,8 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Value, required = false)]
     pub arguments: Option<Box<RawValue>>,
-    /// The decoded arguments for people: one line of up to 200 bytes, without the framework's own
-    /// properties. Empty if the job has no arguments, and omitted if they cannot be decoded.
+    /// The decoded arguments as one human-readable line of up to 200 bytes, without the framework's
+    /// own properties. Empty if the job has no arguments, and omitted if they cannot be decoded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub arguments_summary: Option<String>,
@@ -144,8 +144,9 @@ impl Message {
         self.set_content(body, trailer, encoding);
     }
 
-    /// Returns the failures to show. Those of a dead letter are from its source queue. The last
-    /// attempt of a job that was deleted with an error counts too, although it used no retry.
+    /// Returns the number of failures to show. For a dead letter with no failures of its own, this
+    /// is the number from its source queue. If the job was deleted with an error, its last attempt
+    /// also counts, although that attempt used no retry.
     pub fn shown_failures(&self) -> u32 {
         let died = self.died.as_ref().filter(|_| self.failures == 0);
         let ended_with_error = self

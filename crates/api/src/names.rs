@@ -38,11 +38,12 @@ pub struct JobName {
     pub done: u64,
     /// Attempts in history that failed, or for which a failure was reported.
     pub failed: u64,
-    /// The part of `failed` that a worker released without an error, in a queue without a retry
-    /// limit.
+    /// The number of attempts in `failed` in which the worker released the job without an error, in
+    /// a queue without a retry limit.
     #[serde(default)]
     pub postponed: u64,
-    /// The part of `failed` that buried or rejected its job, and so made a dead letter.
+    /// The number of attempts in `failed` in which the worker buried or rejected the job, which
+    /// made it a dead letter.
     #[serde(default)]
     pub rejected: u64,
     /// The failed jobs in the whole history that have not been retried, dismissed or superseded.
@@ -74,12 +75,12 @@ pub struct FailureReport {
     /// The error. Lists show 200 bytes of it, and history keeps 8 KiB together with `trace`.
     #[schema(min_length = 1)]
     pub error: String,
-    /// The stack trace. Unlike `error`, it does not affect the job's cause.
+    /// The stack trace. Unlike `error`, it is not used to group jobs by cause.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schema(required = false)]
     pub trace: String,
-    /// Whether the framework retries the job by deleting it and sending a copy. Only the attempt
-    /// has then failed. Requires feature level 6.
+    /// Whether the framework retries the job by deleting it and sending a copy. If so, Trellis
+    /// counts a failed attempt, but not a failed job. Requires feature level 6.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     pub will_retry: bool,

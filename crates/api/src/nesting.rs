@@ -1,11 +1,14 @@
-//! Recognizes JSON bodies that would make a whole response unreadable if they were embedded in it.
+//! Detects JSON bodies that are nested so deeply that a client could not parse a response in which
+//! they are embedded.
 
-/// PHP's parser stops at 512 levels, including those of the response, and Python's at about 1,000.
+/// The deepest nesting of an embedded body. PHP's parser stops at 512 levels, including the levels
+/// of the surrounding response, and Python's parser stops at about 1,000.
 const DEPTH_MAX: usize = 500;
 
 /// Returns whether `json` has more than [`DEPTH_MAX`] levels. It does not validate the text.
 pub(crate) fn is_too_deep(json: &[u8]) -> bool {
-    // Counting is much faster than following strings, and settles almost every body.
+    // Fast path: almost every body has too few opening brackets to exceed the limit. Counting them
+    // is much faster than tracking which ones are inside strings.
     if json
         .iter()
         .filter(|byte| matches!(byte, b'[' | b'{'))

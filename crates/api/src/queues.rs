@@ -222,8 +222,9 @@ pub struct QueueSummary {
     pub pause_left_s: u64,
     /// Failures within the last hour; `null` for a plain tube, which does not count them.
     pub failures_last_hour: Option<u64>,
-    /// The attempts that failed within the last hour. Unlike `failures_last_hour`, it includes the
-    /// last attempt of a failed job, and no postponement. Omitted for a plain tube.
+    /// The number of attempts that failed within the last hour. Unlike `failures_last_hour`, it
+    /// includes the last attempt of a failed job, and excludes releases that only postponed a job.
+    /// Omitted for a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub failed_attempts_last_hour: Option<u64>,

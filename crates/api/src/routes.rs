@@ -332,7 +332,8 @@ routes! {
 
     /// Dismiss failed jobs
     ///
-    /// They stay in history, but are no longer counted or retried. Requires feature level 6.
+    /// Dismissed jobs stay in history, but are no longer counted or retried. Requires feature level
+    /// 6.
     DismissFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
         post "/v1/queues/{queue}/failed-jobs/dismiss", Admin on Queue at QueueOwner;
         dismiss_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)
@@ -348,7 +349,8 @@ routes! {
 
     /// Report that a failed job's work is done
     ///
-    /// For a framework that has retried the job outside this queue. Requires feature level 6.
+    /// Marks the failed job as superseded. Use this if a framework has retried the job outside this
+    /// queue. Requires feature level 6.
     SupersedeFailedJob((TubeName, String), (), ()) -> () {
         post "/v1/queues/{queue}/messages/{id}/supersede", Consume on Queue at QueueOwner;
         supersede_failed_job(tag = "messages", params(QueuePath, MessagePath))

@@ -66,8 +66,8 @@ pub(crate) struct FilterSchema {
     /// The message key.
     #[schema(value_type = String, required = false)]
     key: String,
-    /// The job's name, as listed by `…/names`. Except in a selection of messages, a PHP class also
-    /// matches without its namespace.
+    /// The job's name, as listed by `…/names`. A PHP class also matches without its namespace,
+    /// except when the filter selects messages for a bulk operation.
     #[schema(value_type = String, required = false, min_length = 1, max_length = 200)]
     name: String,
     /// Text that the body contains.
@@ -166,8 +166,8 @@ impl Filter {
         self.matches_body_by(body, job::is_name_for)
     }
 
-    /// As [`Self::matches_body`], but the name must be complete. A selection can delete messages,
-    /// so it must mean the same to every release.
+    /// Like [`Self::matches_body`], but the job name must match in full. Bulk operations use this.
+    /// They can delete messages, so their filter must select the same messages in every release.
     pub fn matches_body_exactly(&self, body: &[u8]) -> bool {
         self.matches_body_by(body, str::eq)
     }

@@ -33,15 +33,15 @@ pub struct Counts {
     pub duplicates: u64,
     /// Metered operations: one per started 64 KiB of each message sent, delivered or settled.
     pub operations: u64,
-    /// Failed jobs: the part of `done` that its framework has given up on.
+    /// Failed jobs: the messages in `done` that were deleted because their framework gave up.
     #[serde(default)]
     pub given_up: u64,
-    /// The part of `done` that failed, and that its framework has replaced with a copy. The rest of
-    /// `done`, without `given_up`, has succeeded.
+    /// The messages in `done` that failed, and that their framework retried by sending a copy. The
+    /// number of successes is `done` minus `given_up` minus `retried_as_copy`.
     #[serde(default)]
     pub retried_as_copy: u64,
-    /// The part of `failed` that a worker released without an error, in a queue without a retry
-    /// limit.
+    /// The deliveries in `failed` in which the worker released the job without an error, in a queue
+    /// without a retry limit.
     #[serde(default)]
     pub postponed: u64,
 }

@@ -65,13 +65,14 @@ pub struct Rates {
     pub failed: f64,
     /// Messages that exhausted their retries or were rejected.
     pub died: f64,
-    /// As in the counters.
+    /// Failed jobs: the messages in `done` that were deleted because their framework gave up.
     #[serde(default)]
     pub given_up: f64,
-    /// As in the counters.
+    /// The messages in `done` that failed, and that their framework retried by sending a copy.
     #[serde(default)]
     pub retried_as_copy: f64,
-    /// As in the counters.
+    /// The deliveries in `failed` in which the worker released the job without an error, in a queue
+    /// without a retry limit.
     #[serde(default)]
     pub postponed: f64,
 }
@@ -110,7 +111,8 @@ pub enum KeySort {
     /// By name.
     Name,
     /// Most ready messages first. A page covers 200,000 keys by name, and lists the largest of
-    /// them. Full keys displace all others but the first.
+    /// them. The largest key is always listed. For the remaining places, keys that are `full` are
+    /// preferred.
     Backlog,
 }
 
@@ -137,7 +139,7 @@ pub struct Key {
     /// Messages in any state, including delayed and buried ones.
     #[serde(default)]
     pub messages: u64,
-    /// Whether it refuses new messages because of `per_key.max_messages`.
+    /// Whether the key refuses new messages because of `per_key.max_messages`.
     #[serde(default)]
     pub full: bool,
     /// Whether it has ready messages, and none of them may start now.

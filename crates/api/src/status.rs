@@ -48,8 +48,8 @@ pub enum QueueCondition {
     /// Messages are ready, and the workers have neither taken, settled nor extended one for longer
     /// than its timeout.
     Stalled,
-    /// A noticeable share of its recent jobs, or of those with one name, has failed and is
-    /// unresolved.
+    /// A noticeable share of the queue's recent jobs, or of its recent jobs with one name, has
+    /// failed and is unresolved.
     FailedJobs,
     /// Most of its recent deliveries failed, or its workers have only postponed jobs for minutes.
     Failing,
@@ -67,8 +67,8 @@ pub enum QueueCondition {
     Full,
     /// It refuses new messages because of the setting `closed`.
     Closed,
-    /// It has a `per_key` setting, but none of its last 100 messages had a key. Or the key of a
-    /// recent message could not be read.
+    /// The queue has a `per_key` setting, but none of its last 100 messages had a key. Also
+    /// reported if the key of a recent message could not be read from its body.
     MissingKeys,
     /// Messages are being delivered.
     Active,

@@ -117,7 +117,7 @@ pub struct Workers {
 pub struct ActiveWorker {
     /// The worker's identity.
     pub worker: Worker,
-    /// Up to 20 queues from which it holds, awaits or polls for messages.
+    /// Up to 20 queues in which the worker holds messages, waits for them or polls for them.
     pub queues: Vec<String>,
     /// The number of its connections that wait for a message.
     pub waiting: u64,

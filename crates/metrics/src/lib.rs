@@ -52,7 +52,7 @@ impl MetricSet {
         self.add(name, help, Family::default())
     }
 
-    /// Adds all metrics to `registry`, which then shares their values.
+    /// Adds all metrics to `registry`. The registry sees every later update of their values.
     pub fn register(&self, registry: &mut Registry) {
         for register in &self.registrations {
             register(registry);
@@ -76,8 +76,9 @@ impl fmt::Debug for MetricSet {
     }
 }
 
-/// Separates a name from its unit, which the registry appends again. Declarations spell out the
-/// unit so that a search for an exported name finds them.
+/// Splits the unit suffix off a metric's name, because the registry appends the unit itself.
+/// Metrics are declared with the suffix so that searching the source for an exported name finds the
+/// declaration.
 fn split_unit(name: &str) -> Option<(&str, Unit)> {
     match name.rsplit_once('_')? {
         (stem, "seconds") => Some((stem, Unit::Seconds)),

@@ -154,30 +154,36 @@ features! {
     /// A message can replace the pending one with the same deduplication ID.
     LatestMessage = 5,
 
-    /// The state records a node's lag, and its waiters get the jobs for which no other worker waits
-    /// without an entry of the leader.
+    /// The state records how far a node lags. `apply` can then give that node's waiters the jobs
+    /// for which no other worker waits, without a separate `SetLag` entry from the leader.
     RecordedLag = 6,
     /// A queue counts its failed jobs and postponements. Its history keeps whole errors, and how
     /// each failed job was resolved (ADR 0032).
     FailedJobs = 6,
-    /// A queue that retries as a plain tube does reserves memory for a failure when one occurs.
+    /// In a queue with no retry limit and no retry delay, a job reserves the memory for recording a
+    /// failure when it needs that memory, instead of on arrival.
     DeferredFailureMemory = 6,
     /// The store may copy a body into its history record later (ADR 0033). `apply` is unchanged.
     DeferredCopies = 6,
-    /// `max_wait` shortens no delay, and a replacement keeps the age of the pending message and
-    /// postpones it only within its bound (ADR 0034).
+    /// In the deduplication mode `latest`, `max_wait` only limits how long replacements postpone a
+    /// message, and never shortens the first delay. A replacement keeps the age of the message that
+    /// it replaces (ADR 0034).
     TimelyReplacements = 6,
-    /// Only a delivery that may have reached a worker uses up a turn or a token.
+    /// A key uses up its turn in a fair queue, or a token of a rate limit, only for a delivery that
+    /// may have reached a worker.
     KeptTurns = 6,
-    /// Tubes compete by the age of their jobs, and not by their order numbers.
+    /// For a worker that watches several tubes, jobs of equal priority are compared by age instead
+    /// of by order number.
     AgeBetweenTubes = 6,
-    /// A queue records how long its workers take.
+    /// A queue records the average time that its workers take for a message.
     RecordedRunTime = 6,
-    /// Pointers read [what common encoders write](crate::managed::JsonDialect::Common).
+    /// JSON Pointers also find values in [nonstandard JSON](crate::managed::JsonDialect::Common)
+    /// that common encoders write.
     CommonJson = 6,
-    /// A move that would remove a key is refused, and a queue records a key that it could not read.
+    /// A message with a key cannot be moved to a plain tube, where it would lose the key. A queue
+    /// also records when it last could not read a key from a body.
     GuardedKeys = 6,
-    /// A failure report covers only the attempts in its own queue.
+    /// A failure report to a queue does not apply to a delivery from its dead-letter queue.
     ScopedReports = 6,
     /// Every node can check the rights of beanstalkd clients (ADR 0035). `apply` is unchanged.
     ClientRights = 6,

@@ -84,7 +84,7 @@ impl RoutingTable {
         self.names.values().chain(self.prefixes.values())
     }
 
-    /// Returns all that the table consists of, for the digest: its version, groups and rules.
+    /// Returns the table's whole content for the digest: its version, groups and rules.
     pub(crate) fn parts(&self) -> (u64, &[GroupEntry], impl Iterator<Item = &RoutingRule>) {
         let Self {
             version,

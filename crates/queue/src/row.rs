@@ -276,7 +276,8 @@ pub struct IncarnationRow {
     pub suspended: bool,
     /// Whether the node applies entries late. Always false below feature level 5.
     pub lagging: bool,
-    /// How late it is, rounded up. 0 unless it is lagging, and always below feature level 6.
+    /// How late the node applies entries, rounded up to a multiple of 500 ms. 0 if the node is not
+    /// lagging, and always 0 below feature level 6.
     pub lag_ms: u64,
 }
 

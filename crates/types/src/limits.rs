@@ -76,11 +76,13 @@ pub const KICK_CHUNK_JOBS: u32 = 250;
 /// with a full week of statistics.
 pub const QUEUES_MAX: u64 = 20_000;
 
-/// A client whose rights are limited to some names gets one of this many shares of a shard's tubes.
-/// An ID in a tube's name would otherwise use up all of them.
+/// A client whose rights are limited to some names may have at most a shard's tube limit divided by
+/// this number. Otherwise, a client that creates a tube for each user or order could use up the
+/// whole limit.
 pub const TUBE_SHARES: u64 = 4;
 
-/// The same for queues, of which there are far fewer.
+/// Like [`TUBE_SHARES`], but for managed queues. The share is larger, because the limit on queues
+/// is far lower.
 pub const QUEUE_SHARES: u64 = 2;
 
 /// The maximum number of documents, such as tokens and schedules, in a cluster.
@@ -119,8 +121,8 @@ pub const POINTERS_MAX: usize = 4;
 /// The maximum length of a JSON Pointer.
 pub const POINTER_BYTES_MAX: usize = 255;
 
-/// How much of a body JSON Pointers can see: the largest message of SQS. A change requires a new
-/// feature level.
+/// The maximum number of bytes of a body that the search for JSON Pointers reads. It equals the
+/// maximum size of an SQS message. A change requires a new feature level.
 pub const POINTER_SCAN_BYTES_MAX: usize = 1024 * 1024;
 
 /// The deepest nesting that the search for JSON Pointers reads, which is twice what PHP writes by

@@ -1,4 +1,4 @@
-//! References from messages to the manual.
+//! Builds the links to the manual that appear in error messages and other output.
 
 /// The address of the manual's site, if `MANUAL_URL` was set during the build.
 pub const MANUAL_URL: Option<&str> = match option_env!("MANUAL_URL") {
@@ -6,9 +6,9 @@ pub const MANUAL_URL: Option<&str> = match option_env!("MANUAL_URL") {
     _ => None,
 };
 
-/// Returns the address of a page on the manual's site, or `path` if the site is unknown. `path`
-/// starts at the repository's root, and may end with a heading's anchor. `cargo xtask tidy` checks
-/// that both exist.
+/// Returns the URL of a page on the manual's site, or `path` if the site is unknown. `path` is
+/// relative to the repository's root, and may end with a heading's anchor. `cargo xtask tidy`
+/// checks that the page and the heading exist.
 pub fn manual_link(path: &str) -> String {
     link(MANUAL_URL, path)
 }

@@ -32,7 +32,7 @@ const NAME_FIELDS: [&str; 7] = [
     "job",
 ];
 
-/// The fields with the name and the ID in Laravel, ActiveJob, Sidekiq and Dramatiq.
+/// The JSON fields that hold a job's name and its ID in Laravel, ActiveJob, Sidekiq and Dramatiq.
 const ID_FIELDS: [(&str, &str); 4] = [
     ("displayName", "uuid"),
     ("job_class", "job_id"),
@@ -66,16 +66,19 @@ pub fn arguments_of(body: &[u8]) -> Option<Box<RawValue>> {
     parse(body)?.arguments?.decode()
 }
 
-/// Returns the arguments on one line for people, without the framework's own properties.
+/// Returns a job's arguments as one human-readable line, without the properties that the framework
+/// adds.
 pub fn arguments_summary_of(body: &[u8]) -> Option<String> {
     let arguments = parse(body)?.arguments?;
     let is_laravel = matches!(arguments, Arguments::Laravel(_));
     Some(summary::summarize(&arguments.decode()?, is_laravel).replace(is_unprintable, " "))
 }
 
-/// Whether `typed` is the name, or a PHP class without its namespace or without the backslashes
-/// that a shell removes. Other separators do not count, because names such as `created` and
-/// `order.created` often coexist.
+/// Whether a user's input `typed` refers to the job name `name`.
+///
+/// A PHP class also matches without its namespace, or without the backslashes that a shell removes:
+/// `Mail` and `AppJobsMail` both match `App\Jobs\Mail`. Only a backslash separates a namespace,
+/// because names such as `created` and `order.created` often belong to different jobs.
 pub fn is_name_for(typed: &str, name: &str) -> bool {
     let is_suffix = name
         .strip_suffix(typed)

@@ -21,7 +21,7 @@ impl<'a> Object<'a> {
         parser.end().ok().map(|()| object)
     }
 
-    /// If a name is repeated, the last value counts.
+    /// Returns the value of `field`. If the object repeats the field, returns the last value.
     pub(super) fn get(&self, field: &str) -> Option<&'a RawValue> {
         let (_, value) = self.0.iter().rfind(|(name, _)| name.0 == field)?;
         Some(value)

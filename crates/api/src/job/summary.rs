@@ -8,9 +8,10 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// A longer summary is cut, and ends with an ellipsis.
+/// The maximum length of a summary. A longer one is truncated, and ends with an ellipsis.
 pub const SUMMARY_BYTES_MAX: usize = 200;
-/// Each level parses its text again, so this also limits the work.
+/// The deepest nesting that a summary shows. Each level of nesting parses its JSON text again, so
+/// this also limits the work.
 const DEPTH_MAX: usize = 6;
 
 /// The properties that Laravel's traits and wrappers add to a job.
@@ -34,12 +35,13 @@ const LARAVEL_PROPERTIES: [&str; 18] = [
     "shouldBeUniqueUntilProcessing",
     "tries",
 ];
-/// Stands for an Eloquent model in a serialized job.
+/// The class that Laravel puts in place of an Eloquent model when it serializes a job.
 const LARAVEL_MODEL: &str = r"Illuminate\Contracts\Database\ModelIdentifier";
-/// Wraps a listener, whose class is already the job's name.
+/// The class in which Laravel wraps a queued event listener. The listener's own class is already
+/// shown as the job's name.
 const LARAVEL_LISTENER: &str = r"Illuminate\Events\CallQueuedListener";
 
-/// Returns an empty text for a job without arguments.
+/// Returns the summary of `arguments`, which is empty for a job without arguments.
 pub(super) fn summarize(arguments: &RawValue, is_laravel: bool) -> String {
     let mut summary = Summary {
         text: String::new(),

@@ -42,7 +42,8 @@ impl RowHasher {
         self.write_u64(u64::try_from(length).unwrap_or(u64::MAX));
     }
 
-    /// Hashes `None` too, so this suits only a field that its row has always had.
+    /// Hashes an optional value. Even `None` changes the hash, so do not use this for a field that
+    /// is added to an existing kind of row: the digests of older states would change.
     pub(super) fn write_option(&mut self, value: Option<u64>) {
         self.write_u64(value.is_some().into());
         self.write_u64(value.unwrap_or_default());

@@ -1,7 +1,8 @@
 //! Decides which tube serves a worker that watches several (ADR 0034).
 //!
-//! Order numbers and turns have a meaning only within their queue. From feature level 6, tubes
-//! therefore compete by priority and age. Job IDs ascend with time, so they serve as ages.
+//! Order numbers and turns are comparable only within one queue. From feature level 6, tubes are
+//! therefore compared by the priority and the age of their jobs. Job IDs increase over time, so a
+//! lower ID means an older job.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,9 @@ impl Machine {
         self.best_tube(tubes).map(|(_, next)| next.job)
     }
 
-    /// Returns the priority and the time of arrival with which `tubes` compete with those of other
-    /// groups, if a reserve on them would get a job now.
+    /// Returns the priority and the arrival time of the job that represents the best of `tubes`.
+    /// The caller compares them with the values from other Raft groups. Returns `None` if a reserve
+    /// on `tubes` would get no job now.
     pub fn best_ready(&self, tubes: &[TubeName]) -> Option<(Priority, Timestamp)> {
         let (tube, next) = self.best_tube(tubes)?;
         let job = self.jobs.get(self.precedence(tube, next).job)?;
@@ -40,16 +42,19 @@ impl Machine {
             .iter()
             .filter_map(|name| self.tube_by_name(name))
             .filter_map(|tube| Some((tube, self.next_to_deliver(tube)?)))
-            // Unlike `min_by_key`, this computes nothing for a single tube.
+            // Unlike `min_by_key`, `min_by` computes no sort key if there is only one tube.
             .min_by(|first, second| precedence(first).cmp(&precedence(second)))
     }
 
     /// Returns the sort key of a tube that would deliver `next`. The smallest goes first.
     ///
-    /// A fair queue competes with its oldest head, which need not be `next`. The turn of a new key
-    /// would otherwise hold back the older messages of all other keys. Only the heads with the
-    /// fewest messages in flight count: a busier key may never be served, and its age would then
-    /// starve the other tubes.
+    /// A fair queue is ranked by its oldest head (the first ready message of a key), which need not
+    /// be `next`. For example, a queue has the heads 10 and 90, and it is the turn of job 90. The
+    /// queue is ranked as job 10, so it goes before a tube with job 50. If it were ranked as job
+    /// 90, job 10 would have to wait for the other tube's newer jobs.
+    ///
+    /// Only the keys with the fewest messages in flight count. A busier key may never be served, so
+    /// its old head would let the queue win every time and starve the other tubes.
     pub(crate) fn precedence(&self, tube: &Tube, next: ReadyKey) -> ReadyKey {
         if !self.has(Feature::AgeBetweenTubes) {
             return next;
@@ -69,7 +74,8 @@ impl Machine {
             .by_age
             .first()
             .and_then(|(_, id)| self.message_groups.get(id)?.head);
-        // Unlike `next`, the first head still has its key's number of messages in flight.
+        // Use the tube's first head instead of `next`. The comparison needs the `in_flight` count,
+        // which has been cleared in `next`.
         let heads = [tube.first_deliverable(), oldest_keyed, managed.unkeyed_head];
         let oldest = heads.into_iter().flatten().map(by_age).min();
         ReadyKey {
@@ -79,7 +85,8 @@ impl Machine {
     }
 }
 
-/// Returns the job whose age `job` has: the first that it has replaced, or itself.
+/// Returns the ID that determines the age of `job`. This is the job's own ID, unless it is a
+/// replacement. For example, if job 7 replaced job 5, which had replaced job 3, the result is 3.
 pub(super) fn first_of_chain(attributes: &BTreeMap<JobId, Box<Attributes>>, job: JobId) -> JobId {
     let chain = attributes
         .get(&job)

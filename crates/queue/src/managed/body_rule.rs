@@ -102,11 +102,12 @@ impl DedupRule {
 fn scalar(json: &str, dialect: JsonDialect) -> Option<Cow<'_, str>> {
     match json.bytes().next()? {
         b'"' => decode_string(json)
-            // Substituting for an unpaired surrogate would merge distinct IDs.
+            // A string with an unpaired surrogate cannot be decoded, so use its raw JSON text.
+            // Substituting a replacement character would make distinct IDs equal.
             .or_else(|| (dialect == JsonDialect::Common).then(|| json.into()))
             .filter(|text| !text.is_empty()),
         b'{' | b'[' | b'n' => None,
-        // Other encoders write these as `null`.
+        // Treat `NaN` and the infinities like `null`, which other encoders write in their place.
         _ if NON_FINITE.contains(&json) => None,
         _ => Some(json.into()),
     }

@@ -150,21 +150,23 @@ impl Message {
 
     /// Returns the feature level that sending this message requires.
     pub fn level(&self) -> u32 {
-        // No `..`: a new field must not compile until it has a level.
+        // The pattern has no `..`, so that a new field does not compile until its feature level is
+        // decided here.
         let Self {
             dedup,
             imported,
             trailer_bytes,
             keeps_key_order,
             ttr,
-            // Every level with managed queues has these.
+            // These fields exist at every feature level that has managed queues.
             body: _,
             priority: _,
             delay_ms: _,
             position: _,
             key: _,
             labels: _,
-            // This matters only to a queue that reads bodies, which has a level of its own.
+            // This field matters only to a queue with a `from_body` rule, and setting that rule
+            // already requires the necessary level.
             is_copy: _,
         } = self;
         let mode = dedup.map(|dedup| dedup.mode);
@@ -269,8 +271,8 @@ pub struct PullCommand {
 }
 
 impl PullCommand {
-    /// Returns a pull that waits indefinitely for the next message, which the session reserves.
-    /// Other pulls override the fields in which they differ.
+    /// Returns a pull that waits indefinitely for one message and reserves it for the session. To
+    /// build another kind of pull, override fields of the result.
     pub fn new(tube: TubeName, worker: Arc<WorkerInfo>) -> Self {
         Self {
             tube,
@@ -330,7 +332,7 @@ pub struct Settlement {
     /// The attempt number of the delivery.
     pub attempt: u32,
     pub disposition: Disposition,
-    /// What only message history records.
+    /// The details of the result. They are recorded only in message history.
     pub response: Option<WorkerResponse>,
 }
 
@@ -398,13 +400,14 @@ pub enum Disposition {
     FailingName(Option<String>),
 }
 
-/// An error that a worker reports apart from a settlement.
+/// An error that a worker reports separately from the command that ends the delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailureReport {
     pub error: String,
     /// Whether the framework tries the job again, even if the worker deletes it (level 6).
     pub will_retry: bool,
-    /// Set if the job has so far counted as a success (level 6).
+    /// The job's exit record in history, if the job was deleted before this report and has so far
+    /// counted as a success (level 6).
     pub exit: Option<CheckedExit>,
 }
 

@@ -21,10 +21,12 @@ pub struct HistoryRecord {
 
 impl HistoryRecord {
     /// Returns the last attempt of a job that its worker has deleted, if an error was reported for
-    /// it. A later report counts only once the reader has joined it to this record.
+    /// that attempt. An error that was reported after the deletion is in a separate record, which
+    /// the caller must first merge into this one.
     pub fn deleted_with_error(&self) -> Option<&Attempt> {
         let (attempt, exit) = self.attempt.as_ref().zip(self.exit.as_ref())?;
-        // A worker's `delete` after its time to run is recorded like an operator's.
+        // `Deleted` counts too: if a worker deletes a job after its TTR has expired, the exit is
+        // recorded like a deletion by an operator.
         let is_deleted = matches!(exit.reason, ExitReason::Done | ExitReason::Deleted)
             && matches!(
                 attempt.outcome,
@@ -64,7 +66,8 @@ pub struct Attempt {
     pub full_error: String,
     /// Whether the worker has reported that its framework tries the job again.
     pub will_retry: bool,
-    /// For a report that makes a finished job a failed one, the location of that job's exit.
+    /// The location of the job's exit record. Set only on a report that arrives after the job's
+    /// deletion and turns it into a failed job.
     pub failed_exit: Option<RecordLocation>,
 }
 
@@ -94,7 +97,8 @@ pub struct RecordLocation {
     pub position: u64,
 }
 
-/// The exit record of a job, as a node has found it. `apply` cannot read history itself.
+/// A reference to a job's exit record, which a node has read from history. Commands carry it
+/// because `apply` cannot read history itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckedExit {
     pub location: RecordLocation,
@@ -105,7 +109,7 @@ pub struct CheckedExit {
 /// Why a failed job needs no more attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureResolution {
-    /// Trellis has sent a copy.
+    /// Trellis has retried the job by sending a copy of it.
     Resent,
     /// An operator has decided against a retry.
     Dismissed,
@@ -252,8 +256,8 @@ pub struct HistorySegment {
     pub bytes: u64,
     /// The sum of the records' fingerprints, through which the state digest covers the records.
     pub hash: u64,
-    /// The number of unresolved failed jobs whose exit is in the segment. `None` if it began below
-    /// feature level 6, and so neither counts nor indexes them.
+    /// The number of unresolved failed jobs whose exit record is in the segment. `None` if the
+    /// segment was started below feature level 6, and so neither counts nor indexes failed jobs.
     pub failed_jobs: Option<u64>,
 }
 

@@ -8,20 +8,21 @@ use std::borrow::Cow;
 
 use trellis_types::limits;
 
-/// The search first examines this much of a body, so that it need not validate all of a large one
-/// for an early value. [`JsonDialect::Strict`] reads no further.
+/// The search first examines only this many bytes of a body. If the values are near the start, the
+/// rest of a large body need not be validated. [`JsonDialect::Strict`] never reads further.
 const FIRST_PASS_BYTES: usize = 128 * 1024;
 const STRICT_DEPTH_MAX: usize = 64;
 /// Python writes these numbers by default, although JSON does not have them.
 pub(super) const NON_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
-/// The bodies in which pointers find values.
+/// The variant of JSON that a body must be written in for pointers to find values in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonDialect {
-    /// RFC 8259, up to 128 KiB and 64 levels. This applies below feature level 6.
+    /// RFC 8259, up to 128 KiB and 64 levels of nesting. This applies below feature level 6.
     Strict,
-    /// Also a byte order mark, non-finite numbers and unpaired surrogates, up to
-    /// [`limits::POINTER_SCAN_BYTES_MAX`] and [`limits::POINTER_DEPTH_MAX`].
+    /// Like `Strict`, but also accepts a byte order mark, non-finite numbers and unpaired
+    /// surrogates. The limits are [`limits::POINTER_SCAN_BYTES_MAX`] and
+    /// [`limits::POINTER_DEPTH_MAX`].
     Common,
 }
 
@@ -82,7 +83,7 @@ pub fn find_values<'a>(
     values
 }
 
-/// Returns the start of `body`, as far as it is UTF-8.
+/// Returns the longest prefix of `body` that is valid UTF-8 and has at most `bytes_max` bytes.
 fn valid_text(body: &[u8], bytes_max: usize) -> &str {
     let start = body.get(..bytes_max).unwrap_or(body);
     std::str::from_utf8(start)

@@ -88,8 +88,12 @@ impl Rate {
         Timestamp(full_at_us.saturating_sub(burst_us).div_ceil(1_000))
     }
 
-    /// Undoes [`Self::take_token`] after `held_ms`. The part of the token that time may have
-    /// replaced is not returned, because a later delivery may have used it.
+    /// Gives back a token that [`Self::take_token`] took `held_ms` ago, and returns the new time at
+    /// which the bucket is full.
+    ///
+    /// The amount that the bucket may have refilled in the meantime is deducted, because a later
+    /// delivery may have used it. For example, at one token per second, a token that was held for
+    /// 300 ms is given back as 0.7 tokens.
     pub(crate) fn return_token(self, full_at_us: u64, held_ms: u64) -> u64 {
         let held_us = held_ms.saturating_mul(1_000);
         full_at_us.saturating_sub(self.token_interval_us().saturating_sub(held_us))

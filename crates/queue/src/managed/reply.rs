@@ -56,7 +56,7 @@ pub enum QueueError {
     QueueFull,
     /// The message's key has as many messages as the queue allows.
     KeyFull,
-    /// A message with a key would move to a plain tube, which cannot store that.
+    /// A message with a key would move to a plain tube, which cannot store keys.
     KeyWouldBeLost,
     /// The queue is closed to new messages.
     Closed,

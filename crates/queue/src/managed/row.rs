@@ -74,9 +74,9 @@ pub struct Counters {
     pub fault_sequence: u64,
     /// `None` if no delivery has failed, and below feature level 4.
     pub last_failure: Option<Arc<FailureRecord>>,
-    /// Each job with a lower ID reserves memory for a failure only once it has attributes. It was
-    /// in the tube when that became a queue or, from feature level 6, while the queue retried as a
-    /// plain tube does. Always 0 below feature level 4.
+    /// A job ID. Jobs with a lower ID reserve the memory for a failure only when they get
+    /// attributes. These jobs were in the tube when it became a queue or, from feature level 6,
+    /// while the queue had no retry limit and no retry delay. Always 0 below feature level 4.
     pub converted_before: u64,
     pub reindexing: Reindexing,
     /// The number of failure reports. 0 below feature level 5.
@@ -85,14 +85,15 @@ pub struct Counters {
     pub unmatched: u64,
     /// The number of new messages since the last one that had a key. 0 below feature level 5.
     pub keyless_streak: u64,
-    /// A job name of which a noticeable share has recently failed. The leader derives it from
-    /// history, because `apply` knows no names. `None` below feature level 6.
+    /// A job name for which a noticeable share of the recent jobs has failed. The leader derives it
+    /// from history, because `apply` does not know job names. `None` below feature level 6.
     pub failing_name: Option<Arc<str>>,
     /// A moving average of the time that a delivery takes, in microseconds. 0 if none has ended,
     /// and below feature level 6.
     pub run_time_us: u64,
-    /// When a message last arrived without a key because its body was not read to the end: it was
-    /// too large, or was moved here. 0 if none has, and below feature level 6.
+    /// When a message last arrived without a key because its body was not read in full. This
+    /// happens if the body is too large, or the message is moved from another queue. 0 if it has
+    /// never happened, and below feature level 6.
     pub key_unread_at: Timestamp,
 }
 
@@ -186,12 +187,12 @@ pub struct Totals {
     /// Metered operations. A send, delivery or settlement counts one per 64 KiB of body, rounded
     /// up. Extending a lease is free.
     pub operations: u64,
-    /// The part of `done` that its framework has given up on. This and the next two are 0 below
-    /// feature level 6.
+    /// Failed jobs: the messages in `done` that were deleted because their framework gave up. This
+    /// field and the next two are 0 below feature level 6.
     pub given_up: u64,
-    /// The part of `done` that failed, and that its framework has replaced with a copy.
+    /// The messages in `done` that failed, and that their framework retried by sending a copy.
     pub retried_as_copy: u64,
-    /// The part of `failed` that was [only released](super::AttemptOutcome::Postponed).
+    /// The deliveries in `failed` that [only postponed](super::AttemptOutcome::Postponed) the job.
     pub postponed: u64,
 }
 
@@ -336,7 +337,7 @@ pub struct Attributes {
     pub error: String,
     /// The attempt for which a worker has reported `error`, or 0.
     pub reported_attempt: u32,
-    /// Whether that report has announced a retry by the framework.
+    /// Whether the report for `reported_attempt` said that the framework will retry the job.
     pub will_retry: bool,
     /// Set if the message has a key.
     pub message_group: Option<MessageGroupId>,
@@ -355,17 +356,21 @@ pub struct Attributes {
     pub first_delivered: Timestamp,
     /// Set once an SQS client has received the message again, from feature level 4.
     pub sqs_redeliveries: Option<SqsRedeliveries>,
-    /// Set if the send found a pending message with its deduplication ID, from feature level 6.
+    /// The message's chain of replacements, from feature level 6. `None` unless its send found a
+    /// pending message with the same deduplication ID.
     pub chain: Option<Box<Chain>>,
 }
 
-/// What the messages that replace each other pass on (ADR 0034).
+/// The state that a message passes on to its replacement in the deduplication mode `latest`. A
+/// *chain* is a series of messages in which each replaced the one before (ADR 0034).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// The first of them, whose age they all have.
+    /// The ID of the chain's first message. Every replacement counts as being as old as that
+    /// message.
     pub first: JobId,
     pub first_sent: Timestamp,
-    /// An older message with the same ID that could not be replaced. They must not overtake it.
+    /// An older message with the same deduplication ID that could not be replaced. The messages of
+    /// this chain must not overtake it.
     pub follows: Option<JobId>,
 }
 

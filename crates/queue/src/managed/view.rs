@@ -40,7 +40,7 @@ pub struct QueueActivity {
     /// The error with which even a one-byte message would be refused, if any. For a plain tube,
     /// only its own limit counts.
     pub send_error: Option<QueueError>,
-    /// The largest of the keys that refuse new messages, if any does.
+    /// The key with the most messages, if that key is full and so refuses new messages.
     pub full_key: Option<String>,
     /// See [`Counters::key_unread_at`](super::Counters::key_unread_at).
     pub key_unread_at: Option<Timestamp>,
@@ -55,13 +55,13 @@ pub struct QueueActivity {
     /// extends back to the minute of the last one, up to an hour. A quiet queue thus keeps its
     /// failures until it has shown that it works.
     pub recent: Totals,
-    /// The events of the last hour. They are summed only if the queue has had a failed job.
+    /// The totals of the last hour. They are computed only if the queue has had a failed job.
     pub last_hour: Totals,
     /// The failed jobs of the last hour that are not known to be resolved.
     pub unresolved_last_hour: u64,
     /// For how many minutes, up to now, workers have postponed jobs without finishing any.
     pub postponing_minutes: u64,
-    /// False below feature level 6.
+    /// Whether the cluster counts failed jobs, which it does from feature level 6.
     pub counts_failed_jobs: bool,
     /// See [`DeadLetterCounts::ready`].
     pub ready_dead_letters: u64,

@@ -6,9 +6,10 @@
 //! segment  1  term hash    !job  !position   empty
 //! ```
 //!
-//! The second form is an index entry. When a message leaves its queue, the record gets one for the
-//! message's key and one for each label. The exit of a failed job gets another, which a later
-//! report may add.
+//! The second form is an index entry. When a message leaves its queue, its exit record gets one
+//! index entry for the message's key and one for each label. The exit record of a failed job is
+//! also indexed under [`IndexTerm::FAILED`]. If the failure is reported after the exit, that entry
+//! is written together with the report.
 //!
 //! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment
 //! returns the highest message IDs first.
@@ -71,7 +72,7 @@ impl RecordId {
 pub struct IndexTerm(u32);
 
 impl IndexTerm {
-    /// The term for the exits of failed jobs.
+    /// The term under which the index lists the exit records of failed jobs.
     pub const FAILED: Self = Self(1);
 
     /// Returns the term for a message key.

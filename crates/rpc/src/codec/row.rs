@@ -297,7 +297,7 @@ fn decode_job(row: pb::JobRow) -> Result<JobRow, RowError> {
     })
 }
 
-/// Unlike [`tube_name::decode`], says why a stored name is invalid.
+/// Decodes a stored tube name. Unlike [`tube_name::decode`], this reports why a name is invalid.
 fn decode_tube_name(raw: &[u8]) -> Result<TubeName, RowError> {
     TubeName::parse(raw).map_err(|error| RowError(error.to_string()))
 }

@@ -8,12 +8,12 @@ pub enum ForeignProtocol {
     Http,
     /// A PROXY protocol header. Replying to it would shift every later reply by one command.
     Proxy,
-    /// A TLS handshake, as a web page or a webhook starts for an `https` URL. It can contain lines
-    /// that another server has chosen, in a session ticket.
+    /// A TLS handshake, which a web page or a webhook sends for an `https` URL. Its session ticket
+    /// can contain lines chosen by another server, which would otherwise run as commands.
     Tls,
 }
 
-/// The start of a TLS record that has a handshake: its type, and the major version.
+/// The first two bytes of a TLS handshake record: the record type and the major version.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 
 impl ForeignProtocol {
@@ -41,7 +41,8 @@ impl ForeignProtocol {
                 b'0'..=b'9'
             ]
         );
-        // This finds a request whose overlong first line has a full URL instead of a path.
+        // The Host header identifies an HTTP request whose first line was not recognized. That
+        // happens if the line is overlong and has a full URL instead of a path.
         let is_host = line
             .get(..5)
             .is_some_and(|name| name.eq_ignore_ascii_case(b"host:"));

@@ -5,8 +5,8 @@
 //! ones, so they are *offered* the jobs that nobody else takes. Unlike a suspension, a lag has no
 //! effect on the reservations that the node's clients already have.
 //!
-//! The leader's `SetLag` makes all offers that are due. With [`Feature::RecordedLag`], so does a
-//! reserve, and a command that makes a job ready.
+//! Jobs are offered when the leader's `SetLag` command is applied. With [`Feature::RecordedLag`],
+//! they are also offered during a reserve, and during a command that makes a job ready.
 
 use std::collections::BTreeSet;
 
@@ -21,15 +21,17 @@ use crate::{
 /// worker of another node that is polling, or finishing a short job, can take it.
 const OFFER_AFTER_MS_MAX: u64 = 1_000;
 
-/// Up to this lag, a job is offered at once. The leader makes delayed offers only ten times a
-/// second, which would cost more than such a lag does.
+/// If a node lags by at most this much, a ready job is offered to it at once. The leader checks for
+/// delayed offers only ten times a second, and waiting for that would cost more than the lag does.
 const IMMEDIATE_OFFER_LAG_MS_MAX: u64 = 1_000;
 
-/// A delayed offer adds at most a tenth to the time that a job takes to reach its worker.
+/// With a larger lag, an offer is delayed by the lag divided by this. For example, a node that lags
+/// by 3 s is offered a job that has been ready for 300 ms.
 const OFFER_DELAY_DIVISOR: u64 = 10;
 
-/// A recorded lag is a multiple of this, so that few entries update it. A TTR is whole seconds, so
-/// the rounding does not change whether the lag exceeds half of it.
+/// A recorded lag is rounded up to a multiple of this, so that small changes need no log entry.
+/// Half of a TTR is always such a multiple too, so rounding does not change whether the lag exceeds
+/// half of a TTR.
 const LAG_STEP_MS: u64 = 500;
 
 impl Machine {
@@ -88,8 +90,8 @@ impl Machine {
         }
     }
 
-    /// Whether a reserve or pull of `session` takes the ready `job` instead of blocking. `ttr`
-    /// replaces the job's own.
+    /// Whether a reserve or pull of `session` takes the ready `job` instead of blocking. If `ttr`
+    /// is set, it overrides the job's TTR.
     pub(super) fn may_take(&self, session: SessionId, job: JobId, ttr: Option<Seconds>) -> bool {
         match self.incarnations.get(&session.incarnation) {
             Some(state) if state.suspended => false,
@@ -101,7 +103,8 @@ impl Machine {
         }
     }
 
-    /// Returns the waiter of the least lagging node to which the tube's next job is offered.
+    /// Returns a waiter on a lagging node that may be offered the tube's next job. If several nodes
+    /// qualify, the one with the smallest lag is chosen.
     pub(super) fn first_lagging_waiter(&self, name: &TubeName) -> Option<SessionId> {
         self.incarnations
             .iter()
@@ -114,8 +117,8 @@ impl Machine {
             .map(|(_, session)| session)
     }
 
-    /// Returns the tube's next job and the incarnation's first waiter for it, if that job is
-    /// offered.
+    /// Returns the tube's next job and the incarnation's first waiter on that tube, if the job may
+    /// be offered to that waiter at `now`.
     fn offer(
         &self,
         incarnation: IncarnationId,
@@ -137,7 +140,8 @@ impl Machine {
             .then_some((key, tube, session))
     }
 
-    /// Whether a ready job has waited long enough, and would arrive with half of its TTR left.
+    /// Whether a job may be offered to a node that lags by `lag_ms`. The job must have been ready
+    /// for long enough, and must reach the worker with at least half of its TTR left.
     fn is_offered(&self, job: JobId, ttr: Option<Seconds>, lag_ms: u64, now: Timestamp) -> bool {
         let Some(job) = self.jobs.get(job) else {
             return false;

@@ -21,7 +21,8 @@ pub(crate) struct NewJob<'a> {
     /// Orders the job among those of equal priority. `None` puts it last, normally by using its ID.
     pub(crate) order: Option<u64>,
     pub(crate) state: JobState,
-    /// Set if the job continues the wait of one that it replaces.
+    /// When the job that this one replaces became ready. The new job's wait is measured from that
+    /// time. `None` if there is no such time to inherit.
     pub(crate) ready_since: Option<Timestamp>,
     pub(crate) delay: Seconds,
     pub(crate) ttr: Seconds,
@@ -29,7 +30,8 @@ pub(crate) struct NewJob<'a> {
     pub(crate) body: &'a Bytes,
     /// Whether it replaces a pending message, and therefore counts as a duplicate.
     pub(crate) is_replacement: bool,
-    /// False for an import, which was metered when it was first sent.
+    /// Whether the job counts toward the queue's metered operations. False for an imported job,
+    /// which was counted when it was first sent.
     pub(crate) is_metered: bool,
 }
 

@@ -65,7 +65,8 @@ pub(super) fn attributes(row: &AttributesRow) -> u64 {
     hash.finish()
 }
 
-/// These numbers also serve as tags among the fields of [`Attributes`].
+/// Returns the number that represents `mode` in the digest. These numbers also serve as field tags
+/// in the hash of [`Attributes`], so they must differ from its other tags.
 pub(super) fn mode_number(mode: DedupMode) -> u64 {
     match mode {
         DedupMode::Window => 1,

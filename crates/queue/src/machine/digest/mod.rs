@@ -53,8 +53,8 @@ impl Machine {
     }
 }
 
-/// Hashes every field of a row. Each kind of row seeds its hash with a number of its own, and 1 to
-/// 17 are taken.
+/// Hashes every field of a row. Each kind of row seeds its hash with a unique number. The numbers 1
+/// to 17 are already in use.
 fn fingerprint(row: &Row) -> u64 {
     match row {
         Row::Meta(row) => cluster::meta(row),

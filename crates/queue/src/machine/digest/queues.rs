@@ -113,7 +113,7 @@ fn hash_body_rule(rule: &BodyRule, hash: &mut RowHasher) {
         hash.write_str(pointer.as_str());
     }
     labels.iter().for_each(|(name, _)| hash.write_str(name));
-    // The pointers above include those of `id`.
+    // The pointers in `id` have already been hashed by the loop above.
     if let Some(DedupRule {
         id: _,
         mode,

@@ -71,7 +71,8 @@ impl Machine {
         })
     }
 
-    /// Returns the key with the most messages, if it refuses further ones.
+    /// Returns the key with the most messages, if that key has reached the limit on messages per
+    /// key.
     fn full_key(&self, managed: &ManagedQueue) -> Option<String> {
         let largest = managed.key_index.by_size.last().map(|(_, id)| id);
         let id = largest.or_else(|| managed.message_group_ids.values().next())?;

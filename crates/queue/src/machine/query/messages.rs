@@ -14,8 +14,10 @@ use crate::{
     managed::{KeyBlocker, KeyView, MessageGroupId, MessageView, Phase},
 };
 
-/// A listing of messages in flight skips this many of other tubes without counting them, so that
-/// its count and cursor do not reveal them. Further ones count, because `apply` waits for the read.
+/// A listing of a queue's messages in flight scans the reservations of all tubes. Up to this many
+/// reservations of other tubes do not count as scanned, so that the listing's count and cursor
+/// reveal nothing about those tubes. Any further reservations do count, because the scan blocks
+/// `apply` and must stay bounded.
 const UNCOUNTED_RESERVATIONS_MAX: usize = 50_000;
 
 impl Machine {

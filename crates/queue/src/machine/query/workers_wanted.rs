@@ -9,7 +9,8 @@ use crate::{
     managed::Rate,
 };
 
-/// The token buckets of this many keys are read. Further keys are estimated from their sums.
+/// The maximum number of keys whose token buckets are read individually. The demand of the
+/// remaining keys is estimated from the totals in the queue's key index.
 const EXAMINED_KEYS_MAX: usize = 100;
 /// The run time that is assumed until a delivery has ended.
 const DEFAULT_RUN_MS: u64 = 1_000;
@@ -79,8 +80,9 @@ impl Machine {
     }
 }
 
-/// The work that a rate allows in each of its periods. Sums are kept in that unit, because a slow
-/// key needs only a fraction of a worker.
+/// The worker time that a rate limit allows per period. For example, 2 deliveries per 10 s with a
+/// run time of 1 s are 2,000 ms of work per 10,000 ms, or a fifth of a worker. Keys are summed in
+/// milliseconds of work, so that such fractions are not rounded for each key.
 #[derive(Clone, Copy)]
 struct Load {
     work_ms: u64,
@@ -95,8 +97,12 @@ impl Load {
         }
     }
 
-    /// Returns the work that some buckets allow beside their messages in flight: that of their
-    /// tokens, or that of their rate if it is more.
+    /// Returns how much more work per period `buckets` token buckets allow to start. The other
+    /// arguments are totals over those buckets.
+    ///
+    /// The result is the larger of two amounts: one worker for each available token, or the work
+    /// that the rate sustains minus one worker for each message in flight. It is limited to one
+    /// worker for each of the `messages`.
     fn startable_ms(self, buckets: u64, messages: u64, tokens: u64, in_flight: u64) -> u64 {
         let work_of = |workers: u64| workers.saturating_mul(self.period_ms);
         let sustained = self
@@ -106,7 +112,8 @@ impl Load {
         sustained.max(work_of(tokens)).min(work_of(messages))
     }
 
-    /// Rounds up, or an autoscaler would stop the only worker while messages wait for a token.
+    /// Converts work per period to a number of workers. Rounds up, because an autoscaler would
+    /// otherwise stop the only worker while messages wait for a token.
     fn workers(self, work_ms: u64) -> u64 {
         work_ms.div_ceil(self.period_ms)
     }

@@ -70,27 +70,31 @@ impl MessageGroup {
     }
 }
 
-/// A head's priority, its key's number of messages in flight, and the job whose age it has.
+/// The sort key that orders heads by age: the head's priority, its key's number of messages in
+/// flight, and its job ID. A replacement uses the ID of the first message in its chain.
 type HeadAge = (Priority, u32, JobId);
 
 /// Summarizes a queue's keys, so that no command or query has to visit them all. It is derived from
 /// the rows at every feature level, and updated together with the heads.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct KeyIndex {
-    /// The heads of fair keys, by age instead of by turn.
+    /// In a fair queue, the keys that have a head, sorted by [`HeadAge`] instead of by turn.
     pub(crate) by_age: BTreeSet<(HeadAge, MessageGroupId)>,
-    /// The keys that have several messages, by their number. Many queues have only other keys.
+    /// The keys with at least two messages, sorted by their number of messages. Many queues have
+    /// only one message per key, and so need no entries here.
     pub(crate) by_size: BTreeSet<(u64, MessageGroupId)>,
     pub(crate) demand: Demand,
 }
 
-/// The ready messages for which their keys have free slots.
+/// Counts a queue's *startable* messages: the ready messages that the concurrency limits of their
+/// keys would allow to start now.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Demand {
     pub(crate) messages: u64,
-    /// Those that are within the burst of a key that has a token.
+    /// The number of startable messages, counting at most the rate limit's burst size for each key,
+    /// and none for a key that is waiting for a token.
     pub(crate) within_burst: u64,
-    /// The number of keys that have any.
+    /// The number of keys that have a startable message.
     pub(crate) keys: u64,
 }
 

@@ -18,7 +18,8 @@ pub(crate) struct IncarnationState {
     pub(crate) last_seq: u64,
     /// While this is set, its blocked reserves receive no jobs.
     pub(crate) suspended: bool,
-    /// While this is set, its blocked reserves receive only the jobs that are offered to them.
+    /// Whether the node applies entries late. Its blocked reserves then receive only the jobs that
+    /// no other worker takes (see `apply/lagging.rs`).
     pub(crate) lagging: bool,
     /// See [`IncarnationRow::lag_ms`](crate::IncarnationRow::lag_ms).
     pub(crate) lag_ms: u64,

@@ -37,7 +37,7 @@ pub(crate) fn decode_requests(
                 DecodeStep::Request(trellis_wire::beanstalk::Request::Put { body, .. }) => {
                     assert_eq!(u32::try_from(body.len()).ok(), expected_body);
                 }
-                // A body without its CRLF was expected, too.
+                // An error can occur even if a body was expected: the body may lack its CRLF.
                 DecodeStep::Error { .. } | DecodeStep::Foreign(_) => {}
                 _ => assert_eq!(decoder.announced_body_bytes(), expected_body),
             }

@@ -23,7 +23,8 @@ use crate::{
 };
 
 impl Machine {
-    /// The second step of a send, which checks the limits for what `plan` adds.
+    /// The second step of a send: checks that storing the message according to `plan` would exceed
+    /// no limit.
     pub(super) fn admit(
         &self,
         tube: TubeId,

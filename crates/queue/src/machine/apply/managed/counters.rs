@@ -14,7 +14,8 @@ use crate::{
     managed::{Rate, Resolution, TimeBucket, Totals},
 };
 
-/// Each delivery contributes one part in this many to the average run time.
+/// The smoothing factor of the moving average of run times. With 16, the new average is 15/16 of
+/// the old average plus 1/16 of the latest run time.
 const RUN_TIME_SMOOTHING: u64 = 16;
 
 impl Machine {

@@ -1,8 +1,9 @@
 //! Counts the jobs that their framework has given up on, until they are resolved (ADR 0032).
 //!
-//! Such a job exists only in history, which `apply` cannot read. A node therefore checks the job's
-//! records, and then submits the change. Two nodes may do that at once, so each change leaves a
-//! deduplication record that outlasts every check that preceded it.
+//! Such a job exists only in history, which `apply` cannot read. A node therefore first reads the
+//! job's history records (the *check*), and then submits a *change*: a late failure report or a
+//! resolution. Two nodes may do that at once. To apply a change only once, `apply` stores a
+//! deduplication record for it, and keeps the record until all earlier checks have expired.
 
 use trellis_types::{JobId, limits::JOB_MEMORY_BYTES};
 
@@ -16,7 +17,8 @@ use crate::{
     },
 };
 
-/// A check is valid for this long, which exceeds the time that a request may take.
+/// How long after a node has read a job's history its change is still accepted. This exceeds the
+/// time that a request may take.
 const CHECK_VALID_MS: u64 = 120_000;
 
 impl Machine {
@@ -52,7 +54,8 @@ impl Machine {
         });
     }
 
-    /// Counts the first report for a job that was already deleted.
+    /// Counts a failure report that arrives after its job was deleted. Only the first such report
+    /// for a job counts.
     pub(super) fn count_late_report(
         &mut self,
         tube: TubeId,
@@ -104,8 +107,9 @@ impl Machine {
         SettleOutcome::Applied
     }
 
-    /// Returns the key of the change's deduplication record. The error is `Late` if another node
-    /// has made the change or the exit has expired, and `Unknown` if the check is too old.
+    /// Checks that no node has made this change yet, and returns the key for its deduplication
+    /// record. Fails with `Late` if the change has been made or the job's exit record has expired,
+    /// and with `Unknown` if the node read that record too long ago.
     fn check_first_change(
         &self,
         tube: TubeId,
@@ -127,7 +131,7 @@ impl Machine {
         }
     }
 
-    /// Returns false if memory is full.
+    /// Stores the deduplication record of a change. Returns false if memory is full.
     fn remember_change(&mut self, key: [u64; 2]) -> bool {
         let has_memory = self.has_memory(1, JOB_MEMORY_BYTES, MemoryPurpose::Growth);
         if has_memory {

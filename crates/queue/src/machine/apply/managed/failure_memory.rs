@@ -1,7 +1,9 @@
-//! The memory that a message needs in order to fail (ADR 0018).
+//! Accounts for *failure memory*: the memory needed to record that a message has failed (ADR 0018).
 //!
-//! A message normally reserves it on arrival, because a failure that is not stored costs no retry.
-//! The jobs of a converted tube reserve it when they first get attributes.
+//! A message normally reserves this memory on arrival, because a failure that could not be stored
+//! would not count against the retry limit. Some jobs *defer* the reservation until they first get
+//! attributes: those that were in a tube when it became a queue and, from feature level 6, those in
+//! a queue with no retry limit and no retry delay.
 
 use trellis_types::{JobId, Seconds};
 
@@ -15,14 +17,15 @@ use crate::{
 };
 
 impl Machine {
-    /// Reserves the memory of a new job, unless its queue lets it do that later.
+    /// Reserves the failure memory of a new job, unless its queue allows deferring the reservation.
     pub(crate) fn reserve_failure_memory(&mut self, job: JobId, tube: TubeId) {
         let may_defer = self.has(Feature::DeferredFailureMemory);
         let Some(managed) = self.managed(tube) else {
             return;
         };
-        // In such a queue, a failure that is not counted changes no delivery. An SQS queue, which
-        // has annotations, needs the memory to honor late receipt handles.
+        // Without a retry limit or a retry delay, the number of failures affects no delivery, so
+        // deferring is safe. An SQS queue, recognized by its annotations, never defers: it needs
+        // the memory to honor late receipt handles.
         let policy = &managed.config.policy;
         let retries_as_tube = policy.max_retries.is_none() && policy.retry_delay == Seconds(0);
         if may_defer && retries_as_tube && managed.config.annotations.is_empty() {
@@ -35,7 +38,8 @@ impl Machine {
         self.account_memory(0, self.failure_bytes_of(job, tube));
     }
 
-    /// This also frees what the queue's earlier jobs have reserved and not used.
+    /// Defers the reservation for `job` and all earlier jobs of the queue. Frees the failure memory
+    /// that those jobs have reserved but not used.
     fn defer_failure_memory_up_to(&mut self, job: JobId, tube: TubeId) {
         self.mark_dirty(Key::Counters(tube));
         if let Some(managed) = self.managed_mut(tube) {
@@ -45,7 +49,8 @@ impl Machine {
         }
     }
 
-    /// Frees the memory of a job that leaves `tube`. Call this before its attributes change.
+    /// Frees the failure memory of a job that leaves `tube`. Call this before the job's attributes
+    /// change.
     pub(crate) fn release_failure_memory(&mut self, job: JobId, tube: TubeId) {
         let bytes = self.failure_bytes_of(job, tube);
         self.account_memory(bytes, 0);
@@ -55,7 +60,8 @@ impl Machine {
         }
     }
 
-    /// Accounts for a job that is about to get its first attributes.
+    /// Marks a job's failure memory as used, and charges it now if it was deferred. Call this just
+    /// before the job gets its first attributes.
     pub(super) fn use_failure_memory(&mut self, job: JobId) {
         if let Some(tube) = self.queue_of(job) {
             self.release_failure_memory(job, tube);
@@ -114,8 +120,9 @@ impl Machine {
         !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
     }
 
-    /// Returns whether a job can store a reported error. The report that precedes its deletion gets
-    /// more headroom, because without it a failed job would count as done.
+    /// Returns whether there is memory to store a reported error for `job`. A final report, after
+    /// which the worker deletes the job, gets more headroom. If that report were dropped, the
+    /// failed job would count as a success.
     pub(super) fn has_memory_for_report(&self, job: JobId, will_retry: bool) -> bool {
         let is_final = !will_retry && self.reservations.contains_key(&job);
         let purpose = if is_final && self.has(Feature::DeferredFailureMemory) {

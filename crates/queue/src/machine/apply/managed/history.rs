@@ -185,7 +185,8 @@ impl Machine {
         reduce(&mut history.bytes, segment.bytes);
         reduce(&mut self.counts.history_bytes, segment.bytes);
         self.record_history_gap(tube, segment.last_at);
-        // The leader reviews only queues that have records.
+        // The leader updates `failing_name` only for queues that have history records, so the name
+        // must be cleared here when the last segment is removed.
         if self
             .managed(tube)
             .is_some_and(|managed| managed.history.segments.is_empty())
@@ -233,8 +234,9 @@ impl Machine {
     /// that keeps one.
     ///
     /// A restored or recovered cluster may lack the last records of the old one. Below feature
-    /// level 6, setting the first ID also counts as a change. That would keep a retry from
-    /// checking the jobs that failed in a new cluster's first second.
+    /// level 6, setting a new cluster's first ID also records a gap. From level 6 it does not: for
+    /// a job that failed in the cluster's first second, the gap would prevent a retry from checking
+    /// whether the job has run again.
     pub(crate) fn set_history_cluster_id(&mut self, cluster: u64) {
         if !self.has(Feature::MessageHistory) {
             return;

@@ -106,7 +106,8 @@ impl Machine {
         self.attributes.insert(id, Box::new(attributes));
     }
 
-    /// Returns the due time of a delayed message of its key that the new one must not overtake.
+    /// If the new message must not overtake a delayed message with the same key, returns the due
+    /// time of that delayed message.
     fn key_delay(
         &self,
         tube: TubeId,

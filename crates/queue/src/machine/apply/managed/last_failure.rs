@@ -36,7 +36,8 @@ impl Machine {
         };
         let error = error.get(..error.floor_char_boundary(limits::ERROR_BYTES_MAX));
         let at = self.meta.now;
-        // A failed job has a status of its own, which ends when the job is resolved.
+        // A report for a deleted job does not lengthen an existing failure streak. Failed jobs are
+        // shown by a separate queue status, which ends when they are resolved.
         let is_finished = self.has(Feature::FailedJobs) && self.jobs.get(job).is_none();
         self.mark_dirty(Key::Counters(tube));
         let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) else {
@@ -61,8 +62,8 @@ impl Machine {
         }));
     }
 
-    /// Stops attributing the latest failures to the queue's consumer, which has changed or whose
-    /// failed job has been resolved.
+    /// Resets the queue's count of consecutive failures. Called when the queue's consumer changes,
+    /// and when a failed job is resolved.
     pub(super) fn reset_failure_streak(&mut self, tube: TubeId) {
         let has_failed = self
             .managed(tube)

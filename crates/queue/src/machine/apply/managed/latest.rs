@@ -1,8 +1,9 @@
 //! The deduplication mode `latest`, from feature level 5 (ADR 0030).
 //!
-//! A message is *pending* from its send until its first delivery. A send with the ID of a pending
-//! message removes that one, and takes over its place and its due time. From feature level 6, it
-//! also takes over its age, and both stay if a replacement would be late (ADR 0034).
+//! A message is *pending* from its send until its first delivery. A new message with the same
+//! deduplication ID replaces the pending message, and inherits its place and its due time. From
+//! feature level 6, the new message also inherits its age. If the order of a key would make the
+//! replacement run late, both messages are kept instead (ADR 0034).
 
 use trellis_types::{JobId, Priority, Timestamp};
 
@@ -24,11 +25,11 @@ pub(super) struct Pending {
     pub(super) has_same_key: bool,
     /// The order number that the replacement keeps, or `None` if it goes to the back.
     pub(super) order: Option<u64>,
-    /// Since when it has waited for a worker, or `None` if it is not due.
+    /// When the message began to wait for a worker, or `None` if it is not due yet.
     pub(super) ready_since: Option<Timestamp>,
-    /// What a replacement inherits.
+    /// The age and the ordering constraint that a replacement inherits.
     pub(super) chain: Chain,
-    /// The current time if it is ready.
+    /// When the message's delay ends, or the current time if the message is ready.
     due: Timestamp,
 }
 
@@ -69,7 +70,8 @@ impl Machine {
             _ => job.created,
         };
         let new_chain = Chain {
-            // A replacement from below feature level 6 has inherited only its order number.
+            // If `job` replaced a message below feature level 6, it has no chain. The order number
+            // that it inherited then stands in for the ID of the first message.
             first: JobId(job.order).min(job.id),
             first_sent,
             follows: None,
@@ -86,8 +88,11 @@ impl Machine {
         })
     }
 
-    /// Returns the delay of a message that replaces `old`, or `None` if both must stay. A
-    /// `max_wait_ms` of 0 means none.
+    /// Returns the delay of a message that replaces `old`, or `None` if both messages must be kept.
+    ///
+    /// If `old` is due or `max_wait_ms` is 0, the due time does not change. Otherwise the delay
+    /// restarts, up to a bound. For example, with a first send at 0 s and a maximum wait of 60 s, a
+    /// replacement sent at 58 s with a delay of 5 s is due at 60 s.
     pub(super) fn replacement_delay_ms(
         &self,
         own_delay_ms: u64,

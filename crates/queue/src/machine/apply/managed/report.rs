@@ -142,7 +142,8 @@ impl Machine {
             trailer_bytes: message.trailer_bytes,
             keeps_body: false,
         });
-        // A report for an attempt that has ended must not make this exit that of a failed job.
+        // If the last record is a failure report for an attempt that has already ended, the exit
+        // needs a separate record. A record with both would be read as a failed job.
         let last_attempt = self
             .report
             .records
@@ -184,7 +185,8 @@ impl Machine {
         if self.jobs.get(id).is_some_and(|job| job.reserves == 1)
             && let Some(due) = self.retention_start(id)
         {
-            // A replacement has waited for longer than its retention period has run.
+            // A replacement inherits `ready_since` from the message that it replaced, so its wait
+            // can have begun before its retention period did.
             let due = ready_since
                 .filter(|_| self.has(Feature::TimelyReplacements))
                 .map_or(due, |since| since.min(due));

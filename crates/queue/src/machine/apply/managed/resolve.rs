@@ -1,4 +1,5 @@
-//! The first step of a send, which decides what a message becomes and changes nothing.
+//! The first step of a send: decides whether a message is new, a duplicate or a replacement. This
+//! step changes no state.
 
 use trellis_types::{JobId, Timestamp};
 
@@ -9,17 +10,18 @@ use crate::{
     managed::{Attributes, Chain, DedupMode, Message},
 };
 
-/// The queue ignores a message, because this one has its deduplication ID.
+/// The ID of an earlier message with the same deduplication ID. The queue ignores the new message.
 pub(super) struct DuplicateOf(pub(super) JobId);
 
 /// How a message is stored if it is admitted.
 pub(super) struct SendPlan {
-    /// These lack the message group, which may not exist yet.
+    /// The message's attributes. `message_group` is not set, because the group may not exist yet.
     pub(super) attributes: Attributes,
     pub(super) trailer_bytes: u32,
     pub(super) delay_ms: u64,
     pub(super) replaced: Option<Pending>,
-    /// The due time of the message that this one [follows](Chain::follows), if that is delayed.
+    /// The due time of the older message that the new one [must follow](Chain::follows), if the
+    /// older message is still delayed.
     pub(super) not_before: Option<Timestamp>,
 }
 
@@ -66,7 +68,8 @@ impl Machine {
         Ok(plan)
     }
 
-    /// Makes the message of `plan` replace the pending message `old`, or else follow it.
+    /// Updates `plan` so that the new message replaces the pending message `old`. If `old` must be
+    /// kept, the new message is planned to run after it.
     fn plan_successor(&self, plan: &mut SendPlan, old: Pending, max_wait_ms: u64) {
         let chain = match self.replacement_delay_ms(plan.delay_ms, max_wait_ms, old) {
             Some(delay_ms) => {
@@ -80,12 +83,14 @@ impl Machine {
                 follows: Some(old.job),
             },
         };
-        // A message that was kicked ahead of the one that it follows stays ready.
+        // Wait for the message in `chain.follows` only if `old` is still delayed. If a kick has
+        // made `old` ready ahead of that message, the replacement stays ready too.
         if self.first_delay_end(old.job).is_some() {
             plan.not_before = chain.follows.and_then(|job| self.first_delay_end(job));
         }
-        // Retention starts after the delay. It would otherwise discard this message while it
-        // waits, and only the stale one would run.
+        // Count the wait for the older message as part of the delay, because the retention period
+        // starts after the delay. Otherwise the new message could expire while it waits, and only
+        // the older message, with its outdated body, would run.
         if let Some(until) = plan.not_before {
             plan.delay_ms = plan.delay_ms.max(until.ms_since(self.meta.now));
         }

@@ -154,7 +154,7 @@ impl Machine {
         })
     }
 
-    /// Returns the JSON that the pointers of a queue can read at the cluster's feature level.
+    /// Returns the JSON dialect in which bodies are read at the cluster's feature level.
     pub fn json_dialect(&self) -> JsonDialect {
         if self.has(Feature::CommonJson) {
             JsonDialect::Common
@@ -168,8 +168,8 @@ impl Machine {
             .is_some_and(|rule| !rule.key.is_empty())
     }
 
-    /// Counts a message that lacks a value of the queue's rule. `is_key_unread` means that its body
-    /// may well contain a key.
+    /// Counts a message in which the queue's `from_body` rule did not find one of its values.
+    /// `is_key_unread` means that the body was not read in full, so it may contain a key after all.
     pub(super) fn count_unmatched(&mut self, tube: TubeId, is_key_unread: bool) {
         let unread_at = (is_key_unread && self.has(Feature::GuardedKeys)).then_some(self.meta.now);
         self.mark_dirty(Key::Counters(tube));

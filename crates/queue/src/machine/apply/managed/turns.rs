@@ -1,16 +1,20 @@
-//! Charges a delivery to the turn of its key, and refunds one that reached no worker, from feature
-//! level 6 (ADR 0034).
+//! Tracks the turns of the keys in a fair queue, from feature level 6 (ADR 0034).
+//!
+//! A key's *turn* is the order number that gives its place in the round-robin. A delivery uses up
+//! the turn, which sends the key to the back. If the delivery reaches no worker, it is *refunded*:
+//! the key moves to the front, and the rate limits get their tokens back.
 
 use trellis_types::JobId;
 
 use crate::{Feature, Key, TubeId, machine::Machine, managed::MessageGroupId};
 
-/// The key gets a turn behind all others when it next has a head.
+/// Marks a key that has no turn. When the key next has a head, it gets a turn behind all others.
 pub(super) const NO_TURN: u64 = 0;
 const FIRST_TURN: u64 = 1;
 
 impl Machine {
-    /// Returns the turn of a key in a fair queue, which has had `turn` so far.
+    /// Returns the turn that a key should have now. The key keeps its current `turn`, unless that
+    /// is [`NO_TURN`] and the key has a head. It then gets a new turn at the back.
     pub(super) fn kept_turn(&mut self, tube: TubeId, turn: u64, has_head: bool) -> u64 {
         if turn == NO_TURN && has_head {
             self.next_order(tube)
@@ -25,7 +29,8 @@ impl Machine {
         }
     }
 
-    /// Returns the turn and the tokens that a reservation has used. It must still exist.
+    /// Gives back the turn and the rate-limit tokens that the reservation of `job` has used. Call
+    /// this before the reservation is removed.
     pub(crate) fn refund_delivery(&mut self, job: JobId) {
         if self.has(Feature::KeptTurns)
             && let Some(tube) = self.queue_of(job)
@@ -38,7 +43,8 @@ impl Machine {
         }
     }
 
-    /// The job must change its state in the same step, which causes its key's head to be refreshed.
+    /// Sets the turn of the key of `job`. The caller must change the job's state in the same step,
+    /// because that change causes the key's head to be refreshed.
     fn set_turn(&mut self, tube: TubeId, job: JobId, turn: u64) {
         let may_have_turns = self.managed(tube).is_some_and(|managed| {
             managed.shares_turn || managed.counters.reindexing.keys.is_some()

@@ -21,7 +21,7 @@ use model::{KEYS, Lane, Model, RATE_PERIOD_S, Settings};
 
 const TUBES: [&str; 3] = ["first", "second", "plain"];
 const PLAIN: usize = 2;
-/// No reservation times out during a run.
+/// A TTR long enough that no reservation times out during a run.
 const TTR_S: u32 = 3_600;
 
 #[derive(Clone, Debug)]
@@ -80,7 +80,7 @@ fn settings() -> impl Strategy<Value = Settings> {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    // Most jobs share a queue and a key, so that they meet.
+    // Most jobs share a queue and a key, so that they affect each other.
     let lane = prop_oneof![4 => Just((0, Some(0))), 4 => (0..PLAIN, select(&KEYS[..])), 1 => Just((PLAIN, None))];
     let send = (
         lane,
@@ -170,7 +170,7 @@ impl Run {
             client,
             model: Model::default(),
         };
-        // The time 0 means "not recorded".
+        // Advance the clock first, because the state machine treats the time 0 as "not recorded".
         run.apply(&Step::Wait)?;
         for (number, step) in (1..).zip(steps) {
             run.apply(step)?;
@@ -279,7 +279,8 @@ impl Run {
         Ok(())
     }
 
-    /// The newest job comes first, because a wrong due time says more than a missing predecessor.
+    /// Compares each job's due time with the model. The newest job is checked first, because its
+    /// wrong due time explains a failure better than the absence of the job that it replaced.
     fn compare_due_times(&self) -> Result<(), Fault> {
         let now = time(self.model.now);
         for job in self.model.jobs.values().rev().filter(|job| !job.is_running) {

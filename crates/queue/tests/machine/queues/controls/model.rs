@@ -1,5 +1,5 @@
-//! What the guides to deduplication and ordering promise, as scans of a list of jobs. Times are in
-//! seconds.
+//! A model of the behavior that the guides to deduplication and ordering promise. It answers each
+//! question by scanning a list of jobs. Times are in seconds.
 
 use std::collections::BTreeMap;
 
@@ -29,11 +29,11 @@ pub(super) struct Job {
     /// The deduplication ID, while the job is pending.
     pub(super) pending: Option<u8>,
     pub(super) priority: u32,
-    /// When it becomes ready, or since when it has been.
+    /// When the job becomes ready, or became ready.
     pub(super) due: u32,
     /// When the first delay in its chain of replacements ends.
     pub(super) earliest: u32,
-    /// The time and the ID of the first send in that chain.
+    /// The send time and the ID of the first job in its chain of replacements.
     pub(super) age: (u32, u64),
     pub(super) is_running: bool,
     place: u64,
@@ -65,7 +65,7 @@ impl Model {
         self.lane(lane).map(|job| u32::from(job.is_running)).sum()
     }
 
-    /// Order and limits do not apply to jobs without a key.
+    /// Returns the settings that apply to a lane. Jobs without a key have no order and no limits.
     fn limits(&self, (tube, key): Lane) -> Settings {
         key.map(|_| self.settings[tube]).unwrap_or_default()
     }
@@ -76,7 +76,7 @@ impl Model {
             .is_some_and(|cap| self.lane(lane).count() as u64 >= cap)
     }
 
-    /// Returns `None` if the job is refused.
+    /// Adds a job and returns its ID, or `None` if the job is refused.
     pub(super) fn send(
         &mut self,
         lane: Lane,
@@ -167,7 +167,8 @@ impl Model {
             .filter_map(move |key| self.head((tube, key)))
     }
 
-    /// Returns the jobs that may be next. Keys that began to wait in the same step are equal.
+    /// Returns the jobs that the tube may deliver next. There can be several, because keys that
+    /// began to wait in the same step may be served in any order.
     pub(super) fn next_jobs(&self, tube: usize) -> Vec<&Job> {
         let rank = |job: &Job| match self.turns.get(&job.lane) {
             Some(turn) => (job.priority, self.running(job.lane), *turn as u64),
