@@ -71,7 +71,7 @@ enum CliCommand {
 #[derive(Debug, Args)]
 struct RunArgs {
     /// Run only random pairs of faults, for this many minutes. With --scenario, repeat that
-    /// scenario with the following seeds instead.
+    /// scenario instead, and increase the seed by one for each run.
     #[arg(long)]
     minutes: Option<u64>,
     /// Seed that determines the faults.
@@ -187,7 +187,8 @@ fn namespace_programs(server: &Path) -> Result<Programs> {
     })
 }
 
-/// Runs each lasting fault and each sequence on a new cluster, with no clients but writers.
+/// Runs each lasting fault and each two-fault sequence on a new cluster. The only clients are the
+/// writers.
 fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<bool> {
     let settings = Settings {
         programs: namespace_programs(binary)?,

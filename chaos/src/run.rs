@@ -51,8 +51,8 @@ const PACED_LEAD_TIME: Duration = Duration::from_secs(2);
 /// workload saturates, and is half of the delay of a slow sync.
 const WRITE_LATENCY_MS: u64 = 150;
 
-/// How long a node needs after a fault of a schedule, to start its process or for TCP's next
-/// retransmission, and to receive what it has missed.
+/// How long a node needs to recover after a fault of a schedule ends. This covers starting its
+/// process or waiting for TCP's next retransmission, and receiving the entries that it missed.
 const RECOVERY_MS: u64 = 1_000;
 
 /// How long the clients may take to consume the remaining jobs at the end. Each lasting fault
@@ -68,8 +68,9 @@ pub struct Settings {
     /// The minimum number of acknowledged operations per second, averaged over the time without
     /// outages.
     pub rate_min: f64,
-    /// The warm-up and the time after each step last until the clients have had this many replies
-    /// in them. Unlike `rate_min`, this makes a slow machine run longer instead of failing.
+    /// The minimum number of replies that the clients must get during the warm-up and after each
+    /// step. Unlike `rate_min`, this makes the run take longer on a slow machine instead of
+    /// failing.
     pub replies_min: u64,
     /// Whether to check the time bounds of I22 and I23, which need an optimized server.
     pub checks_progress: bool,

@@ -6,7 +6,7 @@ use std::env;
 use trellis_chaos::{Programs, Scenario, Settings, result::RunVerdict, run_scenario};
 use trellis_testkit::process::trellis_binary;
 
-/// The replies that the clients must get before the first fault and after each one.
+/// The number of replies that the clients must get before the first fault and after each fault.
 const REPLIES_MIN: u64 = 300;
 
 fn assert_passes(name: &str) {

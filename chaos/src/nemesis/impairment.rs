@@ -1,5 +1,5 @@
-//! The means by which a running node is made slow or cut off. Several can be active at once, on
-//! different nodes.
+//! Impairments: faults that slow down a running node or cut it off. Several can be active at once,
+//! on different nodes.
 
 use std::{
     sync::mpsc::{self, RecvTimeoutError},
@@ -18,7 +18,7 @@ use crate::cluster::{Cluster, host};
 pub(super) enum Packets {
     All,
     Quarter,
-    /// Those above 1,400 bytes, as after a mismatch of MTUs.
+    /// Packets larger than 1,400 bytes. This imitates an MTU mismatch.
     Large,
 }
 
@@ -28,7 +28,8 @@ pub(super) enum Impairment {
     Disk(usize),
     Filters(Vec<Filter>),
     Shaper(Shaper),
-    /// Dropping the sender ends the thread, which leaves the process running.
+    /// The thread that keeps pausing the node's process. Dropping the sender ends the thread and
+    /// leaves the process running.
     Pauses(mpsc::Sender<()>, JoinHandle<rustix::io::Result<()>>),
 }
 
@@ -50,7 +51,8 @@ impl Impairment {
         )?))
     }
 
-    /// The receiver drops the packets, because a sender's TCP would be told and try again at once.
+    /// Drops packets between `node` and its peers. The filters are on the receiving side, because a
+    /// filter on the sending side would report the drop to TCP, which would retry at once.
     pub(super) fn drop_packets(cluster: &Cluster, node: usize, packets: Packets) -> Result<Self> {
         let matching = match packets {
             Packets::All => "",

@@ -62,7 +62,8 @@ impl Slowness {
         })
     }
 
-    /// Keeps the impairment for its repair, waits until it takes effect, and describes that.
+    /// Waits until `impairment` takes effect, and returns a description of the effect. Stores the
+    /// impairment so that it can be repaired later.
     fn verify(&mut self, cluster: &Cluster, impairment: Impairment) -> Result<String> {
         let observation = wait_until(EFFECT_TIMEOUT, "the fault takes effect", || {
             let (count, label) = impairment.effects(cluster)?;

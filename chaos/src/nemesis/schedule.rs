@@ -15,11 +15,11 @@ use trellis_checker::{
 use super::{PACED_WRITERS, schedule_steps::GroupFaults};
 use crate::{cluster::Cluster, figures::LASTING_TIME, result::FaultRecord};
 
-/// How long a random schedule begins new faults.
+/// The time after which a random schedule stops starting new faults.
 const RANDOM_TIME: Duration = Duration::from_secs(150);
 
-/// How long the first fault of a sequence lasts: until the follower is slow, or until the leader
-/// has just been replaced.
+/// How long the first fault of a sequence (see [`Plan`]) lasts. A follower's fault ends when the
+/// follower counts as slow, and a leader's fault just after the leader has been replaced.
 const FOLLOWER_FAULT_TIME: Duration = Duration::from_secs(10);
 const LEADER_FAULT_TIME: Duration = Duration::from_secs(5);
 
@@ -28,7 +28,8 @@ const SEQUENCE_GAP: Duration = Duration::from_secs(1);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A random schedule, or a *sequence* of two faults whose second is measured like a lasting fault.
+/// The faults to run: a random schedule, or a fixed *sequence* of two faults. The effect of a
+/// sequence's second fault is measured in the same way as that of a lasting fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     Random,
@@ -76,7 +77,8 @@ impl Plan {
             cluster.select_group(group);
             let group_seed = seed.wrapping_add((group as u64) << 32);
             let faults = GroupFaults::new();
-            // The figures of a sequence would count these puts as those of the paced writers.
+            // A sequence gets no pinned writers. It measures the paced writers, and the additional
+            // puts would be counted in those results.
             if self == Self::Random {
                 faults.start_pinned_writers(cluster, group)?;
             }

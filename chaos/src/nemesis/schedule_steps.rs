@@ -1,5 +1,5 @@
-//! Executes the steps of a schedule in one group. No step waits for the cluster, so that the next
-//! can follow at any time.
+//! Executes the steps of a schedule in one group. No step waits for the cluster to react, so that
+//! the next step can follow at any time.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ use crate::{
     result::FaultRecord,
 };
 
-/// The number of the removal of a member that has clients, in the fault report.
+/// The number that the fault report uses for removing a member that has clients.
 const REMOVAL: u32 = 68;
 
 struct ActiveFault {
@@ -38,17 +38,18 @@ struct ActiveFault {
     has_exited: bool,
 }
 
-/// The faults of the cluster's current group. Its maps use the cluster's numbers of the nodes.
+/// The faults of one group, which must be the cluster's selected group. The maps are keyed by a
+/// node's index in the whole cluster, not by its position in the group.
 pub(super) struct GroupFaults {
     active: BTreeMap<usize, ActiveFault>,
-    /// The limit of each link that has one, in bytes per second. A link has only one, which
-    /// depends on both its node's fault and the load.
+    /// The current bandwidth limits of the nodes' links, in bytes per second. A link can have only
+    /// one limit, so the limit is computed from both the node's fault and the load.
     link_limits: BTreeMap<usize, (u32, Impairment)>,
     load: watch::Sender<Load>,
     overload: Option<FaultRecord>,
     extra_node: Option<usize>,
     removal: Option<FaultRecord>,
-    /// The operator's commands. Each returns a description of its result.
+    /// The threads that run operator commands. Each returns a description of its command's result.
     commands: Vec<JoinHandle<String>>,
     ended: Vec<FaultRecord>,
 }
@@ -69,7 +70,8 @@ impl GroupFaults {
 
     /// Starts a writer on each member.
     pub(super) fn start_pinned_writers(&self, cluster: &mut Cluster, group: usize) -> Result<()> {
-        // The tubes before these are an even number, and the groups own them in turn.
+        // Tubes are assigned to the groups in turn, and an even number of tubes precedes the pinned
+        // tubes. So group 0 owns the first pinned tube, and group 1 the second.
         let tube = &Profile::pinned_tubes()[group];
         for node in cluster.members().to_vec() {
             let workload = cluster.workload_mut().context("no workload is attached")?;
@@ -112,7 +114,7 @@ impl GroupFaults {
         }
     }
 
-    /// Removes the extra node, and returns the faults that took effect.
+    /// Removes the node that the schedule added, if any, and returns the faults that took effect.
     pub(super) fn finish(
         mut self,
         cluster: &mut Cluster,
@@ -128,7 +130,7 @@ impl GroupFaults {
                 .removal
                 .take()
                 .unwrap_or_else(|| record_start(cluster, REMOVAL, "RemoveNode", &[node]));
-            // It may be the leader, which is looked for only among the members.
+            // The added node may be the leader, and the search for the leader covers only members.
             cluster.set_member(node, true);
             remove_member(cluster, node, true)?;
             // A removed node exits by itself.
@@ -143,7 +145,8 @@ impl GroupFaults {
     }
 
     fn begin(&mut self, cluster: &mut Cluster, node: usize, fault: Fault) -> Result<()> {
-        // Two groups on faulty file systems would overload a small machine.
+        // Pauses replace a slow disk if the node has no fault-injecting file system. Running two
+        // groups on such file systems would overload a small machine.
         let fault = match fault {
             Fault::SlowDisk if cluster.disk(node).is_err() => Fault::Pauses,
             other => other,
@@ -233,8 +236,8 @@ impl GroupFaults {
         if operation == Operation::RemoveNode {
             self.removal = Some(record_start(cluster, REMOVAL, &label, &[spare]));
         } else {
-            // The spare host stands for the group, because the checker counts a member that a
-            // fault names as unhealthy.
+            // The record names the spare host only to identify the group. If it named a member, the
+            // checker would count that member as unhealthy.
             let record = record_start(cluster, operation.number(), &label, &[spare]);
             self.record_end(cluster, record, true);
         }
@@ -280,7 +283,7 @@ impl GroupFaults {
         self.update_link_limits(cluster)?;
         match self.overload.take() {
             Some(overload) => self.record_end(cluster, overload, true),
-            // Larger jobs can reveal a fault of a link, so this is an event too.
+            // Record other changes of the load too, because larger jobs can expose a faulty link.
             None => self.record_end(
                 cluster,
                 record_start(cluster, OVERLOAD, &format!("{load:?}"), &[]),
@@ -295,7 +298,8 @@ impl GroupFaults {
         for node in cluster.members() {
             let wanted = match self.active.get(node).map(|active| active.fault) {
                 Some(Fault::NarrowLink) => Some(offered / 2),
-                // The leader must send this to its followers, and the workload's jobs too.
+                // This limit overloads the leader, which must send `offered` to each follower, in
+                // addition to the workload's jobs.
                 _ if *self.load.borrow() == Load::Overload => Some(offered * 2),
                 Some(Fault::CatchUp) => Some(offered * 5),
                 _ => None,

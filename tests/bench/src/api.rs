@@ -14,7 +14,8 @@ pub(crate) const BATCH_MESSAGES_MAX: usize = 100;
 /// The number of threads, and therefore of connections, that [`in_parallel`] uses.
 const THREADS: usize = 8;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Well above the largest pull, even with escapes.
+/// The size limit of a response. It is well above the largest pull response, even with JSON
+/// escapes.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// The error for a status other than 2xx.
@@ -69,7 +70,7 @@ impl Api {
         Ok(serde_json::from_str(&self.call_unparsed(method, path, body)?).unwrap_or_default())
     }
 
-    /// Like [`Self::call`], without the CPU time to parse a large response.
+    /// Like [`Self::call`], but returns the text, which saves the CPU time of parsing it.
     pub(crate) fn call_unparsed(
         &self,
         method: &str,

@@ -55,13 +55,14 @@ pub struct Coverage {
     pub availability: Availability,
 }
 
-/// How the cluster served during a [schedule](crate::workload::schedule). Times are sums over the
-/// groups.
+/// The cluster's availability during a [schedule](crate::workload::schedule). The total times are
+/// summed over the groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Availability {
-    /// 0 if the run had no schedule.
+    /// The total length of the schedule, or 0 if the run had none.
     pub scheduled_ms: u64,
-    /// The periods with a healthy majority that were long enough to show a violation.
+    /// The total length of the periods that had a healthy majority and were long enough to show a
+    /// violation.
     pub judged_ms: u64,
     /// The longest time in which a healthy majority acknowledged no write, except in an overload.
     pub longest_pause_ms: u64,

@@ -223,7 +223,8 @@ fn only_listed_host_names_are_served_and_the_token_is_checked_first() {
     assert_eq!(status("other.example", &[PROXIED]), 401);
 }
 
-/// A reverse proxy may add the token to whatever a signed-in browser sends.
+/// A token does not prove that a request comes from a trusted page, because a reverse proxy may add
+/// the token to every request of a signed-in browser.
 #[test]
 fn a_token_waives_the_check_of_the_host_but_not_of_the_page() {
     let cluster = start_cluster(1);
@@ -256,7 +257,8 @@ fn a_token_waives_the_check_of_the_host_but_not_of_the_page() {
     assert!(response.starts_with("HTTP/1.1 403"), "{response}");
 }
 
-/// No port of this node requires tokens, so only the webhook's headers can stop it.
+/// No port of this node requires tokens, so the node must recognize a webhook by its headers in
+/// order to refuse it.
 #[test]
 fn a_webhook_to_the_nodes_own_ports_has_only_the_permissions_of_its_token() {
     let adf = format!("127.0.0.1:{}", free_port().expect("a port"));

@@ -31,7 +31,8 @@ fn start_nodes(count: u16, timers: Timers) -> Nodes {
     nodes
 }
 
-/// An HTTP pull at these nodes waits for a second, and keeps its message for the whole test.
+/// Prepares nodes at which an HTTP pull waits up to a second for a message. A pulled message stays
+/// reserved for the whole test.
 fn prepare_nodes(count: u16, timers: Timers) -> Nodes {
     let mut nodes = Nodes::prepare(count, &trellis_binary().expect("the binary was built"));
     nodes.set_timers(timers);
@@ -376,7 +377,7 @@ fn the_pulls_of_a_frozen_node_hide_no_message() {
 
 #[test]
 fn an_http_pull_times_out_and_a_binary_body_survives_json_pulls() {
-    // Only the pull that must time out goes to node 1.
+    // Node 1 has a short timeout, and receives only the pull that must time out.
     let mut nodes = prepare_nodes(2, Timers::Tolerant);
     nodes
         .launch(1)

@@ -654,7 +654,8 @@ fn check_loss_of_a_group(cluster: &Cluster) {
     let shown = client.expect_ok("GET", "/cluster", Value::Null);
     assert_eq!(shown["groups"][1]["group"], 1, "{shown}");
     assert_latency_below(started_at.elapsed(), Duration::from_secs(8));
-    // A change reaches the other queues, and then fails.
+    // Each command changes the queues that it can reach, and then fails and names the missing
+    // shard.
     for args in ["queues pause *", "queues retry b.* --yes", "outgoing pause"] {
         let output = Command::new(trellis_binary().expect("the binary was built"))
             .args(args.split(' '))

@@ -28,7 +28,8 @@ fn workers_that_stop_reading_delay_no_request_to_their_group() {
         far.expect_ok("POST", "/queues/far/messages", batch.clone());
     }
 
-    // A session that cannot send reads no further subscriptions, so deliveries must start later.
+    // Pause the queue until all subscriptions are made. A session that is blocked on sending
+    // deliveries would not read further subscriptions.
     far.expect_ok("POST", "/queues/far/pause", json!({}));
     let address = cluster.api_address(0);
     let stalled = [(); 3].map(|()| {

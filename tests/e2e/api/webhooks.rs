@@ -653,7 +653,7 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
         "restored"
     );
     call("POST", &format!("{queue_path}/resume"), &Value::Null);
-    // Give a sender that ignores the restore time to take the message.
+    // If the webhook sender wrongly kept running after the restore, it would take the message now.
     thread::sleep(Duration::from_secs(1));
     assert_eq!(call("GET", queue_path, &Value::Null)["ready"], 1);
     assert_eq!(receiver.deliveries().len(), before);

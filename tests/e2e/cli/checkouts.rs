@@ -72,7 +72,7 @@ impl Checkout {
     }
 }
 
-/// Returns the output and the messages of a process, which must succeed.
+/// Returns the stdout and stderr of a process, which must succeed.
 fn finish(child: Child) -> (String, String) {
     let output = child.wait_with_output().expect("it exits");
     assert!(output.status.success(), "{output:?}");
@@ -106,7 +106,8 @@ fn each_checkout_runs_its_own_code_and_shares_the_dependencies() {
 fn a_checkout_waits_while_another_uses_the_target_directory() {
     let root = temporary_dir().expect("a directory");
     let [a, b] = two_checkouts(root.path());
-    // Like a test, this builds the server and runs it later. It continues when its input is closed.
+    // This script imitates a test: it builds the server, waits until its stdin is closed, and then
+    // runs the server.
     let mut test_of_a = a.start(
         ". tests/scripts/target.sh && sh tests/scripts/cargo.sh build && echo && cat && \
          \"$CARGO_TARGET_DIR/debug/trellis\"",
@@ -119,7 +120,7 @@ fn a_checkout_waits_while_another_uses_the_target_directory() {
     let mut messages = BufReader::new(build_of_b.stderr.as_mut().expect("a pipe"));
     messages.read_line(&mut message).expect("a message");
     assert!(message.starts_with("Waiting for another"), "{message}");
-    // The owner's other commands do not wait.
+    // Checkout `a` is the one that holds the cache, so its other commands do not wait.
     a.build();
 
     assert_eq!(finish(test_of_a).0, "a");

@@ -1,4 +1,5 @@
-//! A reasonable guess works or names the right command, and a dry run shows all that changes.
+//! Tests commands that a user might guess: each either works or names the right command. Also tests
+//! that a dry run shows everything that would change.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

@@ -9,7 +9,7 @@ pub(super) fn uuid(order: u32) -> String {
     format!("44c9859e-f204-4c13-94c4-{order:012}")
 }
 
-/// The body of a job. All jobs have the tenant `uuid(0)`.
+/// Returns the body of a job. All jobs have the tenant `uuid(0)`.
 pub(super) fn job(order: u32) -> String {
     let command = format!(r#"O:7:"App\Pay":2:{{s:5:"order";i:{order};s:10:"chainQueue";N;}}"#);
     let data = json!({ "command": command, "tenant": uuid(0) });

@@ -12,7 +12,7 @@ use trellis_types::TubeName;
 /// The leader must switch to the new address within its term, without an election.
 #[test]
 fn the_current_leader_learns_the_new_address_of_a_member() {
-    // Only a follower is killed, and the term must not change for another reason.
+    // The test kills only a follower and expects no election, so it uses the tolerant timers.
     let mut nodes = Nodes::start_with_timers(3, Timers::Tolerant);
     let (leader, new_base_port) = (nodes.leader(), free_base_port().expect("ports"));
     let (moved_node, other) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -1,4 +1,4 @@
-//! The metrics of a cluster that uses every feature that has some.
+//! Tests the metrics, on a cluster that uses every feature that exports metrics.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 

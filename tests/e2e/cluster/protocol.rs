@@ -55,8 +55,8 @@ fn load_scripts() -> Vec<Script> {
     scripts
 }
 
-/// How late a reply may be where latency is checked, as in `make soak`: `TRELLIS_TALK_LATE_MS`, or
-/// three seconds.
+/// Returns how late a reply may be: `TRELLIS_TALK_LATE_MS`, or three seconds by default. This
+/// applies only to runs that check latency, such as `make soak`.
 fn late_tolerance() -> Duration {
     let ms = env::var("TRELLIS_TALK_LATE_MS")
         .ok()

@@ -42,7 +42,7 @@ fn a_node_that_switched_user_stops_with_its_parent() {
         Pid::from_raw(text.trim().parse().ok()?)
     };
     let pid = poll_until(TIMEOUT, POLL_INTERVAL, || read_pid().ok_or("no pid file"));
-    // Waiting closes the shell's input, which ends it.
+    // `wait` closes the shell's stdin, which makes the shell exit.
     parent.wait().expect("the shell exits");
     let pid = pid.expect("the node started");
     let is_refused = || TcpStream::connect(("127.0.0.1", port)).err().ok_or(());

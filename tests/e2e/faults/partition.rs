@@ -50,6 +50,6 @@ fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
     }
     let (_, longest) = print_summary("gap after the leader was partitioned", &mut gaps);
     // The target is a median of 2.5 s. The bound is looser because it applies to the slowest round.
-    // The tests of `node` bound the pause on tokio's paused clock, on any machine.
+    // The tests of `trellis-node` check the pause in simulated time, independent of the machine.
     assert_latency_below(longest, Duration::from_secs(8));
 }

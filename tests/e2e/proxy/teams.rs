@@ -37,7 +37,8 @@ fn prepare(count: u16, access: &Path, policy: &str) -> Nodes {
     nodes
 }
 
-/// From its next start, node 0 takes every beanstalkd client for `shop`, which has `rights`.
+/// Configures node 0 to identify every beanstalkd client as `shop`, which has `rights`. This takes
+/// effect at the node's next start.
 pub(crate) fn restrict_loopback(nodes: &mut Nodes, rights: &[&str]) {
     let access = nodes.data_dir(0).with_file_name("access.toml");
     let entry =
@@ -89,7 +90,8 @@ pub(crate) struct SharedCluster {
 }
 
 impl SharedCluster {
-    /// Shard 1 owns `far_tubes`. Each team's proxy connects to its shard in `homes`.
+    /// Starts the cluster, in which shard 1 owns `far_tubes`. `homes` gives the shard to which each
+    /// team's proxy connects.
     pub(crate) fn start(access_file: &str, far_tubes: &[&str], homes: [usize; 2]) -> Self {
         let directory = temporary_dir().expect("a directory");
         let authority = CertificateAuthority::new("ours").expect("a CA");

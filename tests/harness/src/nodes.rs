@@ -43,8 +43,8 @@ pub struct Cluster {
     timers: Timers,
     /// Whether the test has chosen `timers`, and may therefore kill nodes.
     allows_kills: bool,
-    /// The node lease of nodes that are started from now on: that of the timers, or
-    /// [`SHORT_LEASE`].
+    /// The node lease of nodes that are started from now on. It is determined by `timers`, unless a
+    /// test sets it to [`SHORT_LEASE`].
     pub lease: Duration,
     /// The limit per tube of nodes that are started from now on, or 0 for none.
     pub default_messages_max: u64,

@@ -73,7 +73,7 @@ impl CertificateAuthority {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).map_err(to_io_error)?;
         for name in &mut params.subject_alt_names {
-            // rcgen takes everything but an IP address for a DNS name.
+            // rcgen treats every name that is not an IP address as a DNS name, even a URI.
             if let SanType::DnsName(text) = name
                 && text.as_str().contains("://")
             {

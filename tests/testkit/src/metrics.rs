@@ -28,7 +28,7 @@ pub fn assert_released_metrics(list: &str, scrape: &str) {
     );
 }
 
-/// Returns the lines of a scrape without help texts and values, including those of labels.
+/// Returns the lines of a scrape without help texts, sample values and label values.
 fn outline(scrape: &str) -> BTreeSet<String> {
     let outline_line = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
         ["#", "TYPE" | "UNIT", ..] => Some(line.to_owned()),

@@ -92,8 +92,8 @@ impl ActorContext<'_> {
         }
     }
 
-    /// Whether the measured period is running. A closed loop extends it until the thread has
-    /// completed an operation, so that a short run on a slow machine still has a result.
+    /// Whether the measured period is running. In a closed loop, the period is extended until the
+    /// thread has completed an operation, so that a short run on a slow machine still has a result.
     fn is_in_period(&self) -> bool {
         let is_extended = !self.open_loop && self.tally.operations == 0;
         self.now >= self.measure_start && (self.now < self.measure_end || is_extended)

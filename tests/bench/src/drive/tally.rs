@@ -45,7 +45,7 @@ const FAILURE_MESSAGES_MAX: usize = 5;
 pub(super) struct Tally {
     /// The number of operations that completed in the measured period.
     pub(super) operations: u64,
-    /// How long the measured period was extended for its first operation.
+    /// How long the measured period was extended to let the thread's first operation complete.
     pub(super) overtime: Duration,
     pub(super) failed: u64,
     pub(super) failures: Vec<String>,

@@ -15,7 +15,8 @@ use crate::servers::read_metric;
 
 /// The pause between a client's cycles. It keeps the load light, and limits the resolution.
 const CYCLE_INTERVAL: Duration = Duration::from_millis(10);
-/// How long the clients usually continue after the operation, which followers may apply later.
+/// The default time for which the clients keep running after the operation. Followers may apply the
+/// operation later than the leader.
 pub(super) const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// What other clients experienced during an operation.
@@ -30,7 +31,7 @@ pub(super) struct Disruption {
 }
 
 /// Runs `operation` while a client of each node puts, reserves and deletes jobs in its own tube.
-/// They continue for `aftermath` after it.
+/// The clients keep running for `aftermath` after the operation ends.
 pub(super) fn observe<T>(
     nodes: &[String],
     aftermath: Duration,

@@ -21,7 +21,8 @@ pub(super) struct Cluster {
     settings: Vec<String>,
     base_port: u16,
     server: Option<Server>,
-    /// One for each node, or none. They are dropped after `server`, when they are empty.
+    /// The cgroup of each node, or empty if the nodes have no memory limit. Declared after
+    /// `server`, so that the processes have exited when their cgroups are dropped.
     pub(super) cgroups: Vec<Cgroup>,
 }
 

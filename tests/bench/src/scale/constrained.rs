@@ -18,12 +18,13 @@ use crate::parallel;
 use crate::servers::{Cgroup, DiskControl, api_address};
 
 const MEMORY_BYTES: u64 = 1 << 30;
-/// The only change to the defaults, which accept no webhook on this machine.
+/// The only non-default setting. By default, a node refuses webhooks to a loopback address.
 const SETTINGS: &[&str] = &["push_allow=127.0.0.1/32"];
 const SYNC: Duration = Duration::from_millis(2);
 const READ: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// Long, because an expensive request may be slow as long as other clients are not.
+/// This timeout is long, because an expensive request may be slow if it does not delay other
+/// clients.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
@@ -33,10 +34,10 @@ pub(super) struct ConstrainedCluster {
     iops: Option<u64>,
 }
 
-/// A verdict, with the wait by which verdicts are ranked.
+/// The verdict on one operation, with the measurement by which the verdicts are sorted.
 pub(super) struct Observation {
     pub(super) verdict: Verdict,
-    /// `Duration::MAX` if the cluster stopped responding.
+    /// The longest wait of another client, or `Duration::MAX` if the cluster stopped responding.
     pub(super) longest_wait: Duration,
 }
 
@@ -74,7 +75,8 @@ impl ConstrainedCluster {
         Ok(Api::with_timeout(&address, REQUEST_TIMEOUT))
     }
 
-    /// Moves new jobs from the nodes' write buffers to files, which can leave the page cache.
+    /// Moves new jobs from the nodes' write buffers to files, so that the jobs can be evicted from
+    /// the page cache.
     pub(super) fn flush(&self) -> anyhow::Result<()> {
         parallel::map(self.cluster.targets(), |node| {
             self.cluster.run_cli(&node, "snapshot")
@@ -83,7 +85,7 @@ impl ConstrainedCluster {
     }
 
     /// Runs `operation` with a cold cache and a slow disk, and judges its effect on other clients
-    /// until `aftermath` after its end. It returns a description of the work that it did.
+    /// until `aftermath` after its end. `operation` returns a description of the work that it did.
     pub(super) fn observe(
         &self,
         name: &str,
@@ -161,13 +163,13 @@ fn check_undisturbed(disruption: Disruption) -> anyhow::Result<()> {
 fn evict(path: &Path) -> std::io::Result<()> {
     if !path.is_dir() {
         let file = File::open(path)?;
-        // Dirty pages would stay.
+        // Sync first, because the kernel does not evict dirty pages.
         file.sync_data()?;
         return Ok(fadvise(&file, 0, None, Advice::DontNeed)?);
     }
     for entry in std::fs::read_dir(path)? {
         match evict(&entry?.path()) {
-            // A compaction has deleted it.
+            // A compaction has deleted the file since the directory was listed.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             result => result?,
         }

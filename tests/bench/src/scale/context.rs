@@ -43,7 +43,7 @@ pub(crate) struct ScaleArgs {
     /// Seconds for which the `commands` experiment repeats each entry.
     #[arg(long, default_value_t = 2.0)]
     pub(super) entry_seconds: f64,
-    /// Multiplies the jobs of the `commands` experiment.
+    /// Multiplier for the number of jobs in the `commands` experiment.
     #[arg(long, default_value_t = 1.0)]
     pub(super) jobs_factor: f64,
     /// Number of jobs in the `scattered-*` experiments.

@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Close to the default limit of a body.
+/// The size of a large payload, which is close to the default size limit of a body.
 const LARGE_BYTES: usize = 60_000;
 
 /// Returns the next number of a pseudorandom sequence.
@@ -26,7 +26,8 @@ pub(super) fn plain(bytes: usize) -> String {
 
 /// Returns a payload with thousands of fields, which is the most expensive kind to decode.
 pub(super) fn large() -> String {
-    // Bodies can share them, because each is larger than a compressed block.
+    // All bodies reuse the same fields. That does not help compression, because each body is larger
+    // than a compression block.
     static FIELDS: LazyLock<String> = LazyLock::new(|| {
         let field = |_| format!(r#","{:05x}":{}"#, random() % 0x10_0000, random() % 10);
         (0..LARGE_BYTES / field(0).len()).map(field).collect()
@@ -34,7 +35,8 @@ pub(super) fn large() -> String {
     first_fields() + &FIELDS + "}"
 }
 
-/// The escapes in the name force a text search to decode the body.
+/// Returns the start of a payload. The backslash escapes in `displayName` force a text search to
+/// decode the body.
 fn first_fields() -> String {
     let (id, class) = (random(), random() % 200);
     format!(r#"{{"uuid":"{id:x}","displayName":"App\\Jobs\\Job{class}","data":{{"command":"N;"}}"#)

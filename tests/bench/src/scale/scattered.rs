@@ -1,4 +1,5 @@
-//! Removes a backlog with history whose bodies are scattered over a disk with few IOPS.
+//! Measures the removal of a backlog from a queue that keeps history. The jobs' bodies are
+//! scattered over a disk with few IOPS.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,8 @@ const QUEUE: &str = "scattered";
 const IOPS: u64 = 500;
 const WORKERS: usize = 200;
 const JOB_BYTES: usize = 1_024;
-/// The body of another tube that follows each job, so that no two jobs share a page.
+/// The size of the filler job that is put into another tube after each job, so that no two jobs of
+/// the backlog share a disk page.
 const FILLER_BYTES: usize = 3_072;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

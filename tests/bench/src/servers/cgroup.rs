@@ -24,7 +24,7 @@ impl Cgroup {
         let dir = find_parent(is_v1)?.join(format!("trellis-bench-{}-{node}", std::process::id()));
         fs::create_dir(&dir).with_context(|| format!("can't create {}", dir.display()))?;
         let cgroup = Self { dir, is_v1 };
-        // After a signal, the cleaner of the working directory finds the cgroup by this link.
+        // If a signal kills the benchmark, the cleanup script finds the cgroup through this link.
         std::os::unix::fs::symlink(&cgroup.dir, launcher.dir.join(format!("cgroup-{node}")))?;
         let (memory, swap, swap_bytes) = if is_v1 {
             (
@@ -71,8 +71,9 @@ impl Drop for Cgroup {
     }
 }
 
-/// Returns the nearest cgroup around this process whose children can have a memory limit, so that
-/// the nodes stay within its limits. In v2, that is rarely one that contains processes.
+/// Returns the nearest cgroup around this process whose children can have a memory limit. Using it
+/// as the parent keeps the nodes within its limits. In v2, it is usually an ancestor of the
+/// process's own cgroup, because a cgroup that contains processes can rarely limit its children.
 fn find_parent(is_v1: bool) -> anyhow::Result<PathBuf> {
     let (mount, controller) = if is_v1 {
         (V1_MOUNT, ":memory:/")

@@ -50,7 +50,8 @@ impl Launcher {
         self.preload(duration, None)
     }
 
-    /// Like [`Self::with_slow_syncs`], and returns the means to delay reads and limit IOPS later.
+    /// Like [`Self::with_slow_syncs`], but also returns a handle that can delay reads and limit
+    /// IOPS.
     pub(crate) fn with_slow_disk(mut self, sync: Duration) -> anyhow::Result<(Self, DiskControl)> {
         let path = self.dir.join("disk-control");
         let file = File::create_new(&path)?;

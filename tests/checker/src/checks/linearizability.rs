@@ -105,8 +105,9 @@ pub(crate) fn check_tubes(
             .iter()
             .filter(|step| step.to != Nanos::MAX || took_effect(step));
         let likely_steps: Vec<Step> = likely.cloned().collect();
-        // A release may show only in the order of later deliveries, which no per-job order needs.
-        // By then, its reservation may have expired, so it must be tried early.
+        // A release with an unknown outcome may be visible only in the order of later deliveries,
+        // so the per-job searches did not use it. By the time of those deliveries, the reservation
+        // may have expired. The last quick search therefore tries such steps as early as possible.
         let mut early_steps = steps.clone();
         for step in &mut early_steps {
             step.try_first = step.to == Nanos::MAX && step.model_op.has_lasting_effect();

@@ -21,9 +21,12 @@ const SHARED_PAUSE_MAX: Nanos = 10 * SECOND;
 /// The time in which the cluster must have recognized a slow node, and replaced it as the leader.
 const SETTLE_TIME: Nanos = 12 * SECOND;
 
-/// After most nodes were faulty at once, a slow leader that still commits may be elected and stay
-/// for 16 s, or for [`BACKOFF_FACTOR`] times as long as that lasted. This delays the checks of
-/// latency and readiness, but never that of pauses.
+/// The minimum time for which the latency and readiness checks are suspended after most nodes were
+/// faulty at once. The check of pauses is never suspended.
+///
+/// After such a fault, a slow leader that still commits may be elected. It may lead for 16 s, or
+/// for [`BACKOFF_FACTOR`] times the length of the fault. For example, the checks resume 20 s after
+/// a fault of 2 s, and 30 s after a fault of 10 s.
 const BACKOFF_TIME: Nanos = 20 * SECOND;
 const BACKOFF_FACTOR: u64 = 3;
 
@@ -48,7 +51,8 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         }
         let (mut previous_end, mut backoff_end) = (None, 0);
         for period in run.periods(*group, progress) {
-            // A gap between two periods of a schedule had no healthy majority.
+            // Find the time in which most nodes were faulty: this period if all nodes are slow, or
+            // else the gap before it. In a schedule, a gap means that no majority was healthy.
             let shared_fault = if period.has_shared_slowness {
                 period.from..period.to
             } else {
@@ -239,7 +243,7 @@ fn check_latency(
     Some(Err(finding))
 }
 
-/// Checks that after `settled_at`, each healthy node is always ready, and a slow one never.
+/// Checks that after `settled_at`, healthy nodes are always ready and slow nodes are never ready.
 fn check_readiness(run: &Run, period: &Period<'_>, settled_at: Nanos) -> Judgment {
     let window = settled_at..period.to.saturating_sub(REPAIR_TIME);
     let mut judgment = None;

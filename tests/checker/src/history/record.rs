@@ -166,8 +166,8 @@ pub struct Progress {
     /// How long a write may take on a healthy cluster. It must be well below the delay that a
     /// lasting fault causes.
     pub latency_ms: u64,
-    /// In a schedule, a node is healthy this long after its fault. Its process, link and disk need
-    /// that time for what it has missed.
+    /// How long after the end of a scheduled fault its node counts as healthy again. The node needs
+    /// this time to restart or reconnect, and to catch up.
     #[serde(default)]
     pub recovery_ms: u64,
 }

@@ -47,7 +47,7 @@ impl Effect {
     pub(super) fn of(number: u32) -> Option<Self> {
         match number {
             // A clock step, a slow disk, frequent snapshots, a copied data directory, low memory,
-            // a transfer of leadership, and the bounds of a schedule.
+            // a transfer of leadership, and the markers for the start and the end of a schedule.
             23 | 29 | 45 | 53 | 58 | 67 | 71 => None,
             16 | 19 => Some(Self::Disconnection),
             8 | 43 | 44 | 68 => Some(Self::Drain),

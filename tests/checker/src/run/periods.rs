@@ -1,7 +1,7 @@
 //! Finds the periods in which a group has a fault, but also a healthy, connected majority.
 //!
-//! In a [schedule](crate::workload::schedule), health follows from the recorded faults alone, and
-//! the periods between faults count too.
+//! In a [schedule](crate::workload::schedule), a node's health is derived only from the recorded
+//! faults, not from the readiness that it reports. The times without any fault are periods too.
 
 use std::ops::Range;
 
@@ -23,17 +23,20 @@ const BRIDGE: u32 = 14;
 /// Loss and delay that may affect all links, whichever nodes the fault names.
 const DEGRADED_LINKS: u32 = 17;
 
-/// All disks or all links are equally slow. That makes no node less healthy than another.
+/// The faults that slow down all disks or all links equally. They make no node less healthy than
+/// another.
 const SHARED_SLOWNESS: [u32; 2] = [64, OVERLOAD];
 
-/// A node may stay unready for this long after a fault. Each further fault within
-/// [`RELAPSE_WITHIN`] doubles that, up to [`RELAPSES_MAX`] times.
+/// How long a node may stay unready after a fault, because the cluster's *verdict* that the node is
+/// slow outlasts the fault. Each further fault within [`RELAPSE_WITHIN`] doubles this time, up to
+/// [`RELAPSES_MAX`] times: 15 s, 30 s, 60 s and 120 s.
 const VERDICT_TIME: Nanos = 15 * SECOND;
 const RELAPSE_WITHIN: Nanos = 60 * SECOND;
 const RELAPSES_MAX: usize = 3;
 
-/// A faulty leader makes all nodes late until it is replaced, which prolongs a verdict. This
-/// applies to a fault of any node, because only the product knows which one leads.
+/// The time by which a fault of another node extends a verdict. A faulty leader makes all nodes lag
+/// until it is replaced. The checker does not know which node leads, so it allows this time for a
+/// fault of any node.
 const LEADER_FAULT_EXTENSION: Nanos = 5 * SECOND;
 
 /// The faults that make their node clearly slower than its peers. A slow disk (29) does not,
@@ -146,18 +149,18 @@ impl Run {
         bounds.filter_map(|pair| period(pair[0], pair[1])).collect()
     }
 
-    /// Whether a fault during `time` can make a leader resign. A node that is down is not late, so
-    /// crashes cannot.
+    /// Whether a fault during `time` can make a leader resign. Crashes cannot, because a node that
+    /// is down does not count as lagging.
     pub(crate) fn may_cause_resignations(&self, time: &Range<Nanos>) -> bool {
         let harmless = [SCHEDULE, schedule::Fault::Crash.number()];
         let overlaps = |fault: &Fault| fault.from.max(time.start) < fault.to.min(time.end);
         (self.faults.iter()).any(|fault| overlaps(fault) && !harmless.contains(&fault.number))
     }
 
-    /// Returns until when the guarantees let `node` stay unready because of the faults that it had
-    /// before `time`.
+    /// Returns the time until which `node` may stay unready because of faults that began by `time`.
     pub(crate) fn verdict_end(&self, node: &str, time: Nanos) -> Nanos {
-        // A partition may cut only one direction.
+        // These faults can also make a node count as slow. A partition is among them because it may
+        // cut only one direction.
         let others = [
             schedule::Fault::ShortPauses,
             schedule::Fault::CatchUp,

@@ -116,7 +116,8 @@ impl Profile {
         TubeName::parse(b"paced").unwrap_or_else(|_| TubeName::default_tube())
     }
 
-    /// Returns the tubes of the pinned writers. With two groups, each owns one.
+    /// Returns the tubes of the pinned writers, which each stay on one node. In a cluster with two
+    /// groups, each group owns one of these tubes.
     pub fn pinned_tubes() -> [TubeName; 2] {
         let second = TubeName::parse(b"pinned").unwrap_or_else(|_| TubeName::default_tube());
         [Self::paced_tube(), second]

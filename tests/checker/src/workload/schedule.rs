@@ -1,7 +1,8 @@
 //! Random schedules of faults and operations that overlap and follow each other closely.
 //!
-//! The cluster remembers a fault for seconds or minutes, in its verdicts and resignations. A
-//! schedule brings the next event into that time. The simulation and the chaos suite execute it.
+//! A fault affects the cluster for seconds or minutes after it ends, because nodes remember that a
+//! peer was slow or that a leader resigned. A schedule starts the next event within that time. Both
+//! the simulation and the chaos suite execute schedules.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,37 +12,39 @@ use rand::{
     seq::{IndexedRandom, IteratorRandom},
 };
 
-/// The ranges of the time between two changes, in seconds. Only a long gap can be judged.
+/// The ranges of the time between two changes, in seconds. Only a long gap gives the checker enough
+/// time to judge whether the cluster makes progress.
 const SHORT_GAP: (f64, f64) = (0.1, 4.0);
 const LONG_GAP: (f64, f64) = (5.5, 20.0);
 
-/// A replacement must be a voter after this time without another fault. It includes the node lease.
+/// The time within which a node that lost its disk must become a voter again, if no other fault is
+/// active. It includes the wait for the old node's lease to expire.
 pub const REPLACEMENT_TIME: Duration = Duration::from_secs(20);
 
-/// The number with which a history records the start and the end of a whole schedule.
+/// The fault number under which a history records the start and the end of a whole schedule.
 pub const SCHEDULE: u32 = 71;
 
 /// Something that affects one node until the schedule ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Its link carries less than the paced load.
+    /// The node's link has less bandwidth than [`Load::Paced`] needs.
     NarrowLink,
     LossyLink,
     LargePacketsLost,
-    /// Its process runs for only 0.1 s of each second.
+    /// The node's process runs for only 0.1 s of each second.
     Pauses,
-    /// Its process runs for 0.4 s of each second. As the leader, it keeps its lease.
+    /// The node's process runs for 0.4 s of each second, which lets a leader keep its lease.
     ShortPauses,
     SlowDisk,
     Crash,
     Freeze,
     Partition,
-    /// It is drained, and restarts when the fault ends.
+    /// The node is drained, and restarts when the fault ends.
     Restart,
-    /// It loses its disk, and starts again at once.
+    /// The node loses its disk, and starts again at once.
     Replacement,
-    /// It has returned from an absence. Its link carries a few times the paced load, so that it
-    /// needs seconds for what it has missed.
+    /// The node has returned from an absence. Its bandwidth is limited to a few times what
+    /// [`Load::Paced`] needs, so that catching up takes seconds.
     CatchUp,
 }
 
@@ -99,7 +102,7 @@ pub enum Operation {
     TransferLeader,
     Snapshot,
     AddNode,
-    /// Removes the node of [`Self::AddNode`].
+    /// Removes the node that [`Self::AddNode`] added.
     RemoveNode,
 }
 
@@ -114,13 +117,13 @@ impl Operation {
     }
 }
 
-/// What the writers of each node send, beside the workload.
+/// The load that each node's writer sends at a fixed pace, in addition to the normal workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// Jobs that fit into one packet.
     Light,
     Paced,
-    /// The paced load, while every node's link carries less than a leader must send.
+    /// The same jobs as [`Self::Paced`], while every link has less bandwidth than a leader needs.
     Overload,
 }
 
@@ -144,7 +147,7 @@ pub struct Schedule {
     nodes: usize,
     active: BTreeMap<usize, Fault>,
     load: Load,
-    /// The changes of the membership that are still to come, the next one last.
+    /// The membership changes that are still to come, in reverse order.
     scaling: Vec<Operation>,
     steps: Vec<Step>,
 }
@@ -161,8 +164,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the steps of the next change, and the wait that follows it. New faults prefer the
-    /// `leader`.
+    /// Returns the steps of the next change, and the wait that follows it. A new fault is more
+    /// likely to affect `leader` than another node.
     pub fn next_steps(&mut self, leader: Option<usize>) -> Vec<Step> {
         let minority = (self.nodes - 1) / 2;
         let roll = self.random.random_range(0..100);
@@ -183,7 +186,8 @@ impl Schedule {
                 self.begin_random_fault(leader);
             }
         }
-        // A narrow link may barely carry a light load, for which the guarantees promise no remedy.
+        // Avoid a light load on a narrow link. The link might just manage to carry it, and Trellis
+        // does not promise to replace the leader in that case.
         if self.load == Load::Light
             && self
                 .active
@@ -252,7 +256,8 @@ impl Schedule {
         }
     }
 
-    /// A replacement ends last, because it becomes a voter only while all others are reachable.
+    /// Ends all faults. [`Fault::Replacement`] ends last, because the new node becomes a voter only
+    /// while all other nodes are reachable.
     fn end_all_faults(&mut self) {
         self.set_load(Load::Paced);
         let mut active = Vec::from_iter(std::mem::take(&mut self.active));

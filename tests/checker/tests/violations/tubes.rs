@@ -79,7 +79,7 @@ fn a_release_with_unknown_outcome_may_show_only_after_its_ttr() {
     };
     released(100, 3).assert_passes();
     released(100, 1).assert_violates(I8);
-    // It cannot take effect before it was sent.
+    // The release cannot take effect before it was sent.
     released(9_150, 3).assert_violates(I8);
 }
 

@@ -128,7 +128,7 @@ fn put_initial_jobs(address: SocketAddr, ledger: &mut Ledger, jobs: u32) {
         };
         if number % 4 == 2 {
             let priority = Priority(5);
-            // Pipelined, so that the TTR does not have to outlast a round trip.
+            // The requests are pipelined, so that a slow round trip cannot use up the job's TTR.
             for request in [Request::ReserveJob(job), Request::Bury { job, priority }] {
                 client.send(&request).expect("the server is listening");
             }

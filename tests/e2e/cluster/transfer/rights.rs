@@ -1,4 +1,4 @@
-//! Imports that lack a right under `listen_auth`.
+//! Tests imports whose client lacks a permission on a node with `listen_auth`.
 
 use std::{fs, net::SocketAddr};
 
@@ -42,7 +42,8 @@ fn an_import_between_clusters_needs_the_right_to_tell_them_apart() {
         );
     }
 
-    // A beanstalkd cannot be the same server, so that right is not needed.
+    // The import needs that permission only to check that its source and target differ. A
+    // beanstalkd always differs from a Trellis cluster.
     client(old, "mails").put("job", 0).expect("a job");
     for (from, to) in [(old, restricted), (restricted, old)] {
         let outcome = import(from, to);
@@ -133,7 +134,8 @@ fn a_refused_burial_leaves_at_most_one_copy() {
         assert_refused(&args, "consume:mails");
         assert_eq!(counts(to), [0, 0, 0]);
 
-        // A ready job rules out the probe. The second run cannot see the copy of the first.
+        // With a ready job in the tube, the import cannot test its `consume` permission in advance,
+        // so the first run leaves a copy. The second run lacks the permission to look up that copy.
         client(to, "mails").put("job", 0).expect("a job");
         for permission in ["consume:mails", "read:mails"] {
             assert_refused(&args, permission);

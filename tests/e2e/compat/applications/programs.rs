@@ -96,7 +96,8 @@ impl Programs {
         Self::start_each(|_| address, load)
     }
 
-    /// As [`Self::start`], with an address for each application's name.
+    /// Like [`Self::start`], but each application connects to the address that `address_of` returns
+    /// for its name.
     pub(super) fn start_each(address_of: impl Fn(&str) -> SocketAddr, load: Load) -> Self {
         let (workers, job_seconds) = (load.workers, load.job_seconds);
         let mut programs = Self {

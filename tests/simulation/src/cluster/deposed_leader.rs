@@ -2,7 +2,7 @@
 //!
 //! A follower's request confirms the leader only if the follower's vote is current (ADR 0027).
 //! Random faults hardly ever test that, because such a leader gives up within a second. This
-//! schedule does, in a cluster that has no other load yet. The checker judges the reads.
+//! script creates the case, in a cluster that has no other load yet. The checker judges the reads.
 
 use tokio::task::JoinHandle;
 use trellis_checker::{
@@ -34,8 +34,8 @@ pub(super) fn run(world: &mut World) {
     // The old leader does not hear of the election.
     let mut cuts = vec![(new_id, old_id)];
     if count == 5 {
-        // One further node votes for the new leader and the other stays with the old one, so the
-        // follower again completes the majority of either.
+        // Of the two additional nodes, one votes for the new leader and one stays with the old
+        // leader. As with three nodes, each leader then needs the follower for a majority.
         let [voter_id, loyal_id] = [3, 4].map(|offset| world.hosts[(old + offset) % count].id);
         cuts.extend([(voter_id, old_id), (new_id, loyal_id)]);
     }

@@ -1,5 +1,5 @@
-//! Prints the nodes' logs with the simulated time and the host, and counts the transitions that
-//! their decisions on elections report.
+//! Prints the nodes' logs with the simulated time and the host. Also counts the transitions between
+//! election states that the nodes log.
 
 use std::{
     cell::{Cell, RefCell},
@@ -16,13 +16,13 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-/// The modules that log a state of an election in the fields `from` and `to`.
+/// The modules that log transitions between election states, in the fields `from` and `to`.
 const DECIDING_MODULES: [&str; 2] = [
     "trellis_cluster::election::task",
     "trellis_cluster::slow::task",
 ];
 
-/// The states of a voter and of a leader. A long series of seeds must reach each.
+/// The election states of a voter and of a leader. A long series of seeds must reach every state.
 pub(super) const ELECTION_STATES: [&str; 8] = [
     "Led",
     "LeaderLeft",

@@ -470,8 +470,8 @@ impl Net {
         self.0.lock().link(from, to).quality = quality;
     }
 
-    /// Limits all of the host's peer connections together, in one direction. Without a `capacity`,
-    /// the packets that were waiting continue at once.
+    /// Limits the combined traffic of the host's peer connections in one direction. A `capacity` of
+    /// `None` removes the limit, and forwards the waiting packets at once.
     pub(super) fn set_bottleneck(
         &self,
         host: HostId,

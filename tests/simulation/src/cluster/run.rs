@@ -115,7 +115,7 @@ pub struct Outcome {
     pub batched_webhooks: u64,
     /// How often the proxy moved a session to another node.
     pub moved_sessions: u64,
-    /// How often the decisions on elections went from one state to another.
+    /// How often each transition between election states occurred.
     pub transitions: BTreeMap<String, u64>,
 }
 
@@ -161,7 +161,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let mut profile = workload_profile(variant.profile)?;
     let (mut node_lease, mut scenarios) = (NODE_LEASE, 6);
     if config.has_schedule() {
-        // A schedule brings its own load, and its bounds assume the default settings.
+        // A schedule adds its own writers, so the workload is reduced. The time limits that the
+        // checker applies to a schedule assume the default settings.
         (profile.clients, profile.think_time_ms, scenarios) = (6, 400, 2);
         node_lease = NodeSettings::default().node_lease;
     }
@@ -195,7 +196,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         progress: Some(Progress {
             members: node_names(node_count),
             latency_ms: 100,
-            // A healthy link has no limit here, and a process starts at once.
+            // Recovery takes no time in the simulation: a healthy link has unlimited bandwidth, and
+            // a process starts at once.
             recovery_ms: 0,
         }),
     };
@@ -354,7 +356,7 @@ fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
         .fault_counts
         .extend(lasting.map(|number| (number, 1)));
     if variant.has_single_faults {
-        // These always have a put in flight when the proxy leaves a paused node.
+        // These writers ensure that a put is in flight whenever the proxy leaves a paused node.
         let writers = 2 * clients.nodes.len() as u32;
         let time = Duration::from_secs(config.seconds);
         world.spawn_client(recording::run_paced_writers(clients.clone(), writers, time));
@@ -380,7 +382,8 @@ fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
     }
 }
 
-/// Runs what accompanies the faults in this millisecond.
+/// Runs the events other than faults that are due in this millisecond: the upgrade, and the reports
+/// of dead-letter incidents.
 fn run_background_events(world: &World, load: &Load, upgrade_at: u64) {
     if world.now.is_multiple_of(1_000) && world.now > upgrade_at {
         finish_upgrade(world, load);

@@ -33,7 +33,7 @@ struct Impairment {
     directions: &'static [Direction],
 }
 
-/// What the faults of a run have left behind.
+/// A summary of a run's fault phase: the faults that took effect, and any host that was added.
 #[derive(Default)]
 pub(super) struct Injected {
     /// How often each fault took effect, by its number.
@@ -132,7 +132,7 @@ impl Runner<'_> {
                 world.wipe(node);
                 world.start(node);
             }
-            // `wait` applies these.
+            // `Self::wait` applies these faults while time advances.
             Fault::NarrowLink
             | Fault::LossyLink
             | Fault::LargePacketsLost
@@ -207,7 +207,7 @@ impl Runner<'_> {
         match (self.load.send_replace(load), load) {
             (_, Load::Overload) => self.record(OVERLOAD, "overload", &members, FaultStage::Begin),
             (Load::Overload, _) => self.record(OVERLOAD, "overload", &members, FaultStage::End),
-            // Larger jobs can reveal a fault of a link, so this is an event too.
+            // Record other changes of the load too, because larger jobs can expose a faulty link.
             _ => self.record(OVERLOAD, &format!("{load:?}"), &[], FaultStage::Once),
         }
     }
@@ -218,7 +218,8 @@ impl Runner<'_> {
             let now = self.world.now;
             for (node, impairment) in &self.impairments {
                 let (host, pause_ms) = (&mut self.world.hosts[*node], impairment.fault.pause_ms());
-                // The process runs at each full second, when its status is sampled.
+                // Center the pause in each second, so that the process is running on the full
+                // second, when its status is sampled.
                 if (now % 1_000).abs_diff(500) < pause_ms / 2 {
                     host.frozen = true;
                 } else if pause_ms > 0 {

@@ -25,11 +25,11 @@ const SEED_CPU_MAX: Duration = Duration::from_secs(300);
 /// The elapsed time after which a seed is considered to be blocked.
 const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// About one seed in three sends a batch of webhooks. If none of this many does, the workload no
-/// longer tests batches.
+/// A series of this many seeds must send a batch of webhooks. About one seed in three sends one, so
+/// a series without any means that the workload no longer tests batches.
 const SEEDS_TO_EXPECT_A_BATCH: u64 = 30;
 
-/// This many seeds must reach every state of the decisions on elections.
+/// A series of this many seeds must reach every election state.
 const SEEDS_TO_EXPECT_ALL_STATES: u64 = 50;
 
 /// The parameters for running a range of seeds.

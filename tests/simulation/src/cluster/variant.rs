@@ -1,8 +1,10 @@
-//! What a seed selects, apart from its random choices and its [lasting fault](super::lasting).
+//! The options of a run that are computed directly from its seed. The
+//! [lasting fault](super::lasting) is selected separately.
 
 use trellis_queue::FEATURE_LEVEL;
 
-/// The shape of one run. The divisors differ, so that a range of seeds has most combinations.
+/// The options of one run. They depend on the remainders of the seed by different divisors, so that
+/// a range of seeds covers most combinations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Variant {
     pub(super) nodes: usize,
@@ -10,13 +12,15 @@ pub(super) struct Variant {
     pub(super) profile: &'static str,
     /// If set, the cluster starts at this feature level and is upgraded during the faults.
     pub(super) earlier_level: Option<u32>,
-    /// Without managed load, the clients of plain tubes may also guess job IDs.
+    /// Whether the run also uses managed queues. If not, the clients of plain tubes may guess job
+    /// IDs.
     pub(super) has_managed_load: bool,
     /// Whether the managed load continues after the cluster has recovered.
     pub(super) has_healthy_phase: bool,
     /// Whether the run begins with [a deposed leader](super::deposed_leader).
     pub(super) has_deposed_leader: bool,
-    /// Whether one node at a time has a fault, so that the checker excuses little.
+    /// Whether only one node at a time has a fault. The checker is then stricter, because it can
+    /// attribute fewer anomalies to faults.
     pub(super) has_single_faults: bool,
     /// Whether a [schedule](super::schedule) replaces the lasting and the random faults.
     pub(super) has_schedule: bool,

@@ -60,8 +60,9 @@ struct SessionRecord {
     /// The reserves that lost their job before the client received the reply. The node may submit
     /// them again.
     revoked: BTreeSet<usize>,
-    /// Those of `revoked` that cannot have been submitted again, each with the job that it lost.
-    /// Either the node has not applied the revocation, or it has closed the connection instead.
+    /// The reserves in `revoked` that the node cannot have submitted again, each with the job that
+    /// it lost. Either the node has not applied the revocation yet, or it has closed the
+    /// connection.
     unrepeatable: BTreeMap<usize, u64>,
     /// The replies whose job was taken over before the client received them. The node may already
     /// have been sending them.

@@ -1,8 +1,8 @@
 //! Single seeds of the cluster simulation. `make sim SEEDS=1..500` runs many.
 //!
-//! Each test names what its seed selects, and asserts that where the outcome shows it. Seeded bugs
-//! rely on these seeds. The tests start the `trellis-sim` binary, because a seed is deterministic
-//! only in a new process.
+//! Each test is named after the faults or options that its seed selects, and asserts them if they
+//! are visible in the outcome. The bugs in `tests/mutations` rely on these seeds to be caught. The
+//! tests start the `trellis-sim` binary, because a seed is deterministic only in a new process.
 
 use std::{fs, path::PathBuf, process::Command};
 

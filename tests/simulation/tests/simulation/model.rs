@@ -50,7 +50,8 @@ fn a_poll_is_told_apart_from_a_revoked_reserve() {
     }
 }
 
-/// Two polls look the same in the log. Here the second was submitted before the first lost its job.
+/// Two polls (reserves with a timeout of 0) look the same in the log. With this seed, the second
+/// poll is submitted before the first poll's job is revoked.
 #[test]
 fn a_poll_is_told_apart_from_a_revoked_poll() {
     if let Some((_, violation)) = walk(4_191_553_057, None, 1, TIME_LIMIT).violation {

@@ -33,7 +33,7 @@ pub struct ClusterBuilder {
     nodes_per_group: u16,
     groups: u16,
     auto_restart: bool,
-    /// `None` unless the test has chosen.
+    /// The timers that the test has chosen, if any.
     timers: Option<Timers>,
     settings: Vec<(String, String)>,
 }

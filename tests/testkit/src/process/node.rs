@@ -61,7 +61,8 @@ impl LaunchConfig {
     }
 
     /// Configures a node with clients on `port`, peers on `port + 1` and the admin port on
-    /// `port + 2`. Its log file is next to the data directory, and it has the production timers.
+    /// `port + 2`. The node has the production timers, and logs to a file next to its data
+    /// directory.
     pub fn at(ip: Ipv4Addr, port: u16, binary: &Path, name: String, data_dir: PathBuf) -> Self {
         let at = |port| SocketAddr::from((ip, port));
         Self {

@@ -37,7 +37,8 @@ pub struct Nodes {
 const LOG_LINES_ON_FAILURE: usize = 40;
 
 impl Drop for Nodes {
-    /// The logs are about to be deleted, and a rare failure cannot be explained without them.
+    /// Prints the end of each node's log if the test has failed. The logs are about to be deleted,
+    /// and a rare failure cannot be explained without them.
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in &self.nodes {

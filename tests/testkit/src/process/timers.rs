@@ -13,8 +13,8 @@ pub enum Timers {
     /// The server's defaults, for tests that inject a fault or test failover. A leader that pauses
     /// for a second or two loses its term.
     Production,
-    /// Timers that outlast a pause of a few seconds in any process, for tests that need no failure
-    /// to be detected.
+    /// Timers that outlast a pause of a few seconds in any process, for tests that do not depend on
+    /// failure detection.
     Tolerant,
 }
 
@@ -26,12 +26,12 @@ impl Timers {
     /// The commit timeout of [`Self::Tolerant`]. It is below the 30 s for which tests wait, so that
     /// a failed test shows the server's error.
     pub const TOLERANT_COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
-    /// The node lease of [`Self::Tolerant`]. A node does not fence itself before a command times
-    /// out.
+    /// The node lease of [`Self::Tolerant`]. It exceeds the commit timeout, so that a node does not
+    /// fence itself before a command times out.
     pub const TOLERANT_NODE_LEASE: Duration = Duration::from_secs(30);
 
-    /// Returns how late a follower may be before it counts as slow. The server's default would take
-    /// a busy machine for a slow node.
+    /// Returns how far a follower may lag before it counts as slow. With the server's default,
+    /// healthy nodes on a busy test machine would count as slow.
     pub fn slow_node_delay(self) -> Duration {
         match self {
             Self::Production => Duration::from_secs(2),
@@ -48,7 +48,7 @@ impl Timers {
         }
         let slow_node = ("TRELLIS_SLOW_NODE_MS", self.slow_node_delay());
         let settings = match self {
-            // The long suites do not run under nextest, and test the default.
+            // The long suites, which do not run under nextest, keep the default `slow_node_ms`.
             Self::Production if env::var_os("NEXTEST").is_none() => Vec::new(),
             Self::Production => vec![slow_node],
             Self::Tolerant => vec![

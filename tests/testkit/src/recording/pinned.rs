@@ -1,5 +1,5 @@
-//! Writers that stay on one node whatever it reports, so that a history shows when each node
-//! served.
+//! *Pinned* writers, which each stay on one node even if it reports that it is not ready. The
+//! history therefore shows when each node served writes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,14 +20,15 @@ const PUTS_PER_SECOND: u32 = 5;
 const PACED_BODY_BYTES: u32 = 16_384;
 const LIGHT_BODY_BYTES: u32 = 100;
 
-/// What one writer offers, unless the load is light.
+/// The rate at which one writer tries to put body bytes, except under [`Load::Light`].
 pub const PINNED_BYTES_PER_SECOND: u32 = PUTS_PER_SECOND * PACED_BODY_BYTES;
 
-/// A writer whose connections all wait opens another after this time. They may lead to a process
-/// that no longer exists.
+/// If all of a writer's connections have waited this long for a reply, it opens another. The old
+/// connections may lead to a process that no longer exists.
 const NEW_CONNECTION_AFTER: Duration = Duration::from_secs(1);
 
-/// The clients of each node are numbered from a multiple of this, after those of the workload.
+/// The size of each node's range of client numbers. The workload's clients are numbered from 0, the
+/// pinned clients of node 0 from 1,000, those of node 1 from 2,000, and so on.
 const CLIENT_NUMBERS_PER_NODE: u32 = 1_000;
 
 /// Puts jobs into `tube` through `node` and deletes them, until the sender of `load` is dropped.
@@ -47,7 +48,7 @@ pub async fn run_pinned_writer<P: Environment>(
         if !busy.is_empty() && last_put.elapsed() < NEW_CONNECTION_AFTER {
             continue;
         }
-        // Only clients with odd numbers use a proxy.
+        // The number is even, because clients with odd numbers may connect through a proxy.
         let number = CLIENT_NUMBERS_PER_NODE * (node as u32 + 1) + 2 * busy.len() as u32;
         let client = idle
             .pop()
@@ -65,7 +66,7 @@ pub async fn run_pinned_writer<P: Environment>(
         };
         busy.spawn(put_and_delete(client, node, put));
         last_put = Instant::now();
-        // A spare connection could break unnoticed.
+        // Close the idle connections, because they could break unnoticed before their next use.
         idle.iter_mut()
             .for_each(|client| client.close(ClosedBy::Client));
     }

@@ -170,8 +170,8 @@ pub struct Backend {
     pub addresses: Vec<SocketAddr>,
     /// Starts a dedicated server. If this is `None`, the scripts that need one are skipped.
     pub start_server: Option<StartServer>,
-    /// How much later than specified a timed reply may arrive, where latency is
-    /// [checked](crate::assert_latency_below).
+    /// How much later than specified a timed reply may arrive. This applies only to runs that
+    /// [check latency](crate::assert_latency_below).
     pub late_tolerance: Duration,
 }
 

@@ -123,7 +123,7 @@ struct Runner<'a> {
     bindings: Bindings,
     /// The time of the latest [`Event::MarkTime`]. The next timed reply consumes it.
     marked_at: Option<Duration>,
-    /// The time of the latest [`Event::MarkTime`], for the ranges of statistics.
+    /// The time of the latest [`Event::MarkTime`], from which a script's `elapsed` is measured.
     elapsed_from: Duration,
     transcript: VecDeque<String>,
 }

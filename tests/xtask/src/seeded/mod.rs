@@ -2,9 +2,9 @@
 //! that a test fails.
 //!
 //! Each bug is a patch in `tests/mutations` that names the test written to expose it. The bug is
-//! *caught* if that test passes without the patch, and with it fails an assertion or, in the
-//! simulation, finds a violation. A patch that does not apply or compile is an error. Patches are
-//! applied to a scratch copy of the sources, never to the checkout.
+//! *caught* if that test passes without the patch and fails with it. The failure must be a failed
+//! assertion or, in the simulation, a violation. A patch that does not apply or compile is an
+//! error. Patches are applied to a scratch copy of the sources, never to the checkout.
 
 pub(crate) mod patch;
 mod report;

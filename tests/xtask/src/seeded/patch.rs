@@ -33,7 +33,8 @@ pub(crate) struct Patch {
     pub(crate) package: String,
     /// The name of the test function that must catch the bug, without its module path.
     pub(crate) test: String,
-    /// Whether the bug is declared to make its test hang. Only then does a timeout catch it.
+    /// Whether the patch declares that its test hangs. Only then does a timeout count as catching
+    /// the bug.
     pub(super) hangs: bool,
     /// The suites that should also catch the bug, cheapest first.
     pub(super) suites: Vec<&'static Suite>,

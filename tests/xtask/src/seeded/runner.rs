@@ -21,7 +21,8 @@ const SIMULATION: &str = "trellis-sim";
 
 /// A single test that runs for this long is considered hung. The format is that of `timeout(1)`.
 const TEST_TIMEOUT: &str = "3m";
-/// Also for a test of the simulation, which takes minutes on a slow machine.
+/// The time limit of a suite. It also applies to a single test of the simulation, which takes
+/// minutes on a slow machine.
 const SUITE_TIMEOUT: &str = "15m";
 
 /// Something that may catch a bug.

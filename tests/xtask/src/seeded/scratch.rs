@@ -2,8 +2,8 @@
 //!
 //! Cargo identifies a crate by its path within the workspace, and decides by file times whether to
 //! rebuild it. Two copies of the sources that share a target directory would therefore use each
-//! other's artifacts, or take turns as checkouts do. The scratch copy shares only those of the
-//! dependencies:
+//! other's artifacts, or have to wait for each other, as two checkouts do. The scratch copy shares
+//! only the artifacts of dependencies:
 //! - It compiles the workspace's crates through a wrapper, which Cargo includes in the names of
 //!   their artifacts.
 //! - Programs, whose names are fixed, go to its own target directory.

@@ -25,7 +25,7 @@ pub(super) enum Verdict {
     Failed(Failure),
     /// The run or one of its waits reached a time limit.
     TimedOut(Failure),
-    /// The run did not pass, for this reason, which says nothing about the bug.
+    /// The run failed for the given reason, which does not show whether the test detects the bug.
     Inconclusive(&'static str),
 }
 
@@ -119,7 +119,8 @@ fn failed_assertion(lines: &[&str]) -> Option<Failure> {
     let test = status.rsplit(' ').next()?;
     let is_panic_in =
         |line: &str, thread: &str| line.starts_with(thread) && line.contains("panicked at");
-    // The test's own thread has the last word, unless an assertion in another one ended the test.
+    // Prefer the last panic of the test's own thread. If there is none, another thread ended the
+    // test, so use the first panic of any thread.
     let own_thread = format!("thread '{test}'");
     let panic = (lines
         .iter()

@@ -83,8 +83,9 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     Ok(summarize(&mut report, &skipped) && succeeded)
 }
 
-/// Returns the number of cores for which there is also enough memory, as `tests/scripts/cache.sh`
-/// has estimated it. Some tests require most of the slots of two cores, so it is at least two.
+/// Returns the number of cores for which there is also enough memory, as estimated by
+/// `tests/scripts/cache.sh`. The result is at least two, because some tests reserve most of the
+/// nextest slots that two cores provide.
 fn usable_cores() -> Result<usize> {
     let cores = std::thread::available_parallelism()?.get();
     let jobs = std::env::var("CARGO_BUILD_JOBS").ok();

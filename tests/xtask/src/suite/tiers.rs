@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail, ensure};
 use serde::Deserialize;
 
-/// The names of all tiers. A test that is in no group is in the first.
+/// The names of all tiers. A test that is in no group belongs to `main`.
 pub(super) const TIERS: [&str; 6] = ["main", "long", "compat", "upgrade", "faults", "nightly"];
 
 #[derive(Debug, Deserialize)]
@@ -36,7 +36,7 @@ pub(super) struct Group {
     pub(super) requires: Vec<String>,
     #[serde(default)]
     tests: Vec<String>,
-    /// The group also has the tests of these packages that no pattern matches.
+    /// Packages whose tests belong to this group, unless a pattern of another group matches them.
     #[serde(default)]
     packages: Vec<String>,
 }
@@ -79,8 +79,8 @@ impl Tiers {
             .collect()
     }
 
-    /// Returns the index of each test's group, if it has one. `tests` lacks those of the packages
-    /// in `unlisted`. Fails if a pattern is stale or overlaps another.
+    /// Returns the index of each test's group, if it has one. `unlisted` names the packages whose
+    /// tests are missing from `tests`. Fails if a pattern is stale or overlaps another.
     pub(super) fn assign(&self, tests: &[Test], unlisted: &[&str]) -> Result<Vec<Option<usize>>> {
         let mut assigned = vec![None; tests.len()];
         for (index, group) in self.groups.iter().enumerate() {
@@ -185,7 +185,8 @@ mod tests {
         assert_eq!(error("'a', 'a put'"), "two patterns match a put");
     }
 
-    /// Package `a` is in the tier `long`, except for one test. So is all of `b`.
+    /// Returns tiers in which the packages `a` and `b` belong to `long`. Patterns move one test of
+    /// `a` to `main`, and the disk tests of `b` to `faults`.
     fn tiers_by_package() -> Tiers {
         let text = "requirements = {}\ngroups = [
             { tier = 'long', packages = ['a', 'b'] },

@@ -42,8 +42,8 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Checks that the pages and headings that the product names exist, and that no message has a path
-/// in its text, where it would not become a link.
+/// Checks that the pages and headings to which the product's messages refer exist. Also rejects a
+/// page's path inside the text of a message, because such a path is not turned into a link.
 fn check_messages(tree: &Tree, findings: &mut Vec<Finding>) {
     let sources = tree
         .with_suffix(".rs")

@@ -13,7 +13,7 @@ use super::entry::{Entry, NoJobs, on};
 use crate::scale::bulk::{open_tube, put};
 use crate::scale::payload;
 
-/// The commands that a client sends without waiting for a reply.
+/// The number of commands that a client sends without waiting for a reply.
 const PIPELINE_DEPTH: usize = 16;
 
 /// Lists an entry for each variant of [`Request`]. The list does not compile if one is missing.
@@ -66,8 +66,8 @@ pub(super) fn entries() -> Vec<(String, Entry)> {
     }
 }
 
-/// Pipelines `requests`. It reads all replies even after a failure, so that the next step gets its
-/// own.
+/// Pipelines `requests`. Reads all replies even after a failure, so that the next step does not
+/// receive leftover replies.
 fn run(caller: &mut Caller, requests: impl IntoIterator<Item = Request>) -> anyhow::Result<()> {
     let mut result = Ok(());
     caller.beanstalk.pipeline(requests, |reply| {
@@ -115,7 +115,8 @@ fn next_jobs(caller: &Caller) -> impl Iterator<Item = JobId> + use<> {
     Vec::from_iter(jobs.take(PIPELINE_DEPTH)).into_iter()
 }
 
-/// Returns the longest names of tubes that do not exist, nearly as many as a client may watch.
+/// Returns maximum-length names of tubes that do not exist. There are nearly as many names as a
+/// client may watch.
 fn new_tubes(caller: &Caller) -> anyhow::Result<Vec<TubeName>> {
     tube_names(|number| format!("{:0100}{number:0100}", caller.index))
 }
@@ -147,7 +148,7 @@ fn reserve(caller: &mut Caller, request: Request) -> anyhow::Result<JobId> {
     }
 }
 
-/// Puts the job behind the other large ones, so that the next reserve needs another body.
+/// Releases the job behind the other large jobs, so that the next reserve must read another body.
 fn release(caller: &mut Caller, job: JobId) -> anyhow::Result<()> {
     let (priority, delay) = (Priority(u32::try_from(caller.round + 1)?), Seconds(0));
     run(
@@ -165,8 +166,8 @@ fn reserve_and_release(caller: &mut Caller, request: Request) -> anyhow::Result<
     release(caller, job)
 }
 
-/// Deletes the large jobs without a reserve, so that history must read them from the disk. Later
-/// rounds work off the small ones.
+/// The first round deletes the large jobs without reserving them, so that the node must read their
+/// bodies from disk to record their history. Later rounds consume the small jobs.
 fn delete(caller: &mut Caller) -> anyhow::Result<()> {
     if caller.round == 0 {
         return run(

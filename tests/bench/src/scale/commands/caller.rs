@@ -1,4 +1,4 @@
-//! One of the clients that repeat an entry.
+//! A *caller* is one of the clients that repeat the command under test.
 
 use serde_json::Value;
 use trellis_types::{JobId, TubeName};
@@ -11,14 +11,14 @@ use crate::scale::constrained::REQUEST_TIMEOUT;
 use crate::servers::api_address;
 
 pub(super) struct Caller {
-    /// The beanstalkd address of its node.
+    /// The beanstalkd address of the node to which the caller connects.
     pub(super) node: String,
     pub(super) api: Api,
-    /// Uses and watches [`Self::queue`].
+    /// A connection that uses and watches [`Self::queue`].
     pub(super) beanstalk: Client,
-    /// Below [`CLIENTS`].
+    /// The caller's number, which is less than [`CLIENTS`].
     pub(super) index: usize,
-    /// The number of its earlier steps.
+    /// The number of steps that the caller has already run.
     pub(super) round: usize,
     subject: Subject,
 }
@@ -39,7 +39,8 @@ impl Caller {
         self.subject.queue.clone()
     }
 
-    /// Returns a large job that no other caller uses. It changes in each round, to miss the caches.
+    /// Returns a large job that no other caller uses. Each round gets a different job, so that
+    /// reads miss the caches.
     pub(super) fn job(&self) -> JobId {
         let jobs = &self.subject.large_jobs;
         jobs[self.round % (jobs.len() / CLIENTS) * CLIENTS + self.index]
@@ -55,7 +56,7 @@ impl Caller {
             .step_by(CLIENTS)
     }
 
-    /// Alternates between rounds, so that a repeated change is never redundant.
+    /// Returns a flag that flips in each round, so that a repeated update always changes a value.
     pub(super) fn toggle(&self) -> bool {
         (self.index + self.round).is_multiple_of(2)
     }

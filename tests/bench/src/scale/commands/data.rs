@@ -1,4 +1,4 @@
-//! The unfavorable data on which the entries run. `docs/internals/benchmarks.md` states its sizes.
+//! The worst-case data on which the commands run. `docs/internals/benchmarks.md` states its sizes.
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -13,29 +13,32 @@ use crate::scale::constrained::{ConstrainedCluster, REQUEST_TIMEOUT};
 use crate::scale::{payload, queues};
 use crate::servers::api_address;
 
-/// The clients that repeat an entry.
+/// The number of clients that repeat an entry.
 pub(super) const CLIENTS: usize = 32;
-/// Empty queues for the lists. The shared queue is their dead-letter queue.
+/// The number of empty queues, which exist to make lists long. They all use the shared queue as
+/// their dead-letter queue.
 pub(super) const IDLE_QUEUES: usize = 1_000;
-/// The number of schedules, and of tokens: a full page.
+/// The number of schedules, and also of tokens. This many fill one page of a list.
 const DOCUMENTS: usize = 100;
 const SHARED_QUEUE: &str = "shared";
-/// Starts the name of every queue that is deleted after its entry.
+/// The name prefix of the queues that are created for one entry and deleted after it.
 const SCRATCH_PREFIX: &str = "scratch-";
 
 const READY_JOBS: u64 = 40_000;
 const DONE_JOBS: u64 = 30_000;
 const FAILED_JOBS: u64 = 1_000;
 const IN_FLIGHT_JOBS: u64 = 1_000;
-/// With the large jobs, as many as one bulk action changes atomically.
+/// The number of small jobs in a scratch queue. Adding the large jobs gives the most jobs that one
+/// bulk action changes atomically.
 const SCRATCH_JOBS: u64 = 10_000 - LARGE_JOBS;
-/// Together they exceed a node's body cache.
+/// The number of large jobs in a queue. Their total size exceeds a node's body cache.
 const LARGE_JOBS: u64 = 400;
 const SMALL_BYTES: usize = 256;
-/// Longer than any run.
+/// A duration that outlasts any run, for timers that must not expire.
 const HOLD_SECONDS: u32 = 43_200;
 
-/// What an entry runs on. One that changes jobs or history must not use the shared queue.
+/// The data on which an entry runs. An entry that changes jobs or history must not use the shared
+/// queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Data {
     /// The shared queue and its ready jobs.
@@ -118,7 +121,8 @@ impl DataSet {
     }
 }
 
-/// Deletes the queues of an entry, and waits so that the next one does not pay for that.
+/// Deletes the queues of an entry. Waits until they are gone, so that the deletion does not slow
+/// down the next entry.
 pub(super) fn clean_up(nodes: &ConstrainedCluster, data: Data) -> anyhow::Result<()> {
     if matches!(data, Data::Shared | Data::SharedHistory) {
         return Ok(());
@@ -130,7 +134,8 @@ pub(super) fn clean_up(nodes: &ConstrainedCluster, data: Data) -> anyhow::Result
         if queues.is_empty() {
             return Ok(Ok(()));
         }
-        // A queue that is already being deleted refuses this, so only the list decides.
+        // These requests fail for a queue that is already being deleted. Their errors therefore do
+        // not end the wait, which lasts until the list is empty.
         let result = parallel::map(queues, |queue| {
             let name = queue["name"].as_str().context("a queue has no name")?;
             api.call("PUT", &format!("queues/{name}"), r#"{"history_s":null}"#)?;
@@ -149,13 +154,14 @@ pub(super) fn queue_settings() -> Value {
     settings
 }
 
-/// Returns a schedule with a body near the limit, whose next runs take long to find.
+/// Returns a schedule whose body is near the size limit. It runs only on February 29, so its next
+/// run times are expensive to compute.
 pub(super) fn schedule(queue: &str) -> Value {
     let body = payload::plain(32_000);
     json!({"cron": "0 0 29 2 *", "zone": "Europe/Berlin", "queue": queue, "body": body})
 }
 
-/// Returns a report with its own error, and a trace near the limit.
+/// Returns a failure report with a unique error text, and a trace near the size limit.
 pub(super) fn failure_report() -> Value {
     let error = format!("Exception{:x}: the job failed", payload::random());
     json!({"error": error, "trace": "at Job->handle()\n".repeat(450)})
@@ -219,7 +225,8 @@ impl Filler {
         }
     }
 
-    /// The large jobs are first by ID and by priority, where scans and deliveries begin.
+    /// Adds large and small jobs. The large jobs come first by ID and by priority, so that scans
+    /// and deliveries begin with them.
     fn add_backlog(&self, small_jobs: u64, delay: u32) -> anyhow::Result<Subject> {
         let large_jobs = self.put_large(LARGE_JOBS, delay)?;
         self.put_small(small_jobs, delay)?;
@@ -267,7 +274,8 @@ impl Filler {
         Ok(put_many(&self.targets, &self.queue, count as u64, next_put)?.concat())
     }
 
-    /// `jobs` must be all ready jobs of the queue.
+    /// Reserves the jobs and sends `finish` for each. `jobs` must list every ready job of the
+    /// queue.
     fn consume(&self, jobs: &[JobId], finish: fn(JobId) -> Request) -> anyhow::Result<()> {
         consume_many(&self.targets, &self.queue, jobs.len() as u64, finish)
     }

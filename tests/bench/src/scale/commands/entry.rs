@@ -1,4 +1,4 @@
-//! The load for one command, and the count of what it achieved.
+//! An *entry* is the load that tests one command. This module repeats it and counts the results.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use super::data::Data;
 use crate::api::is_overload;
 use crate::parallel;
 
-/// The pause after a repetition without an effect, in which the nodes can use the CPU.
+/// The pause after a repetition that had no effect. It leaves the CPU to the nodes.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// One repetition: the command and the requests that it depends on.
@@ -45,8 +45,8 @@ struct Tally {
 }
 
 impl Entry {
-    /// Lets each caller begin steps for `duration`, and describes the results. Fails if no step
-    /// succeeded, because a load of refusals proves nothing.
+    /// Lets each caller repeat the step for `duration`, and describes the results. Fails if no step
+    /// succeeded, because refused requests do not show what the command costs.
     pub(super) fn repeat(
         &self,
         callers: Vec<Caller>,

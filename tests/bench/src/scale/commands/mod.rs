@@ -1,5 +1,5 @@
 //! Repeats the most expensive form of every route, SQS action and beanstalkd command, and checks
-//! that other clients do not notice.
+//! that other clients do not notice. The load that tests one of them is called an *entry*.
 
 mod beanstalk;
 mod caller;
@@ -22,7 +22,8 @@ use super::verdict::Verdict;
 use crate::parallel;
 
 const WORST_ROWS: usize = 5;
-/// Shorter than usual, because there are a hundred entries.
+/// How long other clients are still observed after an entry ends. This is shorter than in other
+/// experiments, because there are about a hundred entries.
 const AFTERMATH: Duration = Duration::from_millis(250);
 
 pub(super) fn estimate_seconds(args: &ScaleArgs) -> f64 {
@@ -67,8 +68,8 @@ pub(super) fn every_command(context: &ExperimentContext) -> anyhow::Result<Vec<V
     Ok(verdicts)
 }
 
-/// Returns the entries called `names`, or all if there are none. Fails if the product has a command
-/// without an entry.
+/// Returns the entries called `names`, or all entries if `names` is empty. Fails if the server has
+/// a command without an entry.
 fn select(names: &[String]) -> anyhow::Result<Vec<(String, Entry)>> {
     let mut entries = routes::entries();
     entries.extend(sqs::entries()?);

@@ -1,5 +1,5 @@
-//! The most expensive form of each route of the HTTP API. A filter for `absent` matches nothing, so
-//! its scan reads and decodes as much as it may.
+//! The most expensive form of each route of the HTTP API. No job contains the word `absent`, so a
+//! scan that filters for it reads and decodes jobs until it reaches the server's limit.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use super::entry::{Entry, NoJobs, on};
 use crate::scale::{payload, queues};
 use crate::servers::api_address;
 
-/// The large bodies that fit into one send, and into one import.
+/// The number of large bodies that fit into one send request, and into one import request.
 const SENT_BODIES: usize = 4;
 const IMPORTED_BODIES: usize = 8;
 /// How long a WebSocket worker waits for a batch, which other workers may have taken.
@@ -144,7 +144,8 @@ fn entry(id: OperationId) -> Entry {
     }
 }
 
-/// Rotates between two filters and a full page, because each is expensive in another way.
+/// Returns one of three queries in turn: two filters and a full page. Each is expensive in a
+/// different way.
 fn scan_query(caller: &Caller) -> &'static str {
     let queries = ["name=absent", "text=absent", "limit=100"];
     queries[(caller.index + caller.round) % queries.len()]
@@ -154,7 +155,8 @@ fn scan(caller: &Caller, path: &str) -> anyhow::Result<()> {
     caller.get(&format!("{path}?{}", scan_query(caller)))
 }
 
-/// Changes the order of delivery, which affects every key. Some concurrent changes conflict.
+/// Changes the queue's delivery order, which affects every key. The request may fail because it
+/// conflicts with another caller's change.
 fn reindex(caller: &Caller, method: &str) -> anyhow::Result<()> {
     let mut settings = queue_settings();
     settings["per_key"] = json!({"fair": caller.toggle(), "ordered": caller.toggle()});
@@ -171,7 +173,8 @@ fn delete_queue(caller: &mut Caller) -> anyhow::Result<()> {
     )
 }
 
-/// Gives the caller a queue with jobs again, after its first round has deleted the prepared one.
+/// Recreates the caller's queue with some jobs. The first round skips this, because it still has
+/// the prepared queue to delete.
 pub(super) fn refill(caller: &Caller) -> anyhow::Result<()> {
     if caller.round > 0 {
         caller.send("PUT", "queues/{queue}", queue_settings())?;
@@ -202,7 +205,7 @@ fn check_progress(response: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Selects every failed job by a filter that needs its body.
+/// Sends a request to `path` that selects every failed job, with a filter that must read each body.
 fn resolve(caller: &Caller, path: &str) -> anyhow::Result<()> {
     check_progress(&caller.post(path, json!({"filter": {"text": r"App\Jobs"}}))?)
 }
@@ -236,7 +239,8 @@ fn with_schedule(
     caller.send("DELETE", "schedules/{queue}", "").and(result)
 }
 
-/// Omits the bodies, whose parsing would take CPU time from the nodes.
+/// A batch of deliveries. The bodies are omitted, because parsing them would take CPU time from the
+/// nodes.
 #[derive(Deserialize)]
 struct Batch {
     messages: Vec<Delivery>,

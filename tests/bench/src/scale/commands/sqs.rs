@@ -10,10 +10,11 @@ use super::routes::refill;
 use crate::api::Refusal;
 use crate::scale::payload;
 
-/// The product's table is read as text, because its crate would link most of the server.
+/// The source file that lists the server's SQS actions. It is read as text, because depending on
+/// its crate would link most of the server.
 const ACTIONS_SOURCE: &str = include_str!("../../../../../crates/sqs/src/action.rs");
 const BATCH_MESSAGES: usize = 10;
-/// The large bodies that fit into the largest message.
+/// The number of large bodies that fit into the largest SQS message.
 const BODIES_PER_MESSAGE: usize = 17;
 const TAGS_MAX: usize = 50;
 

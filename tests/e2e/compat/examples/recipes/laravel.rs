@@ -61,7 +61,8 @@ fn tenants() {
     in_namespace("recipes::laravel::tenants", || (), share_workers);
 }
 
-/// Follows the recipe up to its worker, which leaves one job. Returns the cluster and the proxy.
+/// Follows the recipe, but stops before it starts the worker, so one job stays in the queue.
+/// Returns the cluster and the proxy.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
     link_program(shell, "php", CURRENT_PHP);
@@ -213,7 +214,8 @@ fn assert_postponed_jobs_run(shell: &Shell, worker: &Process) {
     });
 }
 
-/// Kills the first `nodes` nodes in turn during the first job of a chain, which has one attempt.
+/// Kills the first `nodes` nodes in turn while the first job of a chain is running. The job is
+/// allowed only one attempt.
 fn assert_chain_survives_crashes(shell: &Shell, chain: &str, nodes: usize) {
     let failures = shell.run("php artisan failures");
     let worker = shell.spawn(chain, "php artisan queue:work --tries=1");

@@ -14,7 +14,7 @@ use super::{
 
 const CURRENT_PHP: &str = "$BUILD_CACHE/frameworks/bin/php";
 
-/// Only the requests that come through a load balancer need a token.
+/// The command for a cluster in which only requests through a load balancer need a token.
 const CLUSTER_WITH_TOKENS: &str = "trellis local --set api_auth=remote";
 
 #[test]

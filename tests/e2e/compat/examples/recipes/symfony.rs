@@ -19,7 +19,8 @@ fn follow_recipe(shell: &Shell) {
     assert_retries_survive_deduplication(shell);
 }
 
-/// Follows the recipe up to its worker, which leaves one job. Returns the cluster and the proxy.
+/// Follows the recipe, but stops before it starts the worker, so one job stays in the queue.
+/// Returns the cluster and the proxy.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
     let nodes = "127.0.0.1:11300,127.0.0.1:11310,127.0.0.1:11320";
@@ -44,8 +45,8 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     [cluster, proxy]
 }
 
-/// Messenger puts a retry before it deletes the failed job. Here both have the same ID, because the
-/// default serializer's headers never change.
+/// Symfony Messenger retries a job by putting a copy before it deletes the original. Here both jobs
+/// have the same deduplication ID, because the default serializer's headers never change.
 fn assert_retries_survive_deduplication(shell: &Shell) {
     let _worker = shell.spawn("deduplicated", "php bin/console messenger:consume emails");
     for (dead, mode) in [(2, "latest"), (3, "until-started")] {

@@ -15,7 +15,8 @@ pub(in crate::cluster) enum Direction {
 }
 
 impl Direction {
-    /// Returns the bottlenecks that a packet can meet after one of this direction.
+    /// Returns the bottlenecks that a packet can still meet after this one. A packet passes the
+    /// sender's outgoing bottleneck first, and then the receiver's incoming bottleneck.
     pub(super) fn rest_of_path(self) -> &'static [Self] {
         match self {
             Self::Out => &[Self::In],

@@ -103,14 +103,16 @@ async fn check_dead_letter_in_flight<P: Environment>(
             "{lease} of {dead_letter_queue} was deleted through {queue}"
         ));
     }
-    // A late duplicate of the deletion would succeed once the lease has ended.
+    // Skip this check if the deletion was retried. The check ends the lease, and a late duplicate
+    // of the deletion could then remove the message.
     if context.level >= 6 && !deleted.retried && deleted.body["done"] == 0 {
         check_report(context, queue, dead_letter_queue, &message).await?;
     }
     Ok(())
 }
 
-/// The error of an attempt in the dead-letter queue cannot be replaced through the source queue.
+/// Checks that a report sent to the source queue cannot replace the error of an attempt that failed
+/// in the dead-letter queue.
 async fn check_report<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,

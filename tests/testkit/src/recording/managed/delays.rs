@@ -1,7 +1,8 @@
-//! Checks delays under debouncing, and the cap of a key, with keyed puts and sends.
+//! Checks the delays of debounced jobs and the limit on messages per key, with puts and HTTP sends.
 //!
-//! No job may start before the earliest delay of its ID has passed. The last accepted version of
-//! each ID must arrive, although its ordered key also has a job that is due after the run.
+//! Jobs with the same deduplication ID are *versions* of one job. No version may be delivered
+//! before the earliest due time among them. The last accepted version must be delivered, even if
+//! its ordered key also has a job that is not due until after the run.
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
@@ -21,7 +22,7 @@ use super::{
 const KEY_MESSAGES_MAX: usize = 3;
 /// A delay that outlasts every run.
 const NEVER_S: u32 = 30 * 86_400;
-/// The key, the deduplication ID and the delay of each job. Its index is its version.
+/// The key, the deduplication ID and the delay of each job. A job's index is its version number.
 const JOBS: [(&str, u32, u32); 10] = [
     ("ordered", 0, 3),
     ("ordered", 1, NEVER_S),
@@ -35,7 +36,7 @@ const JOBS: [(&str, u32, u32); 10] = [
     ("capped", 6, NEVER_S),
 ];
 
-/// For some IDs, a version.
+/// A map from deduplication ID to version number.
 type Versions = BTreeMap<u32, u32>;
 
 pub(super) fn settings() -> Value {
@@ -65,7 +66,8 @@ pub(super) async fn run<P: Environment>(
     tokio::try_join!(biased; producing, consume(context, queue, &expected)).map(drop)
 }
 
-/// Returns the versions that must arrive, unless a later one does.
+/// Submits [`JOBS`], and returns the versions that must be delivered. A later version with the same
+/// ID may be delivered instead.
 async fn produce<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,

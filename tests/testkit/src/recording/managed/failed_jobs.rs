@@ -1,7 +1,8 @@
 //! Lets jobs fail as in a framework, and then retries them through two nodes at once (ADR 0032).
 //!
-//! Only the jobs that still need it may get a copy, and only one. Failed jobs are part of history,
-//! so a missing copy is recorded as a gap in it.
+//! A retry puts a copy of the failed job. Only jobs that still need a retry may be copied, and each
+//! only once. Failed jobs are stored in the queue's history, so a missing copy is recorded as a gap
+//! in that history.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
     if context.level < 6 || context.number % 4 != 2 {
         return Ok(());
     }
-    // The name must be valid in SQS, which deletes a queue and its messages with one request.
+    // The name must be valid in SQS, because the check uses SQS to delete the queue and its
+    // messages with one request.
     let tube = Tube {
         context,
         name: context.name("failed").replace('.', "-"),

@@ -151,7 +151,7 @@ impl<P: Environment> Operator<'_, P> {
     }
 
     async fn check_delays(&self) -> Result<(), String> {
-        // Below this level, `max_wait_s` shortens delays.
+        // Below feature level 6, `max_wait_s` shortens delays, so the check would fail.
         if self.context.level < 6 {
             return Ok(());
         }

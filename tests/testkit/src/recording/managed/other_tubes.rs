@@ -1,7 +1,8 @@
-//! Checks a fair queue beside other tubes (ADR 0034).
+//! Checks how a fair queue interacts with other tubes (ADR 0034).
 //!
-//! Its messages must keep their key when an operator tries to move them to a plain tube. A worker
-//! that also watches another queue must get them before that queue's younger message.
+//! The fair queue's messages must keep their key when an operator tries to move them to a plain
+//! tube. A worker that also watches a second queue must get them before a newer message of the
+//! second queue.
 
 use serde_json::{Value, json};
 use trellis_checker::history::managed::Event;
@@ -45,7 +46,8 @@ pub(super) async fn run<P: Environment>(
         sent.push(id.to_owned());
     }
 
-    // The plain tube exists only while the worker watches it, which a fault can end.
+    // The plain tube exists only while the worker watches it. A fault can disconnect the worker, so
+    // the move may also fail with `queue_not_found`.
     let plain = context.name("plain");
     let worker = watch(context, [fair, other, &plain]).await;
     let action = json!({"action": "move", "to": plain, "ids": [sent[0]]});
@@ -82,8 +84,8 @@ async fn watch<P: Environment>(
     Some(worker)
 }
 
-/// Returns the IDs of the messages that the worker got. It stops at the first fault, after which
-/// a message may be reserved for nobody.
+/// Returns the IDs of the messages that the worker got. The worker stops at the first failed
+/// request, because a message may then be reserved although no worker has received it.
 async fn work<P: Environment>(mut worker: Connection<P::Stream>) -> Vec<String> {
     let reserve = || beanstalk::Request::ReserveWithTimeout(Seconds(0));
     let mut received = Vec::new();

@@ -101,7 +101,7 @@ async fn put<P: Environment>(context: &ScenarioContext<P>, message: usize) -> Op
     matches!(reply, beanstalk::Reply::Inserted(_)).then_some(())
 }
 
-/// Returns `None` if the outcome is unknown.
+/// Sends one put, without retries. Returns the reply, or `None` if the outcome is unknown.
 pub(super) async fn put_once<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,

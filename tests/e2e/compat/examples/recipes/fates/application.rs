@@ -1,4 +1,4 @@
-//! Drives a recipe's application, and reads its framework's own record.
+//! Drives a recipe's application, and reads what its framework has recorded about the jobs.
 
 use super::{
     super::Shell,
@@ -11,7 +11,7 @@ pub(super) struct Application<'a> {
 }
 
 impl<'a> Application<'a> {
-    /// Adds the jobs of the table to an application that follows the recipe.
+    /// Adds the job classes of `FATES` to an application that follows the recipe.
     pub(super) fn new(shell: &'a Shell, framework: &'static str) -> Self {
         shell.run(r#"ln -s "$TESTS"/clients/php/recipes/fates fates"#);
         let app = Self { shell, framework };
@@ -37,7 +37,7 @@ impl<'a> Application<'a> {
                     .map(|event| count_lines(&journal, &format!("{name} {event}")));
                 let tally = Tally {
                     succeeded,
-                    // A killed worker raises no event.
+                    // Failures are derived from the other counts: a killed worker raises no event.
                     failed_attempts: started - succeeded - postponed,
                     postponed,
                     failed_jobs: count_lines(&failed, name),
@@ -47,7 +47,8 @@ impl<'a> Application<'a> {
             .collect()
     }
 
-    /// Unlike a tally, this includes Symfony's failure transport.
+    /// Returns how often the job `name` succeeded. Unlike a [`Tally`], this also counts successes
+    /// in Symfony's failure transport.
     pub(super) fn successes(&self, name: &str) -> u64 {
         let journal = self.run("cat journal").replace(" elsewhere", "");
         count_lines(&journal, &format!("{name} succeeded"))

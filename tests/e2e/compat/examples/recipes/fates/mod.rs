@@ -1,5 +1,6 @@
-//! Leads a job to each of its possible ends, and compares what Trellis shows with the framework's
-//! own record. `tests/clients/php/recipes/fates` defines the steps for each framework.
+//! Drives a job to each of its possible outcomes, or *fates*, and compares what Trellis shows with
+//! what the framework has recorded. `tests/clients/php/recipes/fates` defines the steps for each
+//! framework.
 
 mod application;
 mod reports;
@@ -12,8 +13,8 @@ use self::{
 };
 use super::{Page, in_namespace};
 
-/// The class of each job, and its steps. A framework retries all failed jobs at once, so that fate
-/// precedes those that leave one.
+/// The job class and the steps of each fate. A framework retries all failed jobs at once, so
+/// `RetriedByFramework` must precede the fates that leave a failed job.
 const FATES: [(&str, &str); 8] = [
     ("Success", "send $job; work succeed 1"),
     (
@@ -77,8 +78,9 @@ fn symfony() {
     );
 }
 
-/// `failed` has the fates that end as a failed job, with their errors. `gap` is the fate that, as
-/// the recipe warns, the framework still lists as failed after its success.
+/// Runs and checks every fate. `failed` lists the fates that end as a failed job, with their
+/// errors. `gap` names a fate whose job the framework still lists as failed after it has succeeded,
+/// a mismatch that the recipe warns about.
 fn check_fates(app: &Application<'_>, failed: &[(&str, &str)], gap: Option<&str>) {
     // The recipe has left one job.
     app.run("work succeed 1");

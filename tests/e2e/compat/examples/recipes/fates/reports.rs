@@ -7,13 +7,14 @@ use serde_json::Value;
 use super::{super::start_balancer, application::Application};
 use crate::compat::examples::assert_contains;
 
-/// What the jobs throw.
+/// The exception that the failing jobs throw.
 pub(super) const ERROR: &str = "DomainException: card declined";
 
-/// Nothing listens here.
+/// A URL at which nothing listens, which stands in for a stopped node.
 const STOPPED_NODE: &str = "http://127.0.0.1:11603";
 
-/// `forwardfor` makes the requests remote, so that they need a token.
+/// The HAProxy configuration. With `forwardfor`, the node treats the requests as remote, so they
+/// need a token.
 const BALANCER: &str = "listen api
     mode http
     bind 127.0.0.1:11503
@@ -32,7 +33,7 @@ pub(super) fn assert_timeouts_are_reported(app: &Application<'_>) {
     }
 }
 
-/// Needs a queue without failed jobs.
+/// Checks the delivery of failure reports. The queue must have no failed jobs at the start.
 pub(super) fn check_delivery(app: &Application<'_>) {
     let _balancer = start_balancer(app.shell, BALANCER, "11503");
     let frozen_node = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -62,7 +63,7 @@ pub(super) fn check_delivery(app: &Application<'_>) {
     assert_contains(&log, "HTTP 401");
 }
 
-/// Lists the load balancer after `first_urls`.
+/// Configures the application to report to `first_urls`, and then to the load balancer.
 fn configure(app: &Application<'_>, first_urls: &str, token: &str) {
     let settings =
         format!("TRELLIS_URLS={first_urls},http://127.0.0.1:11503/\nTRELLIS_TOKEN={token}\n");

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// The attempts of some jobs in the queue `emails`, and how many of the jobs await a retry.
+/// The counts for a set of jobs in the queue `emails`: their attempts by outcome, and the failed
+/// jobs that await a retry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) succeeded: u64,

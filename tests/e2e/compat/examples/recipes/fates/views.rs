@@ -30,7 +30,8 @@ pub(super) fn wait_for_counts(shell: &Shell, expected: &Tallies) {
     wait_for("the metrics", &sum, || metrics(shell));
 }
 
-/// Checks the lists of failed jobs, and the dashboard's counts. `failed` has names and errors.
+/// Checks the lists of failed jobs, and the dashboard's counts. `failed` has the name and the error
+/// of each job that must be listed.
 pub(super) fn assert_lists(shell: &Shell, expected: &Tallies, failed: &[(&str, &str)]) {
     let api = shell.get("'queues/emails/search?state=failed&unresolved=true'");
     for list in [api, cli(shell, "failed emails")] {
@@ -97,7 +98,7 @@ fn totals(stats: &Value, queue: &Value) -> Tally {
 
 fn metrics(shell: &Shell) -> Tally {
     let text = shell.run("curl http://127.0.0.1:11302/metrics");
-    // A queue without failed jobs has no series for them.
+    // A missing series counts as 0. The series of failed jobs exists only if the queue has some.
     let value = |series: &str| {
         let found = text.lines().find_map(|line| line.strip_prefix(series));
         found.map_or(0, |value| value.trim().parse().expect(value))
