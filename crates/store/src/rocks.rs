@@ -6,6 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use rocksdb::{BoundColumnFamily, DB, Error, ErrorKind, InfoLogger, LogLevel, Options};
 
+/// The size at which RocksDB replaces its MANIFEST, which grows with every flush and is copied into
+/// every snapshot. RocksDB raises this limit by itself for a state with many files.
+const MANIFEST_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// The first corruption or out-of-space error that RocksDB has logged. RocksDB otherwise exposes
 /// only the number of background errors, not their kind.
 #[derive(Clone, Default)]
@@ -31,6 +35,7 @@ pub(crate) fn instance_options() -> (Options, BackgroundError) {
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options.set_max_background_jobs(2);
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
     options.set_info_logger(InfoLogger::new_callback_logger(
         LogLevel::Warn,
         move |level, line| {

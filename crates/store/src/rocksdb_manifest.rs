@@ -36,7 +36,8 @@ mod tests;
 mod version_edit;
 
 use std::fs;
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::Path;
 
 use crate::codec;
@@ -49,6 +50,10 @@ const HEADER_BYTES: usize = 7;
 
 /// The unit that a disk is assumed to write atomically.
 const SECTOR_BYTES: usize = 512;
+
+/// The most bytes that can follow the valid records after a crash. One batch and the space that
+/// RocksDB preallocates are much smaller, so a longer remainder is damage.
+const END_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Checks the MANIFEST of the RocksDB database in `dir`, if there is one, and truncates a torn last
 /// batch. A damaged file is left unchanged.
@@ -69,14 +74,15 @@ pub(crate) fn check_and_repair(dir: &Path) -> io::Result<()> {
         .strip_suffix('\n')
         .filter(|name| is_numbered(name.strip_prefix("MANIFEST-")))
         .ok_or_else(|| codec::invalid_data(format!("CURRENT has invalid content {name:?}")))?;
-    let manifest = match fs::read(dir.join(name)) {
+    let manifest = match fs::File::open(dir.join(name)) {
         Ok(manifest) => manifest,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Err(codec::invalid_data(format!("{name} is missing")));
         }
         Err(error) => return Err(error),
     };
-    match classify_end(&manifest) {
+    let length = manifest.metadata()?.len();
+    match classify_file(manifest)? {
         ManifestEnd::Normal => Ok(()),
         ManifestEnd::TornBatch(offset) => {
             let file = fs::OpenOptions::new().write(true).open(dir.join(name))?;
@@ -84,7 +90,7 @@ pub(crate) fn check_and_repair(dir: &Path) -> io::Result<()> {
             file.sync_all()?;
             tracing::warn!(
                 name,
-                bytes = manifest.len() - offset,
+                bytes = length - offset as u64,
                 "discarding an incomplete last write left by a power failure; nothing depended on it"
             );
             Ok(())
@@ -112,21 +118,65 @@ enum ManifestEnd {
     Damaged(usize),
 }
 
-fn classify_end(manifest: &[u8]) -> ManifestEnd {
-    let mut offset = 0;
-    let mut within_edit = false;
-    let mut last_payload = 0..0;
+/// Classifies the end of a MANIFEST without loading the whole file, which earlier releases let grow
+/// to 1 GiB.
+fn classify_file(mut file: impl Read + Seek) -> io::Result<ManifestEnd> {
+    let mut buffer = Vec::with_capacity(BLOCK_BYTES);
+    let mut valid_blocks: usize = 0;
     loop {
-        offset = skip_trailer(offset);
-        match valid_record_end(manifest, offset) {
-            Some(end) => {
-                within_edit = matches!(record_type(manifest, offset), FIRST | MIDDLE);
-                last_payload = offset + HEADER_BYTES..end;
-                offset = end;
-            }
-            None => break,
+        buffer.clear();
+        file.by_ref()
+            .take(BLOCK_BYTES as u64)
+            .read_to_end(&mut buffer)?;
+        if valid_prefix(&buffer).end < BLOCK_BYTES {
+            break;
         }
+        valid_blocks += 1;
     }
+    // The classification depends on the last valid record, which may be in the previous block.
+    let start = valid_blocks.saturating_sub(1) * BLOCK_BYTES;
+    buffer.clear();
+    file.seek(SeekFrom::Start(start as u64))?;
+    file.take(END_BYTES_MAX as u64).read_to_end(&mut buffer)?;
+    if buffer.len() == END_BYTES_MAX {
+        return Ok(ManifestEnd::Damaged(start + valid_prefix(&buffer).end));
+    }
+    Ok(match classify_blocks(&buffer) {
+        ManifestEnd::Normal => ManifestEnd::Normal,
+        ManifestEnd::TornBatch(offset) => ManifestEnd::TornBatch(start + offset),
+        ManifestEnd::Damaged(offset) => ManifestEnd::Damaged(start + offset),
+    })
+}
+
+/// The consecutive valid records at the start of some blocks.
+#[derive(Default)]
+struct ValidPrefix {
+    /// The offset at which the next record would start.
+    end: usize,
+    /// Whether the last record is a fragment of an edit that continues.
+    within_edit: bool,
+    last_payload: Range<usize>,
+}
+
+fn valid_prefix(blocks: &[u8]) -> ValidPrefix {
+    let mut prefix = ValidPrefix::default();
+    while let Some(end) = valid_record_end(blocks, prefix.end) {
+        prefix = ValidPrefix {
+            end: skip_trailer(end),
+            within_edit: matches!(record_type(blocks, prefix.end), FIRST | MIDDLE),
+            last_payload: prefix.end + HEADER_BYTES..end,
+        };
+    }
+    prefix
+}
+
+/// Classifies the last blocks of a MANIFEST. Offsets in the result are relative to the first block.
+fn classify_blocks(manifest: &[u8]) -> ManifestEnd {
+    let ValidPrefix {
+        end: offset,
+        within_edit,
+        last_payload,
+    } = valid_prefix(manifest);
     let rest = manifest.get(offset..).unwrap_or_default();
     if rest.iter().all(|byte| *byte == 0) {
         // The rest is unused, preallocated space. RocksDB rejects that only where it expects the

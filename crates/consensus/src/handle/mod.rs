@@ -40,6 +40,7 @@ use crate::{
 };
 
 mod membership;
+mod replay;
 mod startup;
 mod watchers;
 

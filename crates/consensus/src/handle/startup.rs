@@ -12,7 +12,7 @@ use openraft::{
 use tokio::sync::watch;
 use trellis_types::NodeId;
 
-use super::{Consensus, Inner, RecoveredState, watchers};
+use super::{Consensus, Inner, RecoveredState, replay::replay, watchers};
 use crate::{
     ApplyObserver, BuildError, ConsensusSettings, Membership, RaftInbound, Role, StateStore,
     Transport,
@@ -40,13 +40,7 @@ impl Consensus {
 
         let mut machine =
             StateMachine::open(state.clone(), observer).map_err(|error| storage_error(&error))?;
-        let recovered = read_recovered_state(me, &mut log, &mut machine).await?;
-        // Entries that were found at startup are durable, so the store may write the state up to
-        // the last one.
-        if let Some(last) = recovered.last_log {
-            state.log_flushed(last.index);
-        }
-
+        let recovered = recover(me, &mut log, &mut machine, &*state).await?;
         let committed = log
             .read_committed()
             .await
@@ -78,14 +72,9 @@ impl Consensus {
             verifications: verifications.clone(),
             committed_at_start: committed,
         };
-        // The replay blocks forever at an entry that raises the feature level beyond this binary's,
-        // so wait for that case too.
-        let raft = tokio::select! {
-            built = Raft::build(me, config, network, log, machine) => {
-                built.map_err(|error| storage_error(&error))?
-            }
-            level_error = feature_level::wait_for_unsupported(applied.unsupported_level.subscribe()) => return Err(level_error.into()),
-        };
+        let raft = Raft::build(me, config, network, log, machine)
+            .await
+            .map_err(|error| storage_error(&error))?;
         let commit_guard = CommitGuard {
             raft: raft.clone(),
             store: state.clone(),
@@ -137,12 +126,13 @@ impl Consensus {
     }
 }
 
-/// Reads the vote, the log's bounds and the membership before openraft takes ownership of the log
-/// and the state machine.
-async fn read_recovered_state(
+/// Replays the log, and reads the vote, the log's bounds and the membership before openraft takes
+/// ownership of the log and the state machine.
+async fn recover(
     me: NodeId,
     log: &mut impl RaftLogStorage<TypeConfig>,
     machine: &mut StateMachine,
+    store: &dyn StateStore,
 ) -> Result<RecoveredState, BuildError> {
     let storage_error = |error: &dyn std::fmt::Display| BuildError::Storage(error.to_string());
     let state = log
@@ -154,11 +144,6 @@ async fn read_recovered_state(
         .read_vote()
         .await
         .map_err(|error| storage_error(&error))?;
-    let membership = StorageHelper::new(log, machine)
-        .with_id(me)
-        .get_membership()
-        .await
-        .map_err(|error| storage_error(&error))?;
     let (applied, _) = machine
         .applied_state()
         .await
@@ -166,6 +151,30 @@ async fn read_recovered_state(
     // The state can be ahead of the log if the node crashed after installing a snapshot and before
     // purging the log up to it.
     let last_log = state.last_log_id.max(applied);
+    // Entries that were found at startup are durable, so the store may write the state up to the
+    // last one.
+    if let Some(last) = last_log {
+        store.log_flushed(last.index);
+    }
+
+    let committed = log
+        .read_committed()
+        .await
+        .map_err(|error| storage_error(&error))?;
+    // The replay blocks forever at an entry that raises the feature level beyond this binary's, so
+    // wait for that case too.
+    let unsupported_level = machine.applied().unsupported_level.subscribe();
+    tokio::select! {
+        replayed = replay(log, machine, committed) => replayed.map_err(|error| storage_error(&error))?,
+        level_error = feature_level::wait_for_unsupported(unsupported_level) => return Err(level_error.into()),
+    }
+
+    // This search loads the entries that are not applied yet, so it must follow the replay.
+    let membership = StorageHelper::new(log, machine)
+        .with_id(me)
+        .get_membership()
+        .await
+        .map_err(|error| storage_error(&error))?;
     Ok(RecoveredState {
         vote,
         last_log: last_log.map(Into::into),

@@ -42,6 +42,8 @@ struct Inner {
     pending: VecDeque<UnsyncedAppend>,
     sync_delay: Duration,
     read_delay: Duration,
+    /// See [`MemoryLog::take_longest_read`].
+    longest_read: usize,
     syncs_held: bool,
     syncs_fail: bool,
     /// Set by a simulated power failure, after which no sync completes.
@@ -69,6 +71,12 @@ impl MemoryLog {
     /// Makes each later read for replication take `delay`, as a read from disk does.
     pub fn delay_reads(&self, delay: Duration) {
         self.0.lock().read_delay = delay;
+    }
+
+    /// Returns the most entries that one read without a limit in bytes has returned since the
+    /// previous call.
+    pub fn take_longest_read(&self) -> usize {
+        std::mem::take(&mut self.0.lock().longest_read)
     }
 
     /// Blocks all syncs, including those of votes, or releases them again.
@@ -307,13 +315,14 @@ impl RaftLogReader<TypeConfig> for MemoryLogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        Ok(self
-            .0
-            .lock()
+        let mut inner = self.0.lock();
+        let entries: Vec<_> = inner
             .entries
             .range(range)
             .map(|(_, entry)| entry.clone())
-            .collect())
+            .collect();
+        inner.longest_read = inner.longest_read.max(entries.len());
+        Ok(entries)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {

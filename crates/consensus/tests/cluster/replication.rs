@@ -424,3 +424,21 @@ async fn a_slow_follower_gets_a_snapshot_instead_of_blocking_a_purge() {
     cluster.wait_for_agreement(index).await;
     cluster.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_replay_does_not_load_many_large_entries_at_once() {
+    let mut cluster = Cluster::with_nodes(1).await;
+    cluster.open_incarnation().await;
+    let mut index = 0;
+    for seq in 1..=20 {
+        index = cluster.propose(put_batch(seq, 1, &MEBIBYTE)).await;
+    }
+    let log = cluster.node(1).log.clone();
+    cluster.stop(1).await;
+    log.take_longest_read();
+
+    cluster.start(1, log.clone(), Default::default()).await;
+    assert!(cluster.node(1).applied() >= index);
+    assert_eq!(log.take_longest_read(), 1);
+    cluster.shutdown().await;
+}

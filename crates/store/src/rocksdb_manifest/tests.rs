@@ -4,6 +4,10 @@ use proptest::prelude::*;
 
 use super::*;
 
+fn classify_end(content: &[u8]) -> ManifestEnd {
+    classify_file(io::Cursor::new(content)).unwrap()
+}
+
 fn damaged_at(content: &[u8]) -> Option<usize> {
     match classify_end(content) {
         ManifestEnd::Damaged(offset) => Some(offset),
@@ -358,4 +362,47 @@ fn current_must_name_an_existing_manifest() {
     )
     .unwrap();
     check_and_repair(dir.path()).unwrap();
+}
+
+#[test]
+fn a_manifest_that_is_too_long_to_load_is_checked_throughout() {
+    let block = encode_manifest(&[vec![1; BLOCK_BYTES - HEADER_BYTES]]);
+    let blocks = END_BYTES_MAX / BLOCK_BYTES + 10;
+    let mut content = block.repeat(blocks);
+    assert_eq!(classify_end(&content), ManifestEnd::Normal);
+    for damaged_block in [blocks - 2, 3] {
+        let offset = damaged_block * BLOCK_BYTES;
+        content[offset + 100] ^= 1;
+        assert_eq!(damaged_at(&content), Some(offset));
+    }
+}
+
+/// A running database replaces a full MANIFEST. A crash can tear the first flush after that.
+#[test]
+fn a_full_manifest_is_replaced_and_its_successor_is_checked() {
+    let original = tempfile::tempdir().unwrap();
+    let (mut options, _) = crate::rocks::instance_options();
+    options.set_disable_auto_compactions(true);
+    let db = rocksdb::DB::open(&options, original.path()).unwrap();
+    let flush = |key: &[u8]| {
+        let mut batch = rocksdb::WriteBatch::default();
+        batch.put(key, "value");
+        db.write_without_wal(batch).unwrap();
+        db.flush().unwrap();
+    };
+    // An edit contains the first and last key of its table, so each flush adds 1 MiB.
+    let long_key = vec![b'k'; 512 * 1024];
+    let (first_path, _) = read_manifest(original.path());
+    (0..6).for_each(|_| flush(&long_key));
+    let (path, synced) = read_manifest(original.path());
+    assert_ne!(path, first_path);
+
+    flush(&[b'x'; BLOCK_BYTES]);
+    let (_, mut torn) = read_manifest(original.path());
+    torn[synced.len()..(synced.len() + SECTOR_BYTES).next_multiple_of(SECTOR_BYTES)].fill(0);
+    let crashed = copy_with_manifest(original.path(), &torn);
+    check_and_repair(crashed.path()).unwrap();
+    let reopened = rocksdb::DB::open(&options, crashed.path()).unwrap();
+    assert!(reopened.get(&long_key).unwrap().is_some());
+    assert!(reopened.get([b'x'; BLOCK_BYTES]).unwrap().is_none());
 }
