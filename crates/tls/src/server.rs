@@ -7,7 +7,9 @@ use std::{
 
 use rustls::{
     ServerConfig,
-    server::{NoClientAuth, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{
+        NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier,
+    },
     sign::SingleCertAndKey,
 };
 use tokio::{
@@ -129,6 +131,11 @@ impl ServerTlsMaterial {
         // Send no session tickets. A client that writes a command and closes would leave them
         // unread, so its kernel would send a TCP reset, which can discard the command.
         config.send_tls13_tickets = 0;
+        // rustls does not verify the certificate of a resumed session again, so a TLS 1.2 client
+        // could go on connecting after its certificate has expired.
+        if !cas.is_empty() {
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+        }
         Ok(Self {
             config: Arc::new(config),
             expires_at,

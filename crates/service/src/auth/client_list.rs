@@ -77,13 +77,18 @@ impl ClientList {
     /// Returns the first entry that matches the client's certificate, or else the first entry that
     /// matches its address.
     pub(super) fn find(&self, origin: &ClientOrigin) -> Option<&ListedClient> {
-        let certified = self.by_certificate.iter().find_map(|(name, client)| {
-            origin
-                .certificate_names
-                .as_ref()?
-                .contains(name)
-                .then_some(client)
-        });
+        let names = origin.certificate_names.as_deref().unwrap_or_default();
+        let find_by = |is_match: fn(&str, &str) -> bool| {
+            self.by_certificate.iter().find_map(|(listed, client)| {
+                names
+                    .iter()
+                    .any(|name| is_match(listed, name))
+                    .then_some(client)
+            })
+        };
+        // A file may have entries that differ only in case, so the exact spelling is tried first.
+        let certified =
+            find_by(|listed, name| listed == name).or_else(|| find_by(is_same_dns_name));
         certified.or_else(|| {
             let address = origin.address?;
             self.by_network
@@ -136,6 +141,11 @@ impl ClientList {
     }
 }
 
+/// DNS names are equal without regard to case. A name with a colon is a URI, in which case matters.
+fn is_same_dns_name(listed: &str, name: &str) -> bool {
+    !listed.contains(':') && listed.eq_ignore_ascii_case(name)
+}
+
 /// Validates a client's name, which is used as a metric label and as the token name of the client's
 /// workers.
 fn check_name(name: &str) -> Result<(), String> {
@@ -177,12 +187,16 @@ mod tests {
             ("wide", "networks = ['10.0.0.0/8']"),
             ("narrow", "networks = ['10.2.0.0/16']"),
             ("shop", "certificate = 'shop.test'"),
+            ("mail", "certificate = 'spiffe://test/mail'"),
         ])
         .expect("valid entries");
         for (address, certificate, expected) in [
             ("10.2.0.1", "shop.test", Some("shop")),
             ("::ffff:10.2.0.1", "a.shop.test", Some("wide")),
             ("192.0.2.1", "*.test", None),
+            ("none", "Shop.TEST", Some("shop")),
+            ("none", "spiffe://test/mail", Some("mail")),
+            ("none", "spiffe://test/Mail", None),
             ("none", "10.2.0.1", None),
         ] {
             let origin = ClientOrigin {

@@ -14,6 +14,18 @@ const LOGGED_NAMES_MAX: usize = 4;
 pub(crate) const OLD_VERSION_HINT: &str =
     "is not X.509 version 3; issue it again with a subjectAltName extension";
 
+/// The end of an error message about a key or signature that the crypto provider cannot verify.
+const UNSUPPORTED_ALGORITHM_HINT: &str = "uses an unsupported algorithm; issue it with RSA, Ed25519, \
+    or ECDSA on P-256 or P-384 with SHA-256 or SHA-384";
+
+fn is_unsupported_algorithm(error: &CertificateError) -> bool {
+    matches!(
+        error,
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+    )
+}
+
 pub(crate) fn is_old_version(der: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(der)
         .is_ok_and(|(_, certificate)| certificate.version() != X509Version::V3)
@@ -52,7 +64,12 @@ pub(crate) fn summary(der: &CertificateDer<'_>) -> String {
     )
 }
 
-/// Returns the DNS and URI names of a certificate, which can identify a client.
+/// Returns the DNS and URI names of a certificate, which can identify a client. A name is a URI if
+/// and only if it contains a colon.
+///
+/// A name whose form contradicts its type is omitted, because a CA's name constraints apply only to
+/// names of one type. A CA that is limited to `DNS:billing.example.com` can still issue
+/// `URI:shop.example.com`, which must not pass for that DNS name.
 pub(crate) fn client_names(der: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
         return Vec::new();
@@ -62,7 +79,8 @@ pub(crate) fn client_names(der: &CertificateDer<'_>) -> Vec<String> {
         .iter()
         .flat_map(|names| &names.value.general_names)
         .filter_map(|name| match name {
-            GeneralName::DNSName(name) | GeneralName::URI(name) => Some((*name).to_owned()),
+            GeneralName::DNSName(name) if !name.contains(':') => Some((*name).to_owned()),
+            GeneralName::URI(name) if name.contains(':') => Some((*name).to_owned()),
             _ => None,
         })
         .collect()
@@ -157,6 +175,9 @@ pub(crate) fn rejection_reason(der: &CertificateDer<'_>, error: &Error) -> Strin
         CertificateError::NotValidForName => {
             format!("{description} is not valid for any of the required names")
         }
+        _ if is_unsupported_algorithm(cause) => {
+            format!("{description} {UNSUPPORTED_ALGORITHM_HINT}")
+        }
         other => format!("{description} was rejected: {other}"),
     }
 }
@@ -196,10 +217,47 @@ pub(crate) fn handshake_error(error: &std::io::Error) -> (String, bool) {
             ("the other side presented no certificate".to_owned(), false)
         }
         Some(Error::InvalidMessage(_)) => ("the other side does not use TLS".to_owned(), true),
+        Some(Error::InvalidCertificate(cause)) if is_unsupported_algorithm(cause) => (
+            format!("the other side's certificate {UNSUPPORTED_ALGORITHM_HINT}"),
+            false,
+        ),
         Some(other) => (other.to_string(), false),
         None => (
             format!("the other side ended the handshake ({error})"),
             true,
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, SanType};
+
+    use super::*;
+
+    #[test]
+    fn a_name_does_not_pass_for_one_of_another_type() {
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = vec![
+            SanType::URI("shop.test".try_into().unwrap()),
+            SanType::DnsName("spiffe://test/shop".try_into().unwrap()),
+            SanType::DnsName("billing.test".try_into().unwrap()),
+            SanType::URI("spiffe://test/billing".try_into().unwrap()),
+        ];
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        assert_eq!(
+            client_names(certificate.der()),
+            ["billing.test", "spiffe://test/billing"]
+        );
+    }
+
+    #[test]
+    fn an_unsupported_signature_is_explained() {
+        let error = Error::from(CertificateError::UnsupportedSignatureAlgorithmContext {
+            signature_algorithm_id: vec![6, 8],
+            supported_algorithms: Vec::new(),
+        });
+        let (reason, _) = handshake_error(&std::io::Error::other(error));
+        assert!(reason.ends_with(UNSUPPORTED_ALGORITHM_HINT), "{reason}");
     }
 }

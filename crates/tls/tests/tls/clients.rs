@@ -4,8 +4,8 @@ use std::{io::IoSlice, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
 use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName, pem::PemObject as _},
+    ClientConfig, HandshakeKind, RootCertStore,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -170,4 +170,44 @@ async fn a_slow_client_gets_each_byte_once_and_in_order() {
         received.len(),
         data.len()
     );
+}
+
+/// Only a full handshake checks that the client's certificate is still valid.
+#[tokio::test]
+async fn a_client_with_a_certificate_cannot_resume_a_session() {
+    let authority = CertificateAuthority::new("ours").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    authority
+        .write_tls_dir(dir.path(), &["localhost"], CertificateKind::Server)
+        .unwrap();
+    let server = ServerTls::open(
+        "clients",
+        dir.path().to_owned(),
+        ClientCertificates::Required,
+    )
+    .unwrap();
+    let issued = authority
+        .issue(&["shop.test"], CertificateKind::Client)
+        .unwrap();
+    let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    for &version in rustls::ALL_VERSIONS {
+        let mut roots = RootCertStore::empty();
+        roots.add(parse(&authority.pem())).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
+        let config = ClientConfig::builder_with_provider(trellis_tls::crypto_provider())
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![parse(&issued.certificate)], key)
+            .unwrap();
+        let client = TlsConnector::from(Arc::new(config));
+        for _ in 0..2 {
+            let (near, far) = tokio::io::duplex(64 * 1024);
+            let name = ServerName::try_from("localhost").unwrap();
+            let (_connected, accepted) =
+                tokio::join!(client.connect(name, near), server.accept(far));
+            let kind = accepted.unwrap().get_ref().1.handshake_kind();
+            assert_eq!(kind, Some(HandshakeKind::Full), "{version:?}");
+        }
+    }
 }
