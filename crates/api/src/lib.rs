@@ -46,6 +46,6 @@ pub mod workers;
 
 pub use error::{Code, Problem};
 pub use operation::{
-    Operation, PathParams, Placement, Precondition, QueryParams, Request, Route, Scope,
+    Operation, PathParams, Placement, Precondition, QueryParams, Request, Route, Scope, Workload,
 };
 pub use raw::{IDEMPOTENCY_KEY, Params, RawRequest, RawResponse, json_response, parse_response};

@@ -65,6 +65,8 @@ pub struct Route {
     pub scope: Scope,
     /// The group that executes the request.
     pub placement: Placement,
+    /// The work that a request causes, which selects its limits.
+    pub workload: Workload,
     /// Whether `If-Match` and `If-None-Match` apply.
     pub is_conditional: bool,
     /// Whether the request body has the larger size limit of imports.
@@ -107,6 +109,21 @@ pub enum Placement {
     /// The group that receives the request. If the operation needs data of the other groups, it
     /// queries them and merges the results.
     AllGroups,
+}
+
+/// The work that a request causes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Workload {
+    /// Changes the state, and looks up at most one message for that.
+    Command,
+    /// Reads one message or one queue.
+    Lookup,
+    /// Reads many messages, queues or history records.
+    Scan,
+    /// A lookup if the query has the parameter `id`, and a scan otherwise.
+    Search,
+    /// Scans messages, and changes the ones that it finds.
+    BulkChange,
 }
 
 /// A parsed request.

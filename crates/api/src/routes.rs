@@ -23,7 +23,7 @@ use crate::{
         Failure, IdempotencyKey, MessagePage, MessageParams, MessagePath, QueuePath, SchedulePath,
         SearchParams, StateParam, TokenPath, WorkerName, complete_document,
     },
-    operation::{Operation, Placement, Route, Scope},
+    operation::{Operation, Placement, QueryParams as _, Route, Scope, Workload},
     queues::{DeleteQuery, Pause, Preview, ProposedChange, Queue, QueueQuery, Queues},
     raw::{Params, RawRequest},
     schedules::{DryRun, NewSchedule, Run, Schedule, ScheduleName, ScheduleQuery, Schedules},
@@ -40,7 +40,7 @@ use crate::{
 ///
 /// ```text
 /// Name(path parameters, query, body) -> response {
-///     method "path", access on scope at placement, flags of `Route`;
+///     method "path", access on scope at placement as workload, flags of `Route`;
 ///     operation_id(attributes of `utoipa::path`)
 ///     status (attributes of the response)
 /// }
@@ -54,7 +54,7 @@ macro_rules! routes {
     ($(
         $(#[doc = $doc:tt])+
         $name:ident($params:ty, $query:ty, $body:ty) -> $response:ty {
-            $method:tt $path:tt, $access:ident on $scope:ident at $placement:ident $(, $flag:ident)*;
+            $method:tt $path:tt, $access:ident on $scope:ident at $placement:ident as $workload:ident $(, $flag:ident)*;
             $id:ident($($attributes:tt)+)
             $status:tt ($($success:tt)+)
         }
@@ -79,6 +79,7 @@ macro_rules! routes {
                         access: Access::$access,
                         scope: Scope::$scope,
                         placement: Placement::$placement,
+                        workload: Workload::$workload,
                         is_conditional: false,
                         is_large: false,
                     };
@@ -117,14 +118,14 @@ routes! {
     ///
     /// Only queues that the token may read are listed and counted in `totals`.
     ListQueues((), QueueQuery, ()) -> Queues {
-        get "/v1/queues", Read on AnyQueue at AllGroups;
+        get "/v1/queues", Read on AnyQueue at AllGroups as Scan;
         list_queues(tag = "queues", params(QueueQuery))
         200 (body = Queues)
     }
 
     /// Show a queue or plain tube
     ShowQueue(TubeName, (), ()) -> Queue {
-        get "/v1/queues/{queue}", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}", Read on Queue at QueueOwner as Lookup;
         show_queue(tag = "queues", params(QueuePath))
         200 (body = Queue, headers(("ETag" = String, description = "The version of the settings")))
     }
@@ -135,14 +136,14 @@ routes! {
     /// webhook queue also its `concurrency`. A plain tube becomes a queue and keeps its jobs. With
     /// `If-None-Match: *` the queue must not exist; with `If-Match` it must have that version.
     PutQueue(TubeName, (), ChangedSettings) -> Queue {
-        put "/v1/queues/{queue}", Admin on Queue at QueueOwner, is_conditional;
+        put "/v1/queues/{queue}", Admin on Queue at QueueOwner as Command, is_conditional;
         put_queue(tag = "queues", params(QueuePath), request_body = Option<ChangedSettings>)
         200 (body = Queue, headers(("ETag" = String, description = "The version of the settings")))
     }
 
     /// Change settings of a queue
     PatchQueue(TubeName, (), ChangedSettings) -> Queue {
-        patch "/v1/queues/{queue}", Admin on Queue at QueueOwner, is_conditional;
+        patch "/v1/queues/{queue}", Admin on Queue at QueueOwner as Command, is_conditional;
         patch_queue(tag = "queues", params(QueuePath), request_body = Option<ChangedSettings>)
         200 (body = Queue, headers(("ETag" = String, description = "The version of the settings")))
     }
@@ -153,7 +154,7 @@ routes! {
     /// deleted. If the deletion takes more than 10 s, it continues in the background and
     /// `not_empty` has a `selection` with which to repeat the request.
     DeleteQueue(TubeName, DeleteQuery, ()) -> () {
-        delete "/v1/queues/{queue}", Admin on Queue at QueueOwner, is_conditional;
+        delete "/v1/queues/{queue}", Admin on Queue at QueueOwner as BulkChange, is_conditional;
         delete_queue(tag = "queues", params(QueuePath, DeleteQuery))
         204 (description = "The queue is deleted")
     }
@@ -164,7 +165,7 @@ routes! {
     /// would discard. Neither the queue nor its dead-letter queue has to exist yet, so the
     /// dead-letter chain is not checked.
     PreviewQueue(TubeName, (), ProposedChange) -> Preview {
-        post "/v1/queues/{queue}/preview", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/preview", Admin on Queue at QueueOwner as Scan;
         preview_queue(tag = "queues", params(QueuePath), request_body = Option<ProposedChange>)
         200 (body = Preview)
     }
@@ -175,7 +176,7 @@ routes! {
     /// The queue's limits apply, and each message has its own
     /// `status`. Requires feature level 3 and does not raise the level.
     ImportMessages(TubeName, (), ImportedMessages) -> SentMessages {
-        post "/v1/queues/{queue}/import", Admin on Queue at QueueOwner, is_large;
+        post "/v1/queues/{queue}/import", Admin on Queue at QueueOwner as Command, is_large;
         import_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = ImportedMessages)
         200 (body = SentMessages)
     }
@@ -184,14 +185,14 @@ routes! {
     ///
     /// Messages are accepted but not delivered.
     PauseQueue(TubeName, (), Pause) -> () {
-        post "/v1/queues/{queue}/pause", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/pause", Admin on Queue at QueueOwner as Command;
         pause_queue(tag = "queues", params(QueuePath), request_body = Option<Pause>)
         204 (description = "The queue is paused")
     }
 
     /// Resume a queue or plain tube
     ResumeQueue(TubeName, (), ()) -> () {
-        post "/v1/queues/{queue}/resume", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/resume", Admin on Queue at QueueOwner as Command;
         resume_queue(tag = "queues", params(QueuePath))
         204 (description = "The queue is not paused")
     }
@@ -201,14 +202,14 @@ routes! {
     /// With `url`, each message is sent in its own request, signed according to [Standard
     /// Webhooks](https://www.standardwebhooks.com).
     PutConsumer(TubeName, (), NewConsumer) -> Consumer {
-        put "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner;
+        put "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner as Command;
         put_consumer(tag = "queues", params(QueuePath, IdempotencyKey), request_body = NewConsumer)
         200 (body = Consumer)
     }
 
     /// Remove the consumer of a queue
     DeleteConsumer(TubeName, (), ()) -> () {
-        delete "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner;
+        delete "/v1/queues/{queue}/consumer", Admin on Queue at QueueOwner as Command;
         delete_consumer(tag = "queues", params(QueuePath))
         204 (description = "Any worker may pull")
     }
@@ -217,7 +218,7 @@ routes! {
     ///
     /// During the overlap, webhooks are signed with both the old and the new secret.
     RotateSecret(TubeName, (), Rotation) -> Consumer {
-        post "/v1/queues/{queue}/consumer/rotate-secret", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/consumer/rotate-secret", Admin on Queue at QueueOwner as Command;
         rotate_secret(tag = "queues", params(QueuePath, IdempotencyKey), request_body = Option<Rotation>)
         200 (body = Consumer)
     }
@@ -228,7 +229,7 @@ routes! {
     /// has up to 100 messages and 256 KiB of bodies. A W3C `traceparent` header becomes a label of
     /// each message.
     SendMessages(TubeName, (), NewMessages) -> SentMessages {
-        post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner;
+        post "/v1/queues/{queue}/messages", Produce on Queue at QueueOwner as Command;
         send_messages(tag = "messages", params(QueuePath, IdempotencyKey), request_body = NewMessages)
         200 (body = SentMessages)
     }
@@ -238,7 +239,7 @@ routes! {
     /// Works like beanstalkd's `put`, and so creates a plain tube if the name is unknown. It takes
     /// no idempotency key.
     PutJob(TubeName, (), NewJob) -> InsertedJob {
-        post "/v1/queues/{queue}/put", Produce on Queue at QueueOwner;
+        post "/v1/queues/{queue}/put", Produce on Queue at QueueOwner as Command;
         put_job(tag = "messages", params(QueuePath), request_body = NewJob)
         200 (body = InsertedJob)
     }
@@ -247,7 +248,7 @@ routes! {
     ///
     /// Settle each `lease_id` within `lease_ends_in_ms`, or the message is delivered again.
     PullMessages(TubeName, BodyFormat, Pull) -> PulledMessages {
-        post "/v1/queues/{queue}/pull", Consume on Queue at QueueOwner;
+        post "/v1/queues/{queue}/pull", Consume on Queue at QueueOwner as Command;
         pull_messages(tag = "messages", params(QueuePath, IdempotencyKey, WorkerName, BodyFormat), request_body = Option<Pull>)
         200 (body = PulledMessages)
     }
@@ -256,7 +257,7 @@ routes! {
     ///
     /// Safe to retry: a message that was already acknowledged is reported as `unknown`.
     SettleMessages(TubeName, (), Settle) -> Settled {
-        post "/v1/queues/{queue}/settle", Consume on Queue at QueueOwner;
+        post "/v1/queues/{queue}/settle", Consume on Queue at QueueOwner as Command;
         settle_messages(tag = "messages", params(QueuePath), request_body = Option<Settle>)
         200 (body = Settled)
     }
@@ -267,7 +268,7 @@ routes! {
     /// job's latest attempt, and never changes delivery. If the queue keeps history, a job that was
     /// already deleted is accepted too, and then shows as failed. Requires feature level 5.
     ReportFailure((TubeName, String), (), FailureReport) -> () {
-        post "/v1/queues/{queue}/messages/{id}/report", Consume on Queue at QueueOwner;
+        post "/v1/queues/{queue}/messages/{id}/report", Consume on Queue at QueueOwner as Command;
         report_failure(tag = "messages", params(QueuePath, MessagePath), request_body = FailureReport)
         204 (description = "The error is recorded")
     }
@@ -276,14 +277,14 @@ routes! {
     ///
     /// Also lists the jobs of a plain tube. `label.NAME=VALUE` filters by label.
     ListMessages(TubeName, MessageQuery, ()) -> Messages {
-        get "/v1/queues/{queue}/messages", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/messages", Read on Queue at QueueOwner as Scan;
         list_messages(tag = "messages", params(QueuePath, StateParam, MessageParams, MessagePage, BodyFormat))
         200 (body = Messages)
     }
 
     /// Show a message
     ShowMessage((TubeName, String), BodyFormat, ()) -> Message {
-        get "/v1/queues/{queue}/messages/{id}", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/messages/{id}", Read on Queue at QueueOwner as Lookup;
         show_message(tag = "messages", params(QueuePath, MessagePath, BodyFormat))
         200 (body = Message)
     }
@@ -294,7 +295,7 @@ routes! {
     /// messages, so follow `next` until it is omitted. `label.NAME=VALUE` filters by label. Also
     /// works on plain tubes.
     SearchMessages(TubeName, SearchQuery, ()) -> SearchResults {
-        get "/v1/queues/{queue}/search", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/search", Read on Queue at QueueOwner as Search;
         search_messages(tag = "messages", params(QueuePath, SearchParams, MessageParams, BodyFormat))
         200 (body = SearchResults)
     }
@@ -304,7 +305,7 @@ routes! {
     /// Covers all queues and plain tubes that the token may read. A message that existed but is not
     /// kept has the status `gap`; `message_not_found` means that no message has had this ID.
     ShowTimeline(String, BodyFormat, ()) -> Timeline {
-        get "/v1/messages/{id}", Read on AnyQueue at MessageOwner;
+        get "/v1/messages/{id}", Read on AnyQueue at MessageOwner as Lookup;
         show_timeline(tag = "messages", params(MessagePath, BodyFormat))
         200 (body = Timeline)
     }
@@ -315,7 +316,7 @@ routes! {
     /// It adds the label `resent_from` with the original's ID, unless that would exceed the limits
     /// on labels.
     ResendMessage((TubeName, String), (), ()) -> SentMessages {
-        post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner as Command;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
         200 (body = SentMessages)
     }
@@ -325,7 +326,7 @@ routes! {
     /// Sends one copy of each selected job, unless a later job of the queue has the same framework
     /// ID. One request handles up to 2,000 jobs, oldest first, and is safe to repeat.
     RetryFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
-        post "/v1/queues/{queue}/failed-jobs/retry", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/failed-jobs/retry", Admin on Queue at QueueOwner as BulkChange;
         retry_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)
         200 (body = FailedJobProgress)
     }
@@ -335,14 +336,14 @@ routes! {
     /// Dismissed jobs stay in history, but are no longer counted or retried. Requires feature level
     /// 6.
     DismissFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
-        post "/v1/queues/{queue}/failed-jobs/dismiss", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/failed-jobs/dismiss", Admin on Queue at QueueOwner as BulkChange;
         dismiss_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)
         200 (body = FailedJobProgress)
     }
 
     /// Count unresolved failed jobs by cause
     ListFailureCauses(TubeName, (), ()) -> Causes {
-        get "/v1/queues/{queue}/failed-jobs/causes", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/failed-jobs/causes", Read on Queue at QueueOwner as Scan;
         list_failure_causes(tag = "messages", params(QueuePath))
         200 (body = Causes)
     }
@@ -352,7 +353,7 @@ routes! {
     /// Marks the failed job as superseded. Use this if a framework has retried the job outside this
     /// queue. Requires feature level 6.
     SupersedeFailedJob((TubeName, String), (), ()) -> () {
-        post "/v1/queues/{queue}/messages/{id}/supersede", Consume on Queue at QueueOwner;
+        post "/v1/queues/{queue}/messages/{id}/supersede", Consume on Queue at QueueOwner as Command;
         supersede_failed_job(tag = "messages", params(QueuePath, MessagePath))
         204 (description = "The queue has no unresolved failed job with this ID anymore")
     }
@@ -361,7 +362,7 @@ routes! {
     ///
     /// Includes its buried messages and its messages in the dead-letter queue.
     ListDeadLetters(TubeName, DeadLetterQuery, ()) -> Messages {
-        get "/v1/queues/{queue}/dead-letters", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/dead-letters", Read on Queue at QueueOwner as Scan;
         list_dead_letters(tag = "messages", params(QueuePath, MessageParams, MessagePage, BodyFormat))
         200 (body = Messages)
     }
@@ -370,7 +371,7 @@ routes! {
     ///
     /// Groups the dead letters of a queue, or its messages in another state, by their last error.
     ListCauses(TubeName, CauseQuery, ()) -> Causes {
-        get "/v1/queues/{queue}/causes", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/causes", Read on Queue at QueueOwner as Scan;
         list_causes(tag = "messages", params(QueuePath, CauseQuery))
         200 (body = Causes)
     }
@@ -380,7 +381,7 @@ routes! {
     /// Examines up to 10,000 jobs in each state, and the latest 50,000 records of history. Also
     /// works on plain tubes.
     ListNames(TubeName, (), ()) -> JobNames {
-        get "/v1/queues/{queue}/names", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/names", Read on Queue at QueueOwner as Scan;
         list_names(tag = "numbers", params(QueuePath))
         200 (body = JobNames)
     }
@@ -390,7 +391,7 @@ routes! {
     /// Counts messages for a later action without changing them. An empty filter requires
     /// `"all": true`. Also works on plain tubes.
     SelectMessages(TubeName, (), NewSelection) -> Selection {
-        post "/v1/queues/{queue}/selections", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/selections", Admin on Queue at QueueOwner as Scan;
         select_messages(tag = "messages", params(QueuePath), request_body = NewSelection)
         200 (body = Selection)
     }
@@ -403,7 +404,7 @@ routes! {
     /// after the selection are skipped, so a request with a selection is safe to retry. Also works
     /// on plain tubes.
     ActOnMessages(TubeName, (), Action) -> Progress {
-        post "/v1/queues/{queue}/actions", Admin on Queue at QueueOwner;
+        post "/v1/queues/{queue}/actions", Admin on Queue at QueueOwner as BulkChange;
         act_on_messages(tag = "messages", params(QueuePath), request_body = Action)
         200 (body = Progress)
     }
@@ -413,7 +414,7 @@ routes! {
     /// A plain tube has no counters. To get them without changing its behavior, convert it with
     /// `max_retries: null` and `retry_delay_s: 0`.
     ShowStats(TubeName, (), ()) -> Stats {
-        get "/v1/queues/{queue}/stats", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/stats", Read on Queue at QueueOwner as Lookup;
         show_stats(tag = "numbers", params(QueuePath))
         200 (body = Stats)
     }
@@ -423,14 +424,14 @@ routes! {
     /// A plain tube has only `sent`, `done`, `ready` and `oldest_age_s`. Each node samples them and
     /// keeps them in memory, so they begin at its start.
     ShowHistory(TubeName, SeriesQuery, ()) -> Series {
-        get "/v1/queues/{queue}/observability", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/observability", Read on Queue at QueueOwner as Scan;
         show_history(tag = "numbers", params(QueuePath, SeriesQuery))
         200 (body = Series)
     }
 
     /// List the message keys of a queue
     ListKeys(TubeName, KeyQuery, ()) -> Keys {
-        get "/v1/queues/{queue}/keys", Read on Queue at QueueOwner;
+        get "/v1/queues/{queue}/keys", Read on Queue at QueueOwner as Scan;
         list_keys(tag = "numbers", params(QueuePath, KeyQuery))
         200 (body = Keys)
     }
@@ -439,7 +440,7 @@ routes! {
     ///
     /// Covers all queues and plain tubes that the token may read.
     ListInFlight((), InFlightQuery, ()) -> InFlight {
-        get "/v1/in-flight", Read on AnyQueue at AllGroups;
+        get "/v1/in-flight", Read on AnyQueue at AllGroups as Scan;
         list_in_flight(tag = "messages", params(InFlightQuery))
         200 (body = InFlight)
     }
@@ -449,28 +450,28 @@ routes! {
     /// Covers the workers that hold or await messages from the queues and plain tubes that the
     /// token may read.
     ListWorkers((), WorkerQuery, ()) -> Workers {
-        get "/v1/workers", Read on AnyQueue at AllGroups;
+        get "/v1/workers", Read on AnyQueue at AllGroups as Scan;
         list_workers(tag = "messages", params(WorkerQuery))
         200 (body = Workers)
     }
 
     /// List schedules
     ListSchedules((), ScheduleQuery, ()) -> Schedules {
-        get "/v1/schedules", Read on AllQueues at AllGroups;
+        get "/v1/schedules", Read on AllQueues at AllGroups as Scan;
         list_schedules(tag = "schedules", params(ScheduleQuery))
         200 (body = Schedules)
     }
 
     /// Show a schedule
     ShowSchedule(ScheduleName, (), ()) -> Schedule {
-        get "/v1/schedules/{schedule}", Read on AllQueues at ScheduleOwner;
+        get "/v1/schedules/{schedule}", Read on AllQueues at ScheduleOwner as Scan;
         show_schedule(tag = "schedules", params(SchedulePath))
         200 (body = Schedule)
     }
 
     /// Create or replace a schedule
     PutSchedule(ScheduleName, DryRun, NewSchedule) -> Schedule {
-        put "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner, is_conditional;
+        put "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command, is_conditional;
         put_schedule(tag = "schedules", params(SchedulePath, IdempotencyKey, DryRun), request_body = NewSchedule)
         200 (body = Schedule)
     }
@@ -479,14 +480,14 @@ routes! {
     ///
     /// Messages that it has already sent are kept.
     DeleteSchedule(ScheduleName, (), ()) -> () {
-        delete "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner;
+        delete "/v1/schedules/{schedule}", Admin on AllQueues at ScheduleOwner as Command;
         delete_schedule(tag = "schedules", params(SchedulePath))
         204 (description = "The schedule is deleted")
     }
 
     /// Pause a schedule
     PauseSchedule(ScheduleName, (), ()) -> Schedule {
-        post "/v1/schedules/{schedule}/pause", Admin on AllQueues at ScheduleOwner;
+        post "/v1/schedules/{schedule}/pause", Admin on AllQueues at ScheduleOwner as Command;
         pause_schedule(tag = "schedules", params(SchedulePath))
         200 (body = Schedule)
     }
@@ -495,7 +496,7 @@ routes! {
     ///
     /// Runs that were due during the pause are skipped.
     ResumeSchedule(ScheduleName, (), ()) -> Schedule {
-        post "/v1/schedules/{schedule}/resume", Admin on AllQueues at ScheduleOwner;
+        post "/v1/schedules/{schedule}/resume", Admin on AllQueues at ScheduleOwner as Command;
         resume_schedule(tag = "schedules", params(SchedulePath))
         200 (body = Schedule)
     }
@@ -504,21 +505,21 @@ routes! {
     ///
     /// Its regular run times do not change.
     RunSchedule(ScheduleName, (), ()) -> Run {
-        post "/v1/schedules/{schedule}/run", Admin on AllQueues at ScheduleOwner;
+        post "/v1/schedules/{schedule}/run", Admin on AllQueues at ScheduleOwner as Command;
         run_schedule(tag = "schedules", params(SchedulePath, IdempotencyKey))
         200 (body = Run)
     }
 
     /// Show whether webhooks and schedules are active
     ShowOutgoing((), (), ()) -> Outgoing {
-        get "/v1/outgoing", Read on AllQueues at AllGroups;
+        get "/v1/outgoing", Read on AllQueues at AllGroups as Scan;
         show_outgoing(tag = "cluster")
         200 (body = Outgoing)
     }
 
     /// Pause all webhooks and schedules
     PauseOutgoing((), (), ()) -> Outgoing {
-        post "/v1/outgoing/pause", Admin on AllQueues at AllGroups;
+        post "/v1/outgoing/pause", Admin on AllQueues at AllGroups as Command;
         pause_outgoing(tag = "cluster")
         200 (body = Outgoing)
     }
@@ -527,28 +528,28 @@ routes! {
     ///
     /// A cluster that was restored from a backup sends nothing until this request.
     ResumeOutgoing((), (), ()) -> Outgoing {
-        post "/v1/outgoing/resume", Admin on AllQueues at AllGroups;
+        post "/v1/outgoing/resume", Admin on AllQueues at AllGroups as Command;
         resume_outgoing(tag = "cluster")
         200 (body = Outgoing)
     }
 
     /// List tokens
     ListTokens((), (), ()) -> Tokens {
-        get "/v1/tokens", Admin on AllQueues at TokenGroup;
+        get "/v1/tokens", Admin on AllQueues at TokenGroup as Scan;
         list_tokens(tag = "tokens")
         200 (body = Tokens)
     }
 
     /// Create a token
     CreateToken((), (), NewToken) -> MadeToken {
-        post "/v1/tokens", Admin on AllQueues at TokenGroup;
+        post "/v1/tokens", Admin on AllQueues at TokenGroup as Command;
         make_token(tag = "tokens", request_body = NewToken)
         200 (body = MadeToken)
     }
 
     /// Delete a token
     DeleteToken(String, (), ()) -> () {
-        delete "/v1/tokens/{id}", Admin on AllQueues at TokenGroup;
+        delete "/v1/tokens/{id}", Admin on AllQueues at TokenGroup as Command;
         delete_token(tag = "tokens", params(TokenPath))
         204 (description = "The token is revoked")
     }
@@ -558,14 +559,14 @@ routes! {
     /// Each started 64 KiB of a message that is sent, delivered or settled is one operation. Only
     /// queues that the token may read are counted.
     ShowUsage((), UsageQuery, ()) -> Usage {
-        get "/v1/usage", Read on AnyQueue at AllGroups;
+        get "/v1/usage", Read on AnyQueue at AllGroups as Scan;
         show_usage(tag = "numbers", params(UsageQuery))
         200 (body = Usage)
     }
 
     /// Show the nodes
     ShowCluster((), (), ()) -> Cluster {
-        get "/v1/cluster", Read on AllQueues at AllGroups;
+        get "/v1/cluster", Read on AllQueues at AllGroups as Scan;
         show_cluster(tag = "cluster")
         200 (body = Cluster)
     }
@@ -578,9 +579,31 @@ routes! {
     /// `{"batch": 1, "retry": ["41.1"]}` to fail some. With `"error"`, all messages that are not
     /// listed in `"ack"` fail. `"encoding": "base64"` in the subscription returns exact bodies.
     Work((), (), ()) -> () {
-        get "/v1/work", Consume on AnyQueue at AllGroups;
+        get "/v1/work", Consume on AnyQueue at AllGroups as Scan;
         work(tag = "messages", params(WorkerName))
         101 (description = "The WebSocket is open")
+    }
+}
+
+/// Whether a request reads little or much. Each kind has its own limits, so that a lookup never
+/// waits behind scans.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadKind {
+    /// Reads at most one message or one queue.
+    Lookup,
+    /// Reads many messages, queues or history records.
+    Scan,
+}
+
+impl ReadKind {
+    /// Classifies a request by the [`Workload`] of its route.
+    pub fn of(route: &Route, request: &RawRequest) -> Self {
+        let has_id = || SearchQuery::decode(request.query()).is_ok_and(|query| query.id.is_some());
+        match route.workload {
+            Workload::Command | Workload::Lookup => Self::Lookup,
+            Workload::Search if has_id() => Self::Lookup,
+            Workload::Search | Workload::Scan | Workload::BulkChange => Self::Scan,
+        }
     }
 }
 
@@ -619,4 +642,34 @@ pub fn find(request: &RawRequest) -> Option<(OperationId, &'static Route, Params
         .iter()
         .find(|(_, route)| route.method == method)?;
     Some((*id, route, Params(found.params)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_is_a_lookup_only_if_it_has_an_id() {
+        for (target, kind) in [
+            ("q/search?limit=1&id=7", ReadKind::Lookup),
+            ("q/search?%69d=7", ReadKind::Lookup),
+            ("q/search?text=page?id=7", ReadKind::Scan),
+            ("q/search", ReadKind::Scan),
+        ] {
+            let request = RawRequest::get(format!("/v1/queues/{target}"));
+            assert_eq!(
+                ReadKind::of(&SearchMessages::ROUTE, &request),
+                kind,
+                "{target}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_get_route_is_classified_as_a_change() {
+        for (id, route) in ROUTES {
+            let is_change = matches!(route.workload, Workload::Command | Workload::BulkChange);
+            assert!(!(is_change && route.method.is_safe()), "{id:?}");
+        }
+    }
 }

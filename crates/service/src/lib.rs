@@ -27,6 +27,7 @@ mod queues;
 mod routing;
 mod schedules;
 mod stats;
+mod visibility;
 mod worker;
 
 pub use audit::AuditEntry;

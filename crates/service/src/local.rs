@@ -14,7 +14,7 @@ use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
 };
-use trellis_api::{Code, Problem};
+use trellis_api::{Code, Problem, RawRequest, Route, Workload, routes::ReadKind};
 use trellis_node::{
     DataPlane, ManagedCommand, MessageHistory, Node, PauseTube, PinnedBody, ServingState,
     SubmitError, Worker,
@@ -24,7 +24,7 @@ use trellis_queue::{
     Command, Feature, Machine, RoutingTable,
     managed::{DocumentKind, MessageView, PullCommand, QueueView, ReplaceDocument},
 };
-use trellis_types::{GroupId, Seconds, Timestamp, TubeName, limits};
+use trellis_types::{GroupId, JobId, Seconds, Timestamp, TubeName, limits};
 
 use crate::{
     auth::access::Caller,
@@ -33,6 +33,7 @@ use crate::{
     history::cache::ScanCache,
     overload::Overload,
     pool::{Pool, Slot, Work},
+    visibility::Visibility,
 };
 
 /// How long a request waits for response memory before it is refused.
@@ -49,6 +50,9 @@ pub struct LocalQueues {
     shared: Arc<Shared>,
     /// The client to which the [`Pool`] charges the work of this handle.
     client: String,
+    /// Selects the slots in which this handle reads bodies and history.
+    read_kind: ReadKind,
+    visibility: Visibility,
 }
 
 struct Shared {
@@ -74,10 +78,17 @@ pub struct StateView<'a> {
     pub machine: &'a Machine,
     /// The cluster time.
     pub now: Timestamp,
+    pub(crate) visibility: &'a Visibility,
     data_plane: &'a DataPlane,
 }
 
 impl StateView<'_> {
+    /// Returns a message as the caller [may see it](Visibility::redact).
+    pub(crate) fn message(&self, job: JobId) -> Option<MessageView> {
+        let view = self.machine.message(job)?;
+        Some(self.visibility.redact(&view).into_owned())
+    }
+
     /// Pairs each message with its [body](Self::body).
     pub(crate) fn with_bodies(&self, messages: Vec<MessageView>) -> Vec<(MessageView, PinnedBody)> {
         let pin = |message| {
@@ -121,6 +132,8 @@ impl LocalQueues {
         Self {
             shared,
             client: "this node".to_owned(),
+            read_kind: ReadKind::Scan,
+            visibility: Visibility::default(),
         }
     }
 
@@ -130,7 +143,25 @@ impl LocalQueues {
         Self {
             shared: Arc::clone(&self.shared),
             client: caller.budget_owner(),
+            read_kind: ReadKind::Scan,
+            visibility: Visibility::default(),
         }
+    }
+
+    /// As [`Self::for_client`], for one API request.
+    pub(crate) fn for_request(&self, caller: &Caller, route: &Route, raw: &RawRequest) -> Self {
+        let mut local = self.for_client(caller);
+        local.read_kind = ReadKind::of(route, raw);
+        // A command shows no message of another queue, so sends and pulls need not copy the caller.
+        if route.workload != Workload::Command {
+            local.visibility = Visibility::of(caller);
+        }
+        local
+    }
+
+    /// Waits for a slot in which this client may read bodies or history.
+    pub(crate) async fn read_slot(&self) -> Result<Slot, Problem> {
+        self.slot(Work::Read(self.read_kind)).await
     }
 
     /// Waits for one of this client's slots in the pool.
@@ -326,6 +357,7 @@ impl LocalQueues {
         read: impl FnOnce(&StateView<'_>) -> R + Send + 'static,
     ) -> Result<R, Problem> {
         let data_plane = self.node()?.data_plane().clone();
+        let visibility = self.visibility.clone();
         // Reads and `apply` share a lock, so this may block.
         let reading = trellis_node::blocking(move || {
             Ok(data_plane.with_machine(|machine| {
@@ -334,6 +366,7 @@ impl LocalQueues {
                 read(&StateView {
                     machine,
                     now,
+                    visibility: &visibility,
                     data_plane,
                 })
             }))
@@ -346,19 +379,20 @@ impl LocalQueues {
     /// the message history up to that state. `read` runs in the pool.
     pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
         &self,
-        work: Work,
         read_state: impl FnOnce(&StateView<'_>) -> S + Send + 'static,
         read: impl FnOnce(S, &MessageHistory) -> io::Result<R> + Send + 'static,
     ) -> Result<R, Problem> {
         let data_plane = self.node()?.data_plane();
         let at = self.catch_up().await?;
-        let slot = self.slot(work).await?;
+        let slot = self.read_slot().await?;
         let shared_plane = data_plane.clone();
+        let visibility = self.visibility.clone();
         let found = data_plane.read_with_history(move |machine| {
             let (now, data_plane) = (at.max(machine.now()), &shared_plane);
             read_state(&StateView {
                 machine,
                 now,
+                visibility: &visibility,
                 data_plane,
             })
         });
@@ -392,6 +426,7 @@ impl LocalQueues {
             read(&StateView {
                 machine,
                 now,
+                visibility: &self.visibility,
                 data_plane,
             })
         });

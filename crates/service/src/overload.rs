@@ -79,7 +79,7 @@ impl Overload {
             Self::Responses => "too many large responses that clients have not read yet",
             Self::Waits => "too many long polls and subscriptions",
             Self::Headers => "the request headers are too large",
-            Self::HistoryReads => "too many searches in progress",
+            Self::HistoryReads => "too many searches or bulk actions in progress",
         };
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
         LOG.record(&format_args!("{owner}: {reason}"));

@@ -166,7 +166,7 @@ impl QueueService {
         if let Err(problem) = authorize_request(caller, raw, id, route, queue.as_deref()) {
             return problem.into();
         }
-        let local = self.local.for_client(caller);
+        let local = self.local.for_request(caller, route, raw);
         let call = AuthorizedRequest {
             cx: Context {
                 local: &local,

@@ -13,7 +13,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::Instant,
 };
-use trellis_api::{Code, Problem};
+use trellis_api::{Code, Problem, routes::ReadKind};
 
 use crate::{
     budget::{Budget, Capacity, Permit},
@@ -33,10 +33,8 @@ const SLOTS_PER_CLIENT: usize = 2;
 /// Each kind of work has its own slots, so it waits only for work of that kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// Reads many bodies or history records.
-    Scan,
-    /// Reads the body or the history of one message.
-    Lookup,
+    /// Reads bodies or history records.
+    Read(ReadKind),
     /// Reads a page of messages or queues from the state machine, which blocks `apply` meanwhile.
     Page,
     /// Submits one step of a bulk action. These steps are limited because concurrent ones could be
@@ -82,15 +80,15 @@ impl Pool {
 
     pub(crate) async fn reserve(&self, client: &str, work: Work) -> Result<Slot, Problem> {
         let budget = match work {
-            Work::Scan => &self.scans,
-            Work::Lookup => &self.lookups,
+            Work::Read(ReadKind::Scan) => &self.scans,
+            Work::Read(ReadKind::Lookup) => &self.lookups,
             Work::Page => &self.pages,
             Work::Bulk => &self.bulk,
         };
         let permit = budget.reserve(client, 1, SLOT_WAIT).await;
         Ok(Slot {
             _permit: permit.ok_or_else(|| Overload::HistoryReads.refuse(&client))?,
-            turns: (work == Work::Scan).then(|| Arc::clone(&self.turns)),
+            turns: (work == Work::Read(ReadKind::Scan)).then(|| Arc::clone(&self.turns)),
             turn: Mutex::default(),
             memory: Arc::clone(&self.memory),
             memory_bytes: self.memory_bytes,
@@ -162,7 +160,7 @@ mod tests {
         let mut scans = Vec::new();
         for _ in 0..SLOTS_PER_CLIENT {
             let (slot, started) = (
-                pool.reserve("a", Work::Scan).await.unwrap(),
+                pool.reserve("a", Work::Read(ReadKind::Scan)).await.unwrap(),
                 started.clone(),
             );
             scans.push(tokio::spawn(slot.run::<()>(move |slot| {
@@ -174,20 +172,27 @@ mod tests {
             })));
             has_started.recv().await;
         }
-        assert!(pool.reserve("a", Work::Scan).now_or_never().is_none());
-        for (client, work) in [("a", Work::Lookup), ("b", Work::Scan)] {
+        assert!(
+            pool.reserve("a", Work::Read(ReadKind::Scan))
+                .now_or_never()
+                .is_none()
+        );
+        for (client, work) in [
+            ("a", Work::Read(ReadKind::Lookup)),
+            ("b", Work::Read(ReadKind::Scan)),
+        ] {
             let slot = pool.reserve(client, work).await.unwrap();
             let result = timeout(SLOT_WAIT, slot.run(|slot| slot.take_turn())).await;
             assert!(matches!(result, Ok(Ok(()))), "{work:?}: {result:?}");
         }
         scans.iter().for_each(tokio::task::JoinHandle::abort);
-        assert!(pool.reserve("a", Work::Scan).await.is_ok());
+        assert!(pool.reserve("a", Work::Read(ReadKind::Scan)).await.is_ok());
     }
 
     #[tokio::test]
     async fn a_body_beyond_the_budget_is_loaded_alone() {
         let pool = Pool::new(Capacity::default());
-        let slot = pool.reserve("a", Work::Scan).await.unwrap();
+        let slot = pool.reserve("a", Work::Read(ReadKind::Scan)).await.unwrap();
         let _memory = slot.reserve_memory(u32::MAX).unwrap();
         assert_eq!(pool.memory.available_permits(), 0);
     }

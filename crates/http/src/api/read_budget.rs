@@ -3,10 +3,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use axum::http::Method;
-use trellis_api::{
-    QueryParams as _, RawRequest, RawResponse, history::SearchQuery, routes::OperationId,
-};
+use trellis_api::{RawResponse, Workload};
 use trellis_service::{Budget, Capacity, Overload, UNBUDGETED_BYTES};
 
 /// How long a read waits for a slot, and then again for the memory of its result.
@@ -22,36 +19,6 @@ pub(super) struct ReadBudget {
     results: Budget,
 }
 
-/// Selects the [`ReadBudget`] of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReadKind {
-    /// A read of one message or one queue, which must not wait behind scans.
-    Lookup,
-    /// Any other read.
-    Scan,
-}
-
-impl ReadKind {
-    /// Classifies a request, or returns `None` if it needs no read budget.
-    ///
-    /// `ActOnMessages` is the only request with a read budget that also changes the state. Its
-    /// response is small, so the budget never refuses the response after the change has been made.
-    pub(super) fn of(id: OperationId, request: &RawRequest) -> Option<Self> {
-        use OperationId::{
-            ActOnMessages, PreviewQueue, SearchMessages, SelectMessages, ShowMessage, ShowQueue,
-            ShowStats, ShowTimeline,
-        };
-
-        let has_id = || SearchQuery::decode(request.query()).is_ok_and(|query| query.id.is_some());
-        match id {
-            ShowMessage | ShowQueue | ShowStats | ShowTimeline => Some(Self::Lookup),
-            SearchMessages if has_id() => Some(Self::Lookup),
-            SelectMessages | ActOnMessages | PreviewQueue => Some(Self::Scan),
-            _ => matches!(request.method, Method::GET | Method::HEAD).then_some(Self::Scan),
-        }
-    }
-}
-
 impl ReadBudget {
     pub(super) fn new(capacity: Capacity) -> Self {
         Self {
@@ -64,6 +31,7 @@ impl ReadBudget {
         &self,
         owner: &str,
         address: IpAddr,
+        workload: Workload,
         read: impl FnOnce() -> F,
     ) -> RawResponse {
         // The slot is held until the result has its memory, which bounds the number of results that
@@ -78,6 +46,8 @@ impl ReadBudget {
         }
         match self.results.reserve(owner, bytes, BUDGET_WAIT).await {
             Some(permit) => response.map(|body| permit.attach(body)),
+            // A refusal would tell the client that nothing has changed.
+            None if workload == Workload::BulkChange => response,
             None => Overload::Responses.refuse(&address).into(),
         }
     }
@@ -101,29 +71,35 @@ mod tests {
             started.set(started.get() + 1);
             ready(RawResponse::new(body.clone()))
         };
-        let unread = budget.run("a", address, read).await;
-        let mut waiting =
-            Box::pin(join_all((0..20).map(|_| async {
-                budget.run("a", address, read).await.status().is_success()
-            })));
+        let unread = budget.run("a", address, Workload::Scan, read).await;
+        let mut waiting = Box::pin(join_all((0..20).map(|_| async {
+            budget
+                .run("a", address, Workload::Scan, read)
+                .await
+                .status()
+                .is_success()
+        })));
         assert!(poll!(&mut waiting).is_pending());
         assert_eq!(started.get(), 1 + capacity.reads());
-        assert!(budget.run("b", address, read).await.status().is_success());
+        assert!(
+            budget
+                .run("b", address, Workload::Scan, read)
+                .await
+                .status()
+                .is_success()
+        );
         drop(unread);
         assert_eq!(waiting.await, [true; 20]);
     }
 
-    #[test]
-    fn a_search_is_a_lookup_only_if_it_has_an_id() {
-        for (target, kind) in [
-            ("q/search?limit=1&id=7", ReadKind::Lookup),
-            ("q/search?%69d=7", ReadKind::Lookup),
-            ("q/search?text=page?id=7", ReadKind::Scan),
-            ("q/search", ReadKind::Scan),
-        ] {
-            let request = RawRequest::get(format!("/v1/queues/{target}"));
-            let found = ReadKind::of(OperationId::SearchMessages, &request);
-            assert_eq!(found, Some(kind), "{target}");
-        }
+    #[tokio::test(start_paused = true)]
+    async fn a_change_that_has_taken_effect_is_not_refused() {
+        let capacity = Capacity::for_memory(256 << 20);
+        let budget = ReadBudget::new(capacity);
+        let read = || ready(RawResponse::new(vec![0; capacity.share_bytes].into()));
+        let run = |workload| budget.run("a", IpAddr::from([127, 0, 0, 1]), workload, read);
+        let _unread = run(Workload::Scan).await;
+        assert!(!run(Workload::Scan).await.status().is_success());
+        assert!(run(Workload::BulkChange).await.status().is_success());
     }
 }

@@ -12,8 +12,8 @@ use axum::{
     routing::{MethodFilter, get, on, post},
 };
 use trellis_api::{
-    Code, Operation as _, Problem, RawRequest, Route,
-    routes::{OperationId, ROUTES, Work, openapi},
+    Code, Operation as _, Problem, RawRequest, Route, Workload,
+    routes::{OperationId, ROUTES, ReadKind, Work, openapi},
 };
 use trellis_node::Node;
 use trellis_service::{Authenticator, Caller, QueueService, WorkerAuth};
@@ -21,7 +21,6 @@ use trellis_sqs::Frontend;
 
 use super::{
     admission::{Admission, admit, refuse, refuse_unread},
-    read_budget::ReadKind,
     settings::ApiSettings,
     sqs, worker,
 };
@@ -48,7 +47,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
         let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");
         let endpoint = match id {
             OperationId::Work => on(method, work),
-            _ => on(method, move |api, request| call(api, *id, route, request)),
+            _ => on(method, move |api, request| call(api, route, request)),
         };
         router = router.route(route.path, endpoint);
     }
@@ -139,12 +138,7 @@ async fn unknown_method(headers: HeaderMap) -> Response {
     refuse_unread(Problem::new(Code::MethodNotAllowed, detail), &headers)
 }
 
-async fn call(
-    State((service, admission)): ApiState,
-    id: OperationId,
-    route: &Route,
-    request: Request,
-) -> Response {
+async fn call(State((service, admission)): ApiState, route: &Route, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let Some(caller) = parts.extensions.get::<Caller>() else {
         return refuse(Problem::unexpected());
@@ -172,15 +166,17 @@ async fn call(
     // The future is created late and boxed, so that a request that is waiting for a budget does not
     // yet use its memory.
     let execute = || Box::pin(service.call_client(admission.authenticator(), caller, &raw));
-    let response = if let Some(kind) = ReadKind::of(id, &raw) {
-        let (owner, address) = (caller.budget_owner(), caller.address());
-        let budget = match kind {
+    let response = if route.workload == Workload::Command {
+        execute().await
+    } else {
+        let budget = match ReadKind::of(route, &raw) {
             ReadKind::Lookup => admission.lookup_budget(),
             ReadKind::Scan => admission.read_budget(),
         };
-        budget.run(&owner, address, execute).await
-    } else {
-        execute().await
+        let owner = caller.budget_owner();
+        budget
+            .run(&owner, caller.address(), route.workload, execute)
+            .await
     };
     response.map(Body::from)
 }
@@ -193,7 +189,7 @@ async fn work(
     request: Request,
 ) -> Response {
     let Ok(upgrade) = upgrade else {
-        return call(api, OperationId::Work, &Work::ROUTE, request).await;
+        return call(api, &Work::ROUTE, request).await;
     };
     let State((service, admission)) = api;
     let connection = match service.authorize_worker(&caller) {

@@ -28,7 +28,6 @@ use crate::{
     context::Context,
     history::{report::amended_exit, resend::copy_of, search::parse_period},
     local::LocalQueues,
-    pool::Work,
 };
 
 /// The most copies that are sent at once, and the most bytes of their bodies.
@@ -48,7 +47,7 @@ pub(crate) async fn retry(
             .add_finished(history, Timestamp(0))
             .map(|()| successors)
     };
-    let successors = read_queue_history(local, queue, Work::Scan, read).await?;
+    let successors = read_queue_history(local, queue, read).await?;
 
     let (mut resolved, mut to_send) = (Vec::new(), Vec::new());
     for job in &jobs {
@@ -156,10 +155,6 @@ async fn select(
             "specify ids, a filter or a period, or select every failed job with \"all\": true",
         ));
     }
-    let work = match &ids {
-        Some(ids) if ids.len() == 1 => Work::Lookup,
-        _ => Work::Scan,
-    };
     let cursor: Option<Cursor> = selection.cursor.as_deref().map(str::parse).transpose()?;
     let read = move |history: &QueueHistory<'_>| {
         let cursor = cursor.unwrap_or_else(|| history.start());
@@ -179,7 +174,7 @@ async fn select(
         };
         Ok((jobs, progress))
     };
-    read_queue_history(local, queue, work, read).await
+    read_queue_history(local, queue, read).await
 }
 
 fn parse_ids(ids: &[String]) -> Result<BTreeSet<JobId>, Problem> {
@@ -218,7 +213,7 @@ impl<'a> Sends<'a> {
         let mut sends = Vec::new();
         for (job, exit) in jobs
             .iter()
-            .zip(read_queue_history(local, queue, Work::Scan, read).await?)
+            .zip(read_queue_history(local, queue, read).await?)
         {
             self.expired += u64::from(exit.is_none());
             if let Some((stored, None)) = exit

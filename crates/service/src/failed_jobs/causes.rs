@@ -3,7 +3,7 @@
 use trellis_api::{Problem, Request, causes::Causes, routes};
 
 use super::scan::{QueueHistory, read_queue_history};
-use crate::{context::Context, messages::causes::CauseCounts, pool::Work};
+use crate::{context::Context, messages::causes::CauseCounts};
 
 pub(crate) async fn list(
     cx: &Context<'_>,
@@ -22,5 +22,5 @@ pub(crate) async fn list(
             .any(|(_, segment)| segment.failed_jobs.is_none());
         Ok(counts.finish(!is_complete || has_uncounted))
     };
-    read_queue_history(cx.local, &request.path, Work::Scan, read).await
+    read_queue_history(cx.local, &request.path, read).await
 }

@@ -8,7 +8,7 @@ use trellis_queue::{
 use trellis_types::{JobId, TubeName, limits};
 
 use super::scan::{Conditions, FailedJob, read_queue_history};
-use crate::{local::LocalQueues, pool::Work};
+use crate::local::LocalQueues;
 
 /// Records the resolution of each job. Returns the number of jobs that were not already resolved.
 /// Below feature level 6, this records nothing and returns 0.
@@ -51,7 +51,7 @@ pub(crate) async fn resolve_id(
     id: JobId,
     resolution: FailureResolution,
 ) -> Result<(), Problem> {
-    let found = read_queue_history(local, queue, Work::Lookup, move |history| {
+    let found = read_queue_history(local, queue, move |history| {
         history.find(id, &Conditions::default())
     });
     if let Some(job) = found.await? {

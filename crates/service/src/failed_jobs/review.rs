@@ -22,7 +22,6 @@ use super::{
 use crate::{
     local::{LocalQueues, StateView},
     messages::leases::settle,
-    pool::Work,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,7 +138,7 @@ async fn review(
     let totals =
         local.read_local(|replica| replica.machine.totals_last_hour(queue, replica.now))?;
     let succeeded = totals.unwrap_or_default().succeeded();
-    let name = read_queue_history(local, queue, Work::Scan, move |history| {
+    let name = read_queue_history(local, queue, move |history| {
         failing_name(history, succeeded)
     })
     .await?;
@@ -182,7 +181,7 @@ async fn resolve_superseded(
             )?;
             Ok((jobs, successors, next))
         };
-        let (jobs, successors, next) = read_queue_history(local, queue, Work::Scan, read).await?;
+        let (jobs, successors, next) = read_queue_history(local, queue, read).await?;
         let mut superseded = Vec::new();
         for job in &jobs {
             if let Finding::Resolved(resolution) = successors.finding(job) {

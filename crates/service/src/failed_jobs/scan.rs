@@ -16,7 +16,6 @@ use crate::{
     },
     local::{LocalQueues, StateView},
     messages::scan::{READ_BYTES_MAX, SEEK_COST_BYTES},
-    pool::Work,
 };
 
 /// The most jobs in a page. Each page costs a scan for later jobs, so pages are large.
@@ -75,7 +74,6 @@ pub(crate) struct QueueHistory<'a> {
 pub(crate) async fn read_queue_history<R: Send + 'static>(
     local: &LocalQueues,
     queue: &TubeName,
-    work: Work,
     read: impl FnOnce(&QueueHistory<'_>) -> io::Result<R> + Send + 'static,
 ) -> Result<R, Problem> {
     let name = queue.clone();
@@ -103,7 +101,7 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
             name,
         ))
     };
-    let found = local.read_history(work, read_state, move |state, reader| {
+    let found = local.read_history(read_state, move |state, reader| {
         let Some((segments, counts, complete_since, now, queue)) = state else {
             return Ok(None);
         };

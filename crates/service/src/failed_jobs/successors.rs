@@ -17,7 +17,6 @@ use crate::{
         scan::{BODIES_PER_READ, examine_bodies},
         search::EXAMINED_MAX,
     },
-    pool::Work,
 };
 
 /// The time limit for searching the jobs that are still in the queue.
@@ -121,13 +120,9 @@ impl Successors {
                 self.add_labels(&view.labels);
             }
             if !self.latest.is_empty() {
-                let ids = examine_bodies(
-                    local,
-                    Work::Scan,
-                    messages,
-                    job::BODY_BYTES_MAX,
-                    |view, content| Some((view.job, job::framework_id_of(content?.body)?)),
-                );
+                let ids = examine_bodies(local, messages, job::BODY_BYTES_MAX, |view, content| {
+                    Some((view.job, job::framework_id_of(content?.body)?))
+                });
                 for (job, id) in ids.await? {
                     self.add_framework_id(job, &id);
                 }

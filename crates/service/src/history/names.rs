@@ -31,7 +31,6 @@ use crate::{
         scan::{BODIES_PER_READ, READ_BYTES_MAX, Scan, with_names},
         search::EXAMINED_MAX,
     },
-    pool::Work,
 };
 
 /// Failures matter most, so their states are scanned before the limit on bytes can be reached.
@@ -91,7 +90,7 @@ pub(crate) async fn list(
         cache.latest = Some((started_at, names.clone()));
         Ok(names)
     };
-    read_queue_history(cx.local, &queue, Work::Scan, read).await
+    read_queue_history(cx.local, &queue, read).await
 }
 
 impl Tally {

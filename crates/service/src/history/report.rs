@@ -23,7 +23,6 @@ use crate::{
     context::Context,
     local::StateView,
     messages::error_text::{full_error, shorten_error, shorten_message},
-    pool::Work,
 };
 
 pub(crate) async fn report(
@@ -86,10 +85,7 @@ pub(crate) async fn report(
                      reader: &MessageHistory| {
         Ok((amended_exit(reader, &segments, job)?, coverage, now))
     };
-    let (found, coverage, now) = cx
-        .local
-        .read_history(Work::Lookup, read_state, read)
-        .await?;
+    let (found, coverage, now) = cx.local.read_history(read_state, read).await?;
     if let Some((mut stored, _)) = found
         && let Some(attempt @ 1..) = stored.record.exit.as_ref().map(|exit| exit.attempts)
     {

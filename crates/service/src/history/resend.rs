@@ -26,7 +26,6 @@ use crate::{
     idempotency::request_id,
     local::StateView,
     messages::send::{check_labels, respond},
-    pool::Work,
 };
 
 pub(crate) async fn resend(
@@ -59,10 +58,7 @@ pub(crate) async fn resend(
         ))),
         Err(problem) => Ok(Err(problem)),
     };
-    let (stored, coverage, live_in) = cx
-        .local
-        .read_history(Work::Lookup, read_state, read)
-        .await??;
+    let (stored, coverage, live_in) = cx.local.read_history(read_state, read).await??;
     let is_known_to_caller = |current: TubeName| {
         stored.is_some()
             || cx

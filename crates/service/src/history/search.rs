@@ -30,7 +30,6 @@ use crate::{
         scan::{READ_BYTES_MAX, SEEK_COST_BYTES, bodies_per_read, read_cost},
         search::{EXAMINED_MAX, SearchPosition, search as search_state},
     },
-    pool::Work,
 };
 
 const STATES: [MessageState; 4] = [
@@ -157,10 +156,7 @@ pub(crate) async fn search(
                 Ok(page)
             };
 
-            page = cx
-                .local
-                .read_history(search.work(), read_state, read)
-                .await?;
+            page = cx.local.read_history(read_state, read).await?;
         }
     }
     // The coverage is read last, so that it reflects segments that were deleted during the search.
@@ -205,10 +201,6 @@ pub(crate) fn parse_period(
 }
 
 impl Search {
-    fn work(&self) -> Work {
-        self.query.id.map_or(Work::Scan, |_| Work::Lookup)
-    }
-
     /// Checks the conditions that need no body. `at` is when the message finished or, if it is
     /// live, was sent.
     fn matches(&self, view: &MessageView, at: Timestamp, now: Timestamp) -> bool {
@@ -242,15 +234,7 @@ impl Search {
         page.examined += found.examined;
         page.next = Some(found.next);
         page.bytes += read_cost(&found.messages);
-        for message in summarize(
-            &self.local,
-            self.work(),
-            found.messages,
-            &list.filter,
-            list.encoding,
-        )
-        .await?
-        {
+        for message in summarize(&self.local, found.messages, &list.filter, list.encoding).await? {
             page.add(message);
         }
         Ok(())
@@ -280,7 +264,7 @@ impl Search {
         };
         let (mut views, mut examined, mut next) = (Vec::new(), 0, HISTORY_START);
         if let Some(job) = self.query.id {
-            let view = machine.message(job).filter(|view| view.belongs_to(queue));
+            let view = replica.message(job).filter(|view| view.belongs_to(queue));
             examined = usize::from(view.is_some());
             views.extend(view.filter(|view| matches(view) && self.query.includes(state_of(view))));
         } else {

@@ -26,7 +26,6 @@ use crate::{
     context::{Context, Reply},
     local::StateView,
     messages::{self, render::with_details},
-    pool::Work,
 };
 
 /// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
@@ -48,13 +47,13 @@ pub(crate) async fn show(
     request: Request<routes::ShowTimeline>,
 ) -> Result<Reply<Timeline>, Problem> {
     let (job, encoding) = (parse_id("id", &request.path)?, request.query.encoding);
-    let (id, caller) = (message_id(job), cx.caller.clone());
-    let read_live = move |replica: &StateView<'_>| read_state(replica, &caller, job);
+    let id = message_id(job);
+    let read_live = move |replica: &StateView<'_>| read_state(replica, job);
     let read = move |mut state: TimelineState, reader: &MessageHistory| {
         let records = read_records(reader, job, std::mem::take(&mut state.segments))?;
         Ok((state, records))
     };
-    let (state, records) = cx.local.read_history(Work::Lookup, read_live, read).await?;
+    let (state, records) = cx.local.read_history(read_live, read).await?;
     if !state.was_assigned {
         return Err(never_assigned(&id));
     }
@@ -79,7 +78,7 @@ pub(crate) async fn show(
         }
         None => {
             let last_exit = last_exit.cloned();
-            let slot = cx.local.slot(Work::Lookup).await?;
+            let slot = cx.local.read_slot().await?;
             slot.run(move |_slot| {
                 let set_body = |message: &mut Message, body: &[u8], trailer: &[u8]| {
                     message.set_details(body, trailer, encoding)
@@ -131,10 +130,10 @@ pub(crate) async fn show(
     Ok(Reply::from(timeline).with_permit(permit))
 }
 
-fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> TimelineState {
+fn read_state(replica: &StateView<'_>, job: JobId) -> TimelineState {
     let machine = replica.machine;
-    let may_read = |queue: &TubeName| caller.may(Permission::Queue(Access::Read, queue.as_str()));
-    let live = machine.message(job).filter(|message| {
+    let may_read = |queue: &TubeName| replica.visibility.includes(queue);
+    let live = replica.message(job).filter(|message| {
         let source = message
             .dead_letter
             .as_ref()
@@ -143,6 +142,7 @@ fn read_state(replica: &StateView<'_>, caller: &Caller, job: JobId) -> TimelineS
     });
     let settings = live
         .as_ref()
+        .filter(|live_message| may_read(&live_message.queue))
         .and_then(|live_message| machine.settings(&live_message.queue));
     let mut segments = machine.segments_covering(job);
     segments.retain(|(queue, _)| may_read(queue));

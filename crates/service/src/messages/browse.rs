@@ -19,7 +19,6 @@ use super::{
 use crate::{
     context::{Context, Reply},
     local::LocalQueues,
-    pool::Work,
 };
 
 pub(crate) async fn list(
@@ -54,8 +53,7 @@ async fn list_page(
             .next_page(filter, (wanted, EXAMINED_MAX - scan.examined))
             .await?;
         let listed = render_listed(local, &queue, page, Some(state), scan.now)?;
-        messages
-            .extend(render::summarize(local, Work::Scan, listed, filter, query.encoding).await?);
+        messages.extend(render::summarize(local, listed, filter, query.encoding).await?);
         // Only a filter on bodies leaves room after the first read.
         let has_room =
             messages.len() < limit && scan.examined < EXAMINED_MAX && scan.bytes < READ_BYTES_MAX;
@@ -104,7 +102,6 @@ pub(crate) async fn show(
     let result = cx.local.read_queue(&queue, move |replica| {
         let queue = replica.machine.queue(&name, replica.now)?;
         let message = replica
-            .machine
             .message(job)
             .filter(|message| message.belongs_to(&name));
         let body = message.as_ref().map(|message| replica.body(message));

@@ -12,13 +12,12 @@ use trellis_queue::managed::{MessageView, Phase};
 use trellis_types::{SessionId, Timestamp};
 
 use super::scan::{examine_bodies, loaded_bytes_max};
-use crate::{calendar::Calendar, local::LocalQueues, pool::Work};
+use crate::{calendar::Calendar, local::LocalQueues};
 
 /// Adds a summary of its body to each message, for display in a list. Omits the messages whose
 /// bodies do not match `filter`.
 pub(crate) async fn summarize(
     local: &LocalQueues,
-    work: Work,
     messages: Vec<(Message, PinnedBody)>,
     filter: &Filter,
     encoding: Encoding,
@@ -26,7 +25,6 @@ pub(crate) async fn summarize(
     let filter = filter.clone();
     examine_bodies(
         local,
-        work,
         messages,
         loaded_bytes_max(&filter),
         move |mut message, content| {
@@ -53,7 +51,7 @@ pub(crate) async fn with_details(
 ) -> Result<Message, Problem> {
     let (body, trailer) = read_content(body).await?;
     local
-        .slot(Work::Lookup)
+        .read_slot()
         .await?
         .run(move |_slot| {
             message.set_details(&body, &trailer, encoding);

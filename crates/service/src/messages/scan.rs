@@ -8,7 +8,7 @@ use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
 use super::search::{SearchPosition, search};
-use crate::{history::cache::KnownNames, local::LocalQueues, pool::Work};
+use crate::{history::cache::KnownNames, local::LocalQueues};
 
 /// The most bodies that one read of the state machine pins in order to examine them.
 pub(crate) const BODIES_PER_READ: usize = 256;
@@ -115,7 +115,6 @@ pub(crate) struct Content<'a> {
 /// than `bytes_max` is not loaded, and `examine` receives `None` for it.
 pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
     local: &LocalQueues,
-    work: Work,
     items: Vec<(T, PinnedBody)>,
     bytes_max: usize,
     examine: impl Fn(T, Option<Content<'_>>) -> Option<R> + Send + 'static,
@@ -124,7 +123,7 @@ pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
         return Ok(Vec::new());
     }
     local
-        .slot(work)
+        .read_slot()
         .await?
         .run(move |slot| {
             let mut results = Vec::new();
@@ -157,13 +156,9 @@ pub(crate) async fn with_names(
         unknown.extend(name.is_none().then_some((index, body)));
         named.push((view, name.unwrap_or_default()));
     }
-    let names = examine_bodies(
-        local,
-        Work::Scan,
-        unknown,
-        job::BODY_BYTES_MAX,
-        |index, content| Some((index, job::name_of(content.unwrap_or_default().body))),
-    );
+    let names = examine_bodies(local, unknown, job::BODY_BYTES_MAX, |index, content| {
+        Some((index, job::name_of(content.unwrap_or_default().body)))
+    });
     for (index, name) in names.await? {
         let (view, slot) = &mut named[index];
         *slot = known.insert(view.job, name.as_deref().unwrap_or(job::NO_NAME));

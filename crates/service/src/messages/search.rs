@@ -61,8 +61,10 @@ pub(crate) fn search(
     }
     let cursor = position.cursor.filter(|_| position.in_dead_letter_queue);
     let (limit, examined_max) = (limit - found.messages.len(), examined_max - found.examined);
-    if let Some(list) = machine.dead_letters(queue, cursor, limit, examined_max, &matches) {
-        found.messages.extend(list.messages);
+    let matches = |view: &MessageView| matches(&replica.visibility.redact(view));
+    if let Some(list) = machine.dead_letters(queue, cursor, limit, examined_max, matches) {
+        let redact = |view| replica.visibility.redact(view).into_owned();
+        found.messages.extend(list.messages.iter().map(redact));
         found.examined += list.examined;
         let cursor = list.next;
         found.next = cursor.map(|_| SearchPosition {

@@ -34,7 +34,6 @@ use crate::{
     calendar::Calendar,
     context::Context,
     local::{LocalQueues, StateView},
-    pool::Work,
 };
 
 /// The prefix of a token that filters by error or cause. Earlier releases would ignore that filter
@@ -88,14 +87,7 @@ pub(crate) async fn select(
         selection: selection.to_token(),
         count: selection.count,
         at_least: (!is_complete).then_some(true),
-        sample: summarize(
-            cx.local,
-            Work::Scan,
-            sample,
-            &Filter::default(),
-            Encoding::Auto,
-        )
-        .await?,
+        sample: summarize(cx.local, sample, &Filter::default(), Encoding::Auto).await?,
         expires_at: Calendar::at(now).format(selection.expires_at()),
     })
 }
@@ -548,7 +540,6 @@ impl Selection {
         );
         let mut matching = examine_bodies(
             local,
-            Work::Scan,
             candidates,
             loaded_bytes_max(&filter),
             move |view, content| {

@@ -19,7 +19,7 @@ use super::{
     consumer,
     settings::{check_dead_letter_queue, check_fifo, check_level},
 };
-use crate::{context::Context, messages::scan::examine_bodies, pool::Work};
+use crate::{context::Context, messages::scan::examine_bodies};
 
 /// A preview also counts the messages that would expire within this time. That exposes a retention
 /// given in the wrong unit, even if no message is old enough yet.
@@ -176,20 +176,14 @@ async fn sample(
             replica.with_bodies(newest.take(SAMPLES_MAX).collect())
         })
         .await?;
-    examine_bodies(
-        cx.local,
-        Work::Scan,
-        newest,
-        usize::MAX,
-        move |message, content| {
-            let found = rule.read(content?.body, dialect);
-            Some(BodySample {
-                id: message_id(message.job),
-                key: found.key,
-                labels: found.labels.into_iter().collect(),
-                dedup_hash: found.dedup.map(|dedup| format!("{:016x}", dedup.hash[0])),
-            })
-        },
-    )
+    examine_bodies(cx.local, newest, usize::MAX, move |message, content| {
+        let found = rule.read(content?.body, dialect);
+        Some(BodySample {
+            id: message_id(message.job),
+            key: found.key,
+            labels: found.labels.into_iter().collect(),
+            dedup_hash: found.dedup.map(|dedup| format!("{:016x}", dedup.hash[0])),
+        })
+    })
     .await
 }

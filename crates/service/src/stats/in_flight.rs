@@ -17,7 +17,6 @@ use crate::{
     context::Context,
     local::LocalQueues,
     messages::{render, scan::examine_bodies},
-    pool::Work,
     routing::fan_out::GROUP_TIMEOUT,
 };
 
@@ -95,19 +94,13 @@ async fn list_local(
         (replica.with_bodies(still_in_flight.collect()), replica.now)
     });
     let (found, now) = messages.await?;
-    let messages = examine_bodies(
-        local,
-        Work::Scan,
-        found,
-        job::BODY_BYTES_MAX,
-        move |view, content| {
-            Some(Message {
-                name: content.and_then(|content| job::name_of(content.body)),
-                queue: Some(view.queue.to_string()),
-                ..render::message(&view, None, now)
-            })
-        },
-    )
+    let messages = examine_bodies(local, found, job::BODY_BYTES_MAX, move |view, content| {
+        Some(Message {
+            name: content.and_then(|content| job::name_of(content.body)),
+            queue: Some(view.queue.to_string()),
+            ..render::message(&view, None, now)
+        })
+    })
     .await?;
     Ok(InFlight {
         messages,

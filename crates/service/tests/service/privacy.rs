@@ -111,3 +111,62 @@ fn the_list_and_the_metric_have_the_expiry_of_tokens() {
         Some(until.as_second())
     );
 }
+
+#[test]
+fn no_response_describes_an_attempt_in_an_unreadable_dead_letter_queue() {
+    let group = Group::start();
+    call(
+        &group,
+        "PUT queues/dead",
+        &json!({"retry_delay_s": 600, "max_retries": 77}),
+    );
+    call(
+        &group,
+        "PUT queues/own",
+        &json!({"dead_letter_queue": "dead"}),
+    );
+    call(&group, "POST queues/own/messages", &json!({"body": 1}));
+    let rejection = json!({"dead": [{"lease_id": pull(&group, "own"), "error": "first"}]});
+    call(&group, "POST queues/own/settle", &rejection);
+    let team = group.caller(&["admin:own"]);
+    let get = |path: &str| call_as(&group, &team, &format!("GET {path}"), &Value::Null);
+    assert_eq!(get("messages/msg_1")["message"]["error"], "first");
+
+    let assert_hidden = || {
+        for path in [
+            "messages/msg_1",
+            "queues/own/messages/msg_1",
+            "queues/own/messages?state=dead",
+            "queues/own/dead-letters",
+            "queues/own/search",
+            "queues/own/search?id=msg_1",
+            "queues/own/causes",
+        ] {
+            let response = get(path).to_string();
+            assert!(!response.contains(r#""code""#), "{path}: {response}");
+            for hidden in [
+                "secret",
+                "worker",
+                "held_",
+                "_in_ms",
+                "flight",
+                "delayed",
+                r#""attempt":2"#,
+                r#""failures_left":7"#,
+            ] {
+                assert!(!response.contains(hidden), "{path}: {response}");
+            }
+        }
+        assert_eq!(
+            get("queues/own/dead-letters?error=secret")["messages"],
+            json!([])
+        );
+    };
+    let lease = pull(&group, "dead");
+    assert_hidden();
+    let failure = json!({"fail": [{"lease_id": lease, "error": "secret"}]});
+    call(&group, "POST queues/dead/settle", &failure);
+    assert_hidden();
+    let unrestricted = call(&group, "GET queues/own/messages/msg_1", &Value::Null);
+    assert_eq!(unrestricted["error"], "secret");
+}
