@@ -103,6 +103,11 @@ macro_rules! patch {
             pub $field: Option<$type>,
         )*}
 
+        impl $name {
+            /// The names of the fields, in the order of their declaration.
+            pub const FIELDS: &[&str] = &[$(stringify!($field)),*];
+        }
+
         impl $crate::patch::Setting for $name {
             fn parse<'de, D: serde::Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
                 $crate::lenient::object(value)

@@ -202,19 +202,10 @@ pub fn settings_json(policy: &Policy) -> Map<String, Value> {
     }
 }
 
-/// The names of all top-level settings, in the order of [`Settings`].
-pub fn setting_names() -> Vec<String> {
-    let policy = Policy {
-        history: Some(Seconds(1)),
-        history_bytes: Some(1),
-        from_body: Some(Default::default()),
-        ..Policy::default()
-    };
-    let mut names: Vec<_> = settings_json(&policy).keys().cloned().collect();
-    // A `Map` is sorted by name, so the order of the fields is taken from the serialized text.
-    let text = serde_json::to_string(&Settings::from(&policy)).unwrap_or_default();
-    names.sort_by_key(|name| text.find(&format!("\"{name}\":")));
-    names
+/// The names of all top-level settings. `sqs` is omitted, because it is not part of the policy.
+pub fn setting_names() -> impl Iterator<Item = &'static str> {
+    let names = ChangedSettings::FIELDS.iter().copied();
+    names.filter(|name| *name != "sqs")
 }
 
 /// Validates the types and ranges of queue settings as the API does, without a cluster. The error

@@ -7,7 +7,7 @@ use trellis_api::{
     Operation, Precondition, Request,
     fields::parse_json,
     routes::{self, OperationId, PatchQueue, ROUTES, openapi},
-    settings::{ChangedSettings, setting_names, settings_json, validate_settings},
+    settings::{ChangedPerKey, ChangedSettings, setting_names, settings_json, validate_settings},
 };
 use trellis_queue::managed::Policy;
 use trellis_types::TubeName;
@@ -123,15 +123,8 @@ fn every_integer_setting_has_the_documented_range_and_is_named_in_errors() {
 
 #[test]
 fn the_manual_and_the_dashboard_have_every_setting() {
-    let settings = settings_json(&Policy::default());
-    let mut names = setting_names();
-    names.extend(
-        settings["per_key"]
-            .as_object()
-            .expect("an object")
-            .keys()
-            .cloned(),
-    );
+    let mut names: Vec<_> = setting_names().collect();
+    names.extend(ChangedPerKey::FIELDS);
     let mut missing = Vec::new();
     for file in [
         "docs/guides/managed-queues.md",
@@ -143,7 +136,7 @@ fn the_manual_and_the_dashboard_have_every_setting() {
         let words: BTreeSet<_> = text
             .split(|c: char| !c.is_alphanumeric() && c != '_')
             .collect();
-        let absent = names.iter().filter(|name| !words.contains(name.as_str()));
+        let absent = names.iter().filter(|name| !words.contains(*name));
         missing.extend(absent.map(|name| format!("{file} lacks {name}")));
     }
     assert_eq!(missing, [""; 0]);

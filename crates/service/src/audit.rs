@@ -4,20 +4,22 @@ use std::fmt::Display;
 
 use serde_json::{Value, json};
 use trellis_api::{
-    Code, Params, PathParams, Problem, QueryParams as _, RawRequest, RawResponse, Route,
+    Code, Params, PathParams, Problem, RawRequest, RawResponse,
     bulk::Progress,
-    failed_jobs::{FailedJobProgress, FailedJobSelection},
+    failed_jobs::FailedJobProgress,
     fields::{message_id, parse_id, parse_json},
     routes::OperationId,
-    schedules::DryRun,
     send::{SendStatus, SentMessages},
     settings::ChangedSettings,
-    tokens::Access,
 };
 use trellis_types::TubeName;
 
 use crate::{
-    audit_text, auth::access::Caller, context::Context, messages::selections::Selection,
+    audit_policy::{AuditPolicy, CountSource, LoggedFields},
+    audit_text,
+    auth::access::Caller,
+    context::Context,
+    messages::selections::Selection,
     routing::link::problem_of,
 };
 
@@ -30,6 +32,7 @@ pub struct AuditEntry<'a> {
     result: Option<String>,
     change: Option<String>,
     messages: Option<u64>,
+    policy: AuditPolicy,
 }
 
 impl<'a> AuditEntry<'a> {
@@ -41,6 +44,10 @@ impl<'a> AuditEntry<'a> {
             result: Some(Code::OutcomeUnknown.name()),
             change: None,
             messages: None,
+            policy: AuditPolicy {
+                fields: LoggedFields::None,
+                count: CountSource::None,
+            },
         }
     }
 
@@ -72,14 +79,13 @@ impl<'a> AuditEntry<'a> {
     pub(crate) fn for_request(
         cx: &Context<'a>,
         id: OperationId,
-        route: &Route,
         params: &Params<'_>,
     ) -> Option<Self> {
-        let mut entry = Self::for_head(cx.caller, cx.raw, id, route)?;
-        if let Some(change) = describe_change(id, &cx.raw.body) {
+        let mut entry = Self::for_head(cx.caller, cx.raw, id)?;
+        if let Some(change) = describe_change(entry.policy.fields, &cx.raw.body) {
             entry.describe(&change);
         }
-        if id == OperationId::DeleteQueue {
+        if entry.policy.count == CountSource::Backlog {
             entry.messages = <TubeName as PathParams>::decode(params)
                 .ok()
                 .and_then(|name| cx.local.backlog(&name));
@@ -89,25 +95,8 @@ impl<'a> AuditEntry<'a> {
 
     /// Starts an entry from a request's method and path. Returns `None` unless it is an
     /// administrative change.
-    pub(crate) fn for_head(
-        caller: &'a Caller,
-        raw: &RawRequest,
-        id: OperationId,
-        route: &Route,
-    ) -> Option<Self> {
-        let is_read = match id {
-            OperationId::PreviewQueue | OperationId::SelectMessages => true,
-            OperationId::PutSchedule => {
-                DryRun::decode(raw.query()).is_ok_and(|query| query.dry_run)
-            }
-            OperationId::RetryFailedJobs | OperationId::DismissFailedJobs => {
-                parse_json::<FailedJobSelection>(&raw.body).is_ok_and(|selection| selection.dry_run)
-            }
-            _ => route.method.is_safe(),
-        };
-        if route.access != Access::Admin || is_read {
-            return None;
-        }
+    pub(crate) fn for_head(caller: &'a Caller, raw: &RawRequest, id: OperationId) -> Option<Self> {
+        let policy = AuditPolicy::of(id, raw)?;
         // A client may pass a whole token instead of its ID, so the secret part is removed from the
         // path.
         let path = raw.path();
@@ -115,15 +104,15 @@ impl<'a> AuditEntry<'a> {
             OperationId::DeleteToken => path.rsplit_once('_').map_or(path, |(public, _)| public),
             _ => path,
         };
-        Some(Self::new(
-            caller,
-            format_args!("{} {logged_path}", raw.method),
-        ))
+        let mut entry = Self::new(caller, format_args!("{} {logged_path}", raw.method));
+        entry.policy = policy;
+        Some(entry)
     }
 
     /// Writes the line for an API request, with the result taken from its response.
     pub(crate) fn finish_response(mut self, id: OperationId, response: &RawResponse) {
         let messages = self.messages;
+        let count = self.policy.count;
         if id == OperationId::ResendMessage
             && let Ok(sent) = parse_json::<SentMessages>(response.body())
             && let Some(copy) = sent.messages.first()
@@ -140,7 +129,7 @@ impl<'a> AuditEntry<'a> {
             Some(problem) => self.finish_with(Err(&problem)),
             None => self.finish(
                 "ok",
-                messages.or_else(|| count_changed(id, response.body())),
+                messages.or_else(|| count_changed(count, response.body())),
             ),
         }
     }
@@ -168,21 +157,11 @@ impl Drop for AuditEntry<'_> {
 ///
 /// Only known fields are logged. Consumers and schedules also contain secrets, URLs and message
 /// bodies, and an unknown field may be a misplaced secret.
-fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
-    let fields: &[&str] = match id {
-        OperationId::PutQueue | OperationId::PatchQueue => {
-            parse_json::<ChangedSettings>(body).map(|_| &[]).ok()?
-        }
-        OperationId::PauseQueue => &["for_s"],
-        OperationId::RotateSecret => &["overlap_s"],
-        OperationId::CreateToken => &["name", "rights", "kind"],
-        OperationId::ActOnMessages => &["action", "to", "ids", "all", "in_flight", "selection"],
-        OperationId::RetryFailedJobs | OperationId::DismissFailedJobs => {
-            &["ids", "filter", "since", "until", "all", "force"]
-        }
-        OperationId::PutConsumer => &["kind", "concurrency", "outage_grace_s"],
-        OperationId::PutSchedule => &["cron", "zone", "at", "queue", "paused"],
-        _ => return None,
+fn describe_change(logged: LoggedFields, body: &[u8]) -> Option<Value> {
+    let fields: &[&str] = match logged {
+        LoggedFields::None => return None,
+        LoggedFields::Settings => parse_json::<ChangedSettings>(body).map(|_| &[]).ok()?,
+        LoggedFields::Only(fields) => fields,
     };
     let mut change: serde_json::Map<String, Value> = parse_json(body).ok()?;
     change.retain(|name, value| {
@@ -212,13 +191,13 @@ fn describe_change(id: OperationId, body: &[u8]) -> Option<Value> {
 }
 
 /// Returns the number of messages that a response reports as changed or added.
-fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
-    match id {
-        OperationId::ActOnMessages => Some(parse_json::<Progress>(response).ok()?.done),
-        OperationId::RetryFailedJobs | OperationId::DismissFailedJobs => {
+fn count_changed(source: CountSource, response: &[u8]) -> Option<u64> {
+    match source {
+        CountSource::Progress => Some(parse_json::<Progress>(response).ok()?.done),
+        CountSource::FailedJobProgress => {
             Some(parse_json::<FailedJobProgress>(response).ok()?.done)
         }
-        OperationId::ImportMessages | OperationId::ResendMessage => {
+        CountSource::SentMessages => {
             let sent = parse_json::<SentMessages>(response).ok()?.messages;
             Some(
                 sent.iter()
@@ -228,7 +207,7 @@ fn count_changed(id: OperationId, response: &[u8]) -> Option<u64> {
                     .count() as u64,
             )
         }
-        _ => None,
+        CountSource::None | CountSource::Backlog => None,
     }
 }
 
@@ -241,7 +220,10 @@ mod tests {
         let padded = format!("msg_{}7", "0".repeat(9_000));
         let body = json!({"ids": [padded, "8"], "filter": {"text": "ann@example.com"}});
         assert_eq!(
-            describe_change(OperationId::RetryFailedJobs, body.to_string().as_bytes()),
+            describe_change(
+                LoggedFields::Only(&["ids", "filter"]),
+                body.to_string().as_bytes()
+            ),
             Some(json!({"ids": ["msg_7", "msg_8"], "filter": {"text": "[redacted]"}}))
         );
     }

@@ -6,6 +6,7 @@
 //! access to this node's own group, without authorization or routing.
 
 mod audit;
+mod audit_policy;
 mod audit_text;
 mod auth;
 mod budget;

@@ -244,7 +244,7 @@ fn authorize_request(
     queue: Option<&str>,
 ) -> Result<(), Problem> {
     authorize(caller, route, queue).inspect_err(|_| {
-        if let Some(entry) = AuditEntry::for_head(caller, head, id, route) {
+        if let Some(entry) = AuditEntry::for_head(caller, head, id) {
             entry.refuse();
         }
     })

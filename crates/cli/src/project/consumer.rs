@@ -23,19 +23,17 @@ const CONSUMER_KEYS: [&str; 5] = ["kind", "url", "outage_grace_s", "headers", "i
 
 /// Whether `key` is a setting of a queue or its consumer, with or without the suffix `_s`.
 pub(super) fn is_setting(key: &str) -> bool {
-    let settings = setting_names();
-    let mut names = settings.iter().map(String::as_str).chain(CONSUMER_KEYS);
+    let mut names = setting_names().chain(CONSUMER_KEYS);
     names.any(|name| name == key || name.strip_suffix("_s") == Some(key))
 }
 
 /// Validates the table of `queue`. Values get the form in which the API returns them, so that they
 /// can be compared.
 pub(super) fn normalize(section: &str, queue: &str, entry: &mut Entry) -> Result<(), Failure> {
-    let settings = setting_names();
     let known_keys: Vec<_> = ["queue"]
         .into_iter()
         .chain(CONSUMER_KEYS)
-        .chain(settings.iter().map(String::as_str))
+        .chain(setting_names())
         .collect();
     translate_wrangler_keys(entry)?;
     for name in &known_keys {

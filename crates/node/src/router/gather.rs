@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use trellis_queue::ServerView;
 use trellis_types::GroupId;
 use trellis_wire::beanstalk::Request;
 
@@ -97,21 +98,48 @@ impl PartialReplies {
 /// Adds the values of another group that can be aggregated. The remaining values describe the
 /// client's own node.
 fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
-    let (view, other_view) = (&mut stats.view, &other.view);
-    view.urgent += other_view.urgent;
-    view.ready += other_view.ready;
-    view.reserved += other_view.reserved;
-    view.delayed += other_view.delayed;
-    view.buried += other_view.buried;
-    view.job_bytes += other_view.job_bytes;
-    view.job_timeouts += other_view.job_timeouts;
-    view.total_jobs += other_view.total_jobs;
+    // No `..`: a new value must not compile until it is either merged or ignored here.
+    let ServerStats {
+        view: other_view,
+        counters,
+        members,
+        silent,
+        body_bytes_max: _,
+        draining: _,
+        uptime_seconds: _,
+        node: _,
+        leader: _,
+        silent_groups: _,
+    } = other;
+    let ServerView {
+        urgent,
+        ready,
+        reserved,
+        delayed,
+        buried,
+        job_bytes,
+        job_timeouts,
+        total_jobs,
+        tubes,
+        waiting,
+        puts_refused,
+        feature_level,
+    } = *other_view;
+    let view = &mut stats.view;
+    view.urgent += urgent;
+    view.ready += ready;
+    view.reserved += reserved;
+    view.delayed += delayed;
+    view.buried += buried;
+    view.job_bytes += job_bytes;
+    view.job_timeouts += job_timeouts;
+    view.total_jobs += total_jobs;
     // Every group has the `default` tube, which must count only once.
-    view.tubes += other_view.tubes.saturating_sub(1);
-    view.waiting += other_view.waiting;
-    view.puts_refused |= other_view.puts_refused;
-    view.feature_level = view.feature_level.min(other_view.feature_level);
-    stats.counters.add(&other.counters);
-    stats.members += other.members;
-    stats.silent.extend(other.silent.iter().cloned());
+    view.tubes += tubes.saturating_sub(1);
+    view.waiting += waiting;
+    view.puts_refused |= puts_refused;
+    view.feature_level = view.feature_level.min(feature_level);
+    stats.counters.add(counters);
+    stats.members += members;
+    stats.silent.extend(silent.iter().cloned());
 }

@@ -49,7 +49,7 @@ pub(crate) struct AuthorizedRequest<'a> {
 impl AuthorizedRequest<'_> {
     /// Executes the request in this group.
     pub(crate) async fn execute(&self) -> RawResponse {
-        let entry = AuditEntry::for_request(&self.cx, self.id, self.route, &self.params);
+        let entry = AuditEntry::for_request(&self.cx, self.id, &self.params);
         let response = match dispatch::execute(&self.cx, self.id, &self.params).await {
             Ok(response) => response,
             Err(problem) => {

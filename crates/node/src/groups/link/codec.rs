@@ -501,7 +501,13 @@ fn decode_server_stats(stats: wire::ServerStats) -> SessionReply {
         counters: Counters::from(&stats.counters.unwrap_or_default()),
         members: stats.members,
         silent: stats.unresponsive,
-        ..ServerStats::default()
+        // These values describe the client's own node, so they do not cross the link.
+        body_bytes_max: 0,
+        draining: false,
+        uptime_seconds: 0,
+        node: String::new(),
+        leader: None,
+        silent_groups: None,
     }))
 }
 

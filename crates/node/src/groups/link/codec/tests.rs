@@ -80,3 +80,28 @@ fn replies_round_trip() {
         other => panic!("{other:?}"),
     }
 }
+
+/// Released versions cannot decode arrays of other lengths, so a new value needs a named field.
+#[test]
+fn the_arrays_of_statistics_keep_their_released_lengths() {
+    let name = encode_tube(&TubeName::default_tube());
+    let job = wire::JobStats {
+        id: 1,
+        tube: name.clone(),
+        state: 0,
+        numbers: (1..=12).collect(),
+    };
+    let Some(SessionReply::JobStats(decoded)) = decode_job_stats(job.clone()) else {
+        panic!("the released format of `stats-job` is refused");
+    };
+    assert_eq!(encode_job_stats(&decoded), job);
+
+    let tube = wire::TubeStats {
+        name,
+        numbers: (1..=13).collect(),
+    };
+    let Some(SessionReply::TubeStats(decoded)) = decode_tube_stats(tube.clone()) else {
+        panic!("the released format of `stats-tube` is refused");
+    };
+    assert_eq!(encode_tube_stats(&decoded), tube);
+}
