@@ -272,7 +272,11 @@ impl NewMessages {
             dedup,
             dedup_id,
         } = self;
-        let Some(messages) = messages else {
+        // Generated clients send unset fields as `"body": null`, `"labels": {}` or
+        // `"messages": []`, so these values do not contradict the other form of the request.
+        let has_body =
+            body_base64.is_some() || body.as_ref().is_some_and(|body| body.get() != "null");
+        let Some(messages) = messages.filter(|batch| !(batch.is_empty() && has_body)) else {
             if body.is_none() && body_base64.is_none() {
                 return Err(Problem::contradiction("body", "a message requires a body"));
             }
@@ -287,13 +291,10 @@ impl NewMessages {
                 dedup_id,
             }]);
         };
-        // Generated clients send `"body": null` along with a batch, so that does not count as a
-        // body.
-        let is_batch_only = body.is_none_or(|body| body.get() == "null")
-            && body_base64.is_none()
+        let is_batch_only = !has_body
             && delay_s.or(priority).is_none()
             && key.or(dedup_id).is_none()
-            && labels.is_none()
+            && labels.is_none_or(|labels| labels.is_empty())
             && dedup.is_none();
         if is_batch_only {
             Ok(messages)

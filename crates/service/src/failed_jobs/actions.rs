@@ -148,6 +148,9 @@ async fn select(
         period: Some(parse_period(since, until)?),
     };
     let ids = selection.ids.as_deref().map(parse_ids).transpose()?;
+    // Generated clients send an unset list as an empty one. Without `all`, such a list still selects
+    // nothing, because the client may have computed it.
+    let ids = ids.filter(|ids| !(ids.is_empty() && selection.all));
     let has_condition = ids.is_some() || !conditions.filter.is_empty() || since.or(until).is_some();
     if !has_condition && !selection.all {
         return Err(Problem::contradiction(

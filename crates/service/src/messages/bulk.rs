@@ -53,7 +53,13 @@ pub(crate) async fn act(
         BulkOperation::Redrive => cx.caller.check_send("*")?,
         BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
-    let mut selection = match (&body.selection, &body.ids, body.all) {
+    // Generated clients send an unset list as an empty one.
+    let has_other_choice = body.selection.is_some() || body.all;
+    let ids = body
+        .ids
+        .as_ref()
+        .filter(|ids| !(ids.is_empty() && has_other_choice));
+    let mut selection = match (&body.selection, ids, body.all) {
         (Some(text), None, false) => Selection::parse(cx.local, text, &queue)?,
         (None, Some(ids), false) => {
             let done = act_on_ids(cx.local, &queue, ids, action).await?;

@@ -6,6 +6,7 @@ mod failed_jobs;
 mod fixture;
 mod idempotency;
 mod isolation;
+mod json;
 mod keys;
 mod leases;
 mod names;

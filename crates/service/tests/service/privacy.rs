@@ -2,29 +2,12 @@
 //! failure report cannot change such queues.
 
 use serde_json::{Value, json};
-use trellis_api::RawRequest;
-use trellis_service::{Caller, earliest_token_expiry};
+use trellis_service::earliest_token_expiry;
 
-use crate::fixture::Group;
-
-fn call_as(group: &Group, caller: &Caller, line: &str, body: &Value) -> Value {
-    let (method, path) = line.split_once(' ').expect("a method and a path");
-    let raw = RawRequest {
-        method: method.parse().expect("a method"),
-        body: if body.is_null() {
-            String::new()
-        } else {
-            body.to_string()
-        }
-        .into(),
-        ..RawRequest::get(format!("/v1/{path}"))
-    };
-    serde_json::from_slice(group.call_raw(caller, &raw).body()).unwrap_or_default()
-}
-
-fn call(group: &Group, line: &str, body: &Value) -> Value {
-    call_as(group, &Caller::node(), line, body)
-}
+use crate::{
+    fixture::Group,
+    json::{call, call_as},
+};
 
 /// Pulls one message, and returns its lease.
 fn pull(group: &Group, queue: &str) -> Value {
