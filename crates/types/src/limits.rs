@@ -11,6 +11,10 @@ pub const LINE_BYTES_MAX: usize = 224;
 /// The maximum length of a tube name (protocol 2.5).
 pub const TUBE_NAME_BYTES_MAX: usize = 200;
 
+/// The delay with which `trellis import` puts a job that it will bury, so that no worker gets the
+/// job in between. It is 136 years. `apply` recognizes an imported job by this delay.
+pub const IMPORT_BURY_DELAY_SECONDS: u32 = u32::MAX;
+
 /// The default maximum size of a job body, which is beanstalkd's default for `-z`.
 pub const BODY_BYTES_DEFAULT: u32 = 65_535;
 

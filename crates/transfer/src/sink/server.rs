@@ -11,9 +11,7 @@ use crate::{
     job::Job,
 };
 
-/// A job that is to be buried is first put with this delay of 136 years, so that no worker gets it
-/// in between.
-const BURY_DELAY: Seconds = Seconds(u32::MAX);
+const BURY_DELAY: Seconds = Seconds(trellis_types::limits::IMPORT_BURY_DELAY_SECONDS);
 
 /// The server into which an import puts jobs.
 pub(crate) struct Target {

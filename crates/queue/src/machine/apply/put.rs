@@ -64,8 +64,7 @@ impl Machine {
         if let Some(tube) = existing.filter(|tube| self.body_rule(*tube).is_some()) {
             let mut message = Message::new(body.clone(), priority, delay.as_ms());
             message.ttr = Some(ttr.max(Seconds(1)));
-            // `trellis import` puts a job with this delay in order to bury it.
-            message.is_copy = delay.0 == u32::MAX;
+            message.is_copy = delay.0 == limits::IMPORT_BURY_DELAY_SECONDS;
             let (message, is_matched) = self.apply_body_rule(tube, Cow::Owned(message));
             let sent = self.send_one(tube, &message, is_matched, out).job();
             return sent.map_or(CommandReply::OutOfMemory, CommandReply::Inserted);
