@@ -11,9 +11,10 @@ use tokio::time::Instant;
 
 use crate::settings::ELECTION_TIME_MAX;
 
-/// The grace period as a multiple of the time that the vote took to sync: a sync of 200 ms gives
-/// 1.6 s. The period must cover two more syncs in sequence. If those outlast the leader lease, it
-/// must also cover the pause that openraft makes after a leader loses its majority.
+/// After voting, a node refuses pre-votes for up to this many times as long as its vote took to
+/// sync to disk (1.6 s for a 200 ms sync). This gives the election time to finish, which takes two
+/// more consecutive syncs. If those outlast the leader lease, openraft also pauses because the
+/// leader has lost its majority, and the factor allows for that pause.
 const SYNCS_PER_ELECTION: u32 = 8;
 
 /// The maximum grace period after the vote is synced, unless the previous election was also slow

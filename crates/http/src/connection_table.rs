@@ -184,8 +184,9 @@ impl Place {
         }
     }
 
-    /// Records which client uses the connection. If the client is identified, an overflow
-    /// connection tries to move to a regular place, which may close another client's connection.
+    /// Records which client uses the connection. If the connection was accepted above the port's
+    /// limit and `is_identified` is true, this tries to make it a regular connection. Making room
+    /// for it may close another client's connection.
     pub(crate) fn set_client(&self, client: String, is_identified: bool) {
         let mut places = self.table.places.lock();
         if is_identified

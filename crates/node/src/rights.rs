@@ -111,7 +111,8 @@ impl<'a> Need<'a> {
             Request::PauseTube { tube, .. } => Self::Tube(&[Access::Admin], tube),
             Request::StatsTube(tube) => Self::Tube(SEE_TUBE, tube),
             Request::Use(tube) | Request::Watch(tube) => Self::Share(tube),
-            // `kick 0` neither changes nor shows anything, and routers send it as a fence check.
+            // `kick 0` changes and reveals nothing, so any permission is enough. The router sends
+            // it to detect whether the proxy has resumed the session elsewhere.
             Request::Kick { bound: 0 } => Self::AnyRight,
             // The reply to `list-tubes` is filtered.
             Request::ListTubes

@@ -1,4 +1,5 @@
-//! Sets the rights of sessions, and completes the checks that their requests wait for.
+//! Sets a session's permissions, and starts or refuses requests that were waiting for a permission
+//! check.
 
 use std::{sync::Arc, time::Instant};
 

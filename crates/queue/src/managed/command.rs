@@ -406,8 +406,8 @@ pub struct FailureReport {
     pub error: String,
     /// Whether the framework tries the job again, even if the worker deletes it (level 6).
     pub will_retry: bool,
-    /// The job's exit record in history, if the job was deleted before this report and has so far
-    /// counted as a success (level 6).
+    /// A reference to the history record of the job's deletion. Set if the job was deleted before
+    /// this report arrived and is still counted as a success. Requires feature level 6.
     pub exit: Option<CheckedExit>,
 }
 

@@ -177,8 +177,9 @@ impl DeferredCopies {
         Ok(bytes)
     }
 
-    /// Adds the completed records of `copy` to `batch`. Since `copy` was prepared, the writer may
-    /// have changed the job's marker or deleted the records' segments, so both are read again.
+    /// Adds the history records of `copy`, which now include the body, to `batch`. After `copy` was
+    /// prepared, the writer may have changed the job's marker (its list of records that lack the
+    /// body) or deleted the records' history segments, so both are checked again.
     fn finish(&self, db: &DB, copy: PreparedCopy, batch: &mut WriteBatch) -> io::Result<()> {
         let PreparedCopy { job, records } = copy;
         let mut marker = self.marker(db, job)?.unwrap_or_default();

@@ -14,7 +14,8 @@ const LIBRARY: &str = "slow_disk.so";
 /// The environment variable that names the file of a [`DiskControl`].
 const CONTROL_VARIABLE: &str = "BENCH_DISK";
 
-/// Changes the speed of the disks of running nodes, through a file that the library maps.
+/// Changes the disk speed of running nodes. It writes to a control file that `slow_disk.so`, which
+/// is preloaded into each node, maps into memory.
 pub(crate) struct DiskControl(File);
 
 impl DiskControl {

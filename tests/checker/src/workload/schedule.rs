@@ -127,7 +127,7 @@ pub enum Load {
     Overload,
 }
 
-/// The number of [`Load::Overload`] in the fault report.
+/// The fault ID under which [`Load::Overload`] and other load changes appear in the fault report.
 pub const OVERLOAD: u32 = 70;
 
 /// One step of a schedule. Nodes are numbered from 0.

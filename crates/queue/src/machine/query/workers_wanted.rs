@@ -12,7 +12,7 @@ use crate::{
 /// The maximum number of keys whose token buckets are read individually. The demand of the
 /// remaining keys is estimated from the totals in the queue's key index.
 const EXAMINED_KEYS_MAX: usize = 100;
-/// The run time that is assumed until a delivery has ended.
+/// The assumed run time per message for a queue that has not recorded a run time yet.
 const DEFAULT_RUN_MS: u64 = 1_000;
 
 impl Machine {

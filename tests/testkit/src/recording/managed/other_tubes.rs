@@ -28,8 +28,9 @@ pub(super) fn settings() -> Value {
     })
 }
 
-/// Runs the check. Both queues must be empty and have no other clients, and `fair` must have these
-/// [`settings`].
+/// Checks that messages in `fair` keep their key after an attempted move to a plain tube, and are
+/// delivered before a newer message in `other`. Both queues must be empty and have no other
+/// clients, and `fair` must be configured with [`settings`].
 pub(super) async fn run<P: Environment>(
     context: &ScenarioContext<P>,
     fair: &str,

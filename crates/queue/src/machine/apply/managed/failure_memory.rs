@@ -113,9 +113,9 @@ impl Machine {
         }
     }
 
-    /// Returns whether a converted job cannot get attributes now, because memory is full. It may
-    /// use headroom, so that a queue whose jobs all fail can still exhaust their retries and free
-    /// memory.
+    /// Returns whether `job` has yet to reserve the memory for recording a failure, and too little
+    /// is free. The reservation may slightly exceed the memory limit, so that failing jobs can
+    /// still reach their retry limit and free their memory.
     pub(crate) fn lacks_failure_memory(&self, job: JobId) -> bool {
         !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
     }

@@ -27,7 +27,8 @@ pub(super) struct Pending {
     pub(super) order: Option<u64>,
     /// When the message began to wait for a worker, or `None` if it is not due yet.
     pub(super) ready_since: Option<Timestamp>,
-    /// The age and the ordering constraint that a replacement inherits.
+    /// The state passed on to a message that replaces this one: the ID and send time of the
+    /// original message, and any older message that the replacement must not overtake.
     pub(super) chain: Chain,
     /// When the message's delay ends, or the current time if the message is ready.
     due: Timestamp,
