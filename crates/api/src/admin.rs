@@ -16,8 +16,8 @@ pub struct Members {
     pub members: Vec<MemberStatus>,
 }
 
-/// A node's view of one member. The leader observes members directly, and other nodes rely on the
-/// member table.
+/// The status of one cluster member, as the responding node sees it. The leader observes members
+/// directly. Other nodes use the status reports that the members publish.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
@@ -31,8 +31,8 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether the member is the leader.
     pub leader: bool,
-    /// Whether the member is live: it answers the leader's pings or, as seen from another node, has
-    /// a recent report.
+    /// Whether the member is live. On the leader, this means that the member answers pings. On
+    /// other nodes, it means that the member has recently reported its status.
     pub present: bool,
     /// Why the member is not live, according to the node's probe. `None` if it is live or has not
     /// been probed yet.
@@ -48,8 +48,9 @@ pub struct MemberStatus {
     /// The number of entries by which the member trails the leader's log. Only the leader fills
     /// this in.
     pub lag: Option<u64>,
-    /// Whether the member is quarantined. `None` if its latest report says "not quarantined" but is
-    /// outdated, because a node with corrupt files stops reporting.
+    /// Whether the member is quarantined (out of service because its data cannot be trusted).
+    /// `None` if its latest status report says "not quarantined" but is outdated: a node with
+    /// corrupt files stops reporting, so that report may no longer be true.
     pub quarantined: Option<bool>,
     /// The last applied index that the member reported.
     pub applied: Option<u64>,
@@ -68,9 +69,11 @@ pub struct MemberStatus {
 pub struct UpgradeStatus {
     /// The highest feature level that any member supports.
     pub level: u32,
-    /// The members that do not support that level, or have not reported.
+    /// The members that do not support the feature level in `level`, or have not reported which
+    /// level they support.
     pub behind: Vec<String>,
-    /// The seconds until the level rises automatically, or `None` while a member is behind.
+    /// The seconds until the cluster's feature level is raised automatically, or `None` while a
+    /// member does not support the new level.
     pub rises_in_s: Option<u64>,
 }
 
@@ -97,7 +100,7 @@ pub struct ListedGroup {
     pub group: GroupId,
     /// The group's cluster ID.
     pub cluster: String,
-    /// The peer addresses of its nodes.
+    /// The peer addresses of the group's nodes.
     pub addresses: Vec<String>,
 }
 
@@ -114,7 +117,7 @@ pub struct ListedRule {
     pub placing: bool,
 }
 
-/// Another group that a node cannot use.
+/// A Raft group, other than the node's own, to which the node cannot send requests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnreachableGroup {

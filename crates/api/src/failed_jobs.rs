@@ -50,8 +50,8 @@ pub struct FailedJobSelection {
     /// Only count the jobs.
     #[serde(default)]
     pub dry_run: bool,
-    /// Also retry the jobs that would be skipped as `unchecked`, because Trellis cannot tell
-    /// whether they have run again.
+    /// Also retry a job if Trellis cannot tell whether it has run again after failing. By default,
+    /// such jobs are skipped and counted as `unchecked`.
     #[serde(default)]
     pub force: bool,
     /// The `next` or `start` value of an earlier response.

@@ -144,9 +144,9 @@ impl Message {
         self.set_content(body, trailer, encoding);
     }
 
-    /// Returns the number of failures to show. For a dead letter with no failures of its own, this
-    /// is the number from its source queue. If the job was deleted with an error, its last attempt
-    /// also counts, although that attempt used no retry.
+    /// Returns the number of failures to show to users. For a dead letter that has not failed in
+    /// its current queue, this is the number from its source queue. If the worker reported an error
+    /// and deleted the job, that last attempt is added, because `failures` omits it.
     pub fn shown_failures(&self) -> u32 {
         let died = self.died.as_ref().filter(|_| self.failures == 0);
         let ended_with_error = self

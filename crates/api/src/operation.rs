@@ -65,7 +65,7 @@ pub struct Route {
     pub scope: Scope,
     /// The group that executes the request.
     pub placement: Placement,
-    /// The work that a request causes, which selects its limits.
+    /// The kind of work that the route does. It determines which request limits apply.
     pub workload: Workload,
     /// Whether `If-Match` and `If-None-Match` apply.
     pub is_conditional: bool,
@@ -111,10 +111,10 @@ pub enum Placement {
     AllGroups,
 }
 
-/// The work that a request causes.
+/// Classifies a route by how much data it reads, and whether it changes any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Workload {
-    /// Changes the state, and looks up at most one message for that.
+    /// Changes the cluster's state, and reads at most one message to do so.
     Command,
     /// Reads one message or one queue.
     Lookup,

@@ -112,8 +112,8 @@ impl QueuePattern {
     fn matches(&self, queue: &str) -> bool {
         match self {
             Self::Exact(name) => name.as_str() == queue,
-            // A request for all queues passes `*`. No queue name starts with that, so only the
-            // empty prefix matches it.
+            // To check access to all queues, the caller passes `*` as `queue`. No valid name starts
+            // with `*`, so only the empty prefix, which grants all queues, matches it.
             Self::Prefix(prefix) => queue.starts_with(prefix),
         }
     }

@@ -272,8 +272,9 @@ impl NewMessages {
             dedup,
             dedup_id,
         } = self;
-        // Generated clients send unset fields as `"body": null`, `"labels": {}` or
-        // `"messages": []`, so these values do not contradict the other form of the request.
+        // A request holds either one message or a `messages` batch. Generated clients fill the
+        // unused fields with `"body": null`, `"labels": {}` or `"messages": []`, so these values do
+        // not count as mixing the two forms.
         let has_body =
             body_base64.is_some() || body.as_ref().is_some_and(|body| body.get() != "null");
         let Some(messages) = messages.filter(|batch| !(batch.is_empty() && has_body)) else {

@@ -202,7 +202,8 @@ pub fn settings_json(policy: &Policy) -> Map<String, Value> {
     }
 }
 
-/// The names of all top-level settings. `sqs` is omitted, because it is not part of the policy.
+/// Returns the names of a queue's top-level settings, except `sqs`, which is stored separately from
+/// the queue's `Policy`.
 pub fn setting_names() -> impl Iterator<Item = &'static str> {
     let names = ChangedSettings::FIELDS.iter().copied();
     names.filter(|name| *name != "sqs")

@@ -25,9 +25,11 @@ pub const RETENTION_SECONDS_MAX: u32 = 14 * 86_400;
 pub const RECEIVE_COUNT_DEFAULT: u32 = 10;
 /// The limit of `maxReceiveCount`.
 pub const RECEIVE_COUNT_MAX: u32 = 1_000;
-/// The values of `DeduplicationScope` for which `dedup_per_group` is false and true.
+/// The values of the SQS attribute `DeduplicationScope`, indexed by the boolean setting
+/// `dedup_per_group`.
 pub const DEDUP_SCOPES: [&str; 2] = ["queue", "messageGroup"];
-/// The values of `FifoThroughputLimit` for which `throughput_per_group` is false and true.
+/// The values of the SQS attribute `FifoThroughputLimit`, indexed by the boolean setting
+/// `throughput_per_group`.
 pub const THROUGHPUT_LIMITS: [&str; 2] = ["perQueue", "perMessageGroupId"];
 const RETENTION_DEFAULT: Seconds = Seconds(4 * 86_400);
 

@@ -110,9 +110,9 @@ pub struct KeyQuery {
 pub enum KeySort {
     /// By name.
     Name,
-    /// Most ready messages first. A page covers 200,000 keys by name, and lists the largest of
-    /// them. The largest key is always listed. For the remaining places, keys that are `full` are
-    /// preferred.
+    /// Most ready messages first. Each page scans the next 200,000 keys in name order, and lists
+    /// those with the most ready messages. If not all fit, the page includes the largest key, and
+    /// then prefers keys that are `full`.
     Backlog,
 }
 

@@ -51,7 +51,8 @@ pub enum QueueCondition {
     /// A noticeable share of the queue's recent jobs, or of its recent jobs with one name, has
     /// failed and is unresolved.
     FailedJobs,
-    /// Most of its recent deliveries failed, or its workers have only postponed jobs for minutes.
+    /// Most of the queue's recent deliveries failed, or for several minutes its workers have
+    /// released jobs without finishing any.
     Failing,
     /// As many messages are in flight as `concurrency` allows.
     ConcurrencyLimited,
@@ -63,7 +64,7 @@ pub enum QueueCondition {
     HoldsDeadLetters,
     /// Messages are ready, and no worker takes them.
     NoWorkers,
-    /// It, or one of its keys, refuses new messages because of a limit.
+    /// The queue, or one of its keys, refuses new messages because of a limit.
     Full,
     /// It refuses new messages because of the setting `closed`.
     Closed,

@@ -389,8 +389,8 @@ pub enum LeaderCommand {
     SkipIds(u64),
     /// See [`MetaRow::record_replaced`](crate::MetaRow::record_replaced). Requires feature level 4.
     RecordReplaced(ReplacedCluster),
-    /// Records that the node applies entries late, and offers its blocked reserves the jobs that
-    /// nobody else has taken (design 6.5). Requires feature level 5.
+    /// Records how far a node lags in applying log entries. Workers that wait on that node are then
+    /// given the ready jobs that no other worker has taken (design 6.5). Requires feature level 5.
     SetLag {
         incarnation: IncarnationId,
         /// How late the node is. 0 means that it has caught up.

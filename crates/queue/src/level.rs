@@ -154,26 +154,29 @@ features! {
     /// A message can replace the pending one with the same deduplication ID.
     LatestMessage = 5,
 
-    /// The state records how far a node lags. `apply` can then give that node's waiters the jobs
-    /// for which no other worker waits, without a separate `SetLag` entry from the leader.
+    /// The replicated state records how far each node lags in applying the log. `apply` can then
+    /// give a job that no other worker waits for to a worker on a lagging node, without waiting for
+    /// a `SetLag` command from the leader.
     RecordedLag = 6,
-    /// A queue counts its failed jobs and postponements. Its history keeps whole errors, and how
-    /// each failed job was resolved (ADR 0032).
+    /// A queue counts the jobs that their framework gave up on, and the releases that had no error.
+    /// Its history keeps long error texts, and whether each failed job was retried, dismissed or
+    /// superseded (ADR 0032).
     FailedJobs = 6,
     /// In a queue with no retry limit and no retry delay, a job reserves the memory for recording a
     /// failure when it needs that memory, instead of on arrival.
     DeferredFailureMemory = 6,
-    /// The store may copy a body into its history record later (ADR 0033). `apply` is unchanged.
+    /// The store may write a job's history record without the body, and copy the body in later (ADR
+    /// 0033). This does not affect the state machine.
     DeferredCopies = 6,
-    /// In the deduplication mode `latest`, `max_wait` only limits how long replacements postpone a
-    /// message, and never shortens the first delay. A replacement keeps the age of the message that
-    /// it replaces (ADR 0034).
+    /// In the deduplication mode `latest`, a message that replaces a waiting one inherits its age.
+    /// The `max_wait` setting limits how long repeated replacements postpone delivery, but never
+    /// shortens the delay of the original message (ADR 0034).
     TimelyReplacements = 6,
-    /// A key uses up its turn in a fair queue, or a token of a rate limit, only for a delivery that
-    /// may have reached a worker.
+    /// If a delivery is known not to have reached a worker, the message's key gets back its
+    /// round-robin turn in a fair queue, and the rate limits get back their tokens.
     KeptTurns = 6,
-    /// For a worker that watches several tubes, jobs of equal priority are compared by age instead
-    /// of by order number.
+    /// For a worker that watches several tubes, jobs of equal priority are compared by age. Earlier
+    /// levels compare their sort positions, which each queue numbers independently.
     AgeBetweenTubes = 6,
     /// A queue records the average time that its workers take for a message.
     RecordedRunTime = 6,
@@ -183,7 +186,8 @@ features! {
     /// A message with a key cannot be moved to a plain tube, where it would lose the key. A queue
     /// also records when it last could not read a key from a body.
     GuardedKeys = 6,
-    /// A failure report to a queue does not apply to a delivery from its dead-letter queue.
+    /// If a message has moved to a dead-letter queue and been delivered from there, an error that
+    /// is reported to its original queue is not attributed to that delivery.
     ScopedReports = 6,
     /// Every node can check the rights of beanstalkd clients (ADR 0035). `apply` is unchanged.
     ClientRights = 6,

@@ -80,13 +80,14 @@ pub const KICK_CHUNK_JOBS: u32 = 250;
 /// with a full week of statistics.
 pub const QUEUES_MAX: u64 = 20_000;
 
-/// A client whose rights are limited to some names may have at most a shard's tube limit divided by
-/// this number. Otherwise, a client that creates a tube for each user or order could use up the
-/// whole limit.
+/// A client that may use only certain tube names is limited to `1 / TUBE_SHARES` of a shard's
+/// maximum number of tubes. Otherwise, a client that creates a tube for each user or order could
+/// leave none for other clients.
 pub const TUBE_SHARES: u64 = 4;
 
-/// Like [`TUBE_SHARES`], but for managed queues. The share is larger, because the limit on queues
-/// is far lower.
+/// A client that may use only certain queue names is limited to `1 / QUEUE_SHARES` of the maximum
+/// number of managed queues. This fraction is larger than for tubes, because far fewer queues are
+/// allowed.
 pub const QUEUE_SHARES: u64 = 2;
 
 /// The maximum number of documents, such as tokens and schedules, in a cluster.

@@ -20,9 +20,9 @@ impl Machine {
         self.best_tube(tubes).map(|(_, next)| next.job)
     }
 
-    /// Returns the priority and the arrival time of the job that represents the best of `tubes`.
-    /// The caller compares them with the values from other Raft groups. Returns `None` if a reserve
-    /// on `tubes` would get no job now.
+    /// Picks the tube that a reserve on `tubes` would take a job from, and returns the priority and
+    /// the arrival time by which that tube is ranked. The caller compares them with the values from
+    /// other Raft groups. Returns `None` if the reserve would get no job now.
     pub fn best_ready(&self, tubes: &[TubeName]) -> Option<(Priority, Timestamp)> {
         let (tube, next) = self.best_tube(tubes)?;
         let job = self.jobs.get(self.precedence(tube, next).job)?;
@@ -74,8 +74,8 @@ impl Machine {
             .by_age
             .first()
             .and_then(|(_, id)| self.message_groups.get(id)?.head);
-        // Use the tube's first head instead of `next`. The comparison needs the `in_flight` count,
-        // which has been cleared in `next`.
+        // Use `first_deliverable()` instead of `next`, because the comparison needs the `in_flight`
+        // count, which has been cleared in `next`.
         let heads = [tube.first_deliverable(), oldest_keyed, managed.unkeyed_head];
         let oldest = heads.into_iter().flatten().map(by_age).min();
         ReadyKey {

@@ -165,8 +165,8 @@ impl Message {
             position: _,
             key: _,
             labels: _,
-            // This field matters only to a queue with a `from_body` rule, and setting that rule
-            // already requires the necessary level.
+            // `is_copy` needs no level check. It affects only queues with a `from_body` rule, and
+            // such a rule can be set only at a feature level that supports `is_copy`.
             is_copy: _,
         } = self;
         let mode = dedup.map(|dedup| dedup.mode);
@@ -332,7 +332,7 @@ pub struct Settlement {
     /// The attempt number of the delivery.
     pub attempt: u32,
     pub disposition: Disposition,
-    /// The details of the result. They are recorded only in message history.
+    /// The worker's HTTP status and error text. They are recorded only in message history.
     pub response: Option<WorkerResponse>,
 }
 
@@ -395,8 +395,8 @@ pub enum Disposition {
     Report(FailureReport),
     /// Records that a failed job in the queue's history has been dealt with (level 6).
     Resolve(FailureResolution, CheckedExit),
-    /// Sets [`Counters::failing_name`](super::Counters::failing_name), and concerns no single job
-    /// (level 6).
+    /// Sets or clears the job name that the queue reports as failing often. Unlike the other
+    /// variants, this applies to the queue instead of one job. Requires feature level 6.
     FailingName(Option<String>),
 }
 

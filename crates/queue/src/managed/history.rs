@@ -35,13 +35,14 @@ impl HistoryRecord {
         (is_deleted && !attempt.error.is_empty()).then_some(attempt)
     }
 
-    /// Returns whether this is the exit of a job that its framework has given up on.
+    /// Returns whether this record shows a job that was deleted with an error, and that its
+    /// framework will not retry.
     pub fn is_failed_job(&self) -> bool {
         self.deleted_with_error()
             .is_some_and(|attempt| !attempt.will_retry)
     }
 
-    /// Returns the resolution that this event records.
+    /// Returns how a failed job was resolved, or `None` if this record is not about a resolution.
     pub fn resolution(&self) -> Option<FailureResolution> {
         let outcome = self.attempt.as_ref()?.outcome;
         (FailureResolution::ALL.into_iter()).find(|resolution| resolution.event() == outcome)
@@ -66,8 +67,8 @@ pub struct Attempt {
     pub full_error: String,
     /// Whether the worker has reported that its framework tries the job again.
     pub will_retry: bool,
-    /// The location of the job's exit record. Set only on a report that arrives after the job's
-    /// deletion and turns it into a failed job.
+    /// The location of the history record of the job's deletion. Set only if this is an error
+    /// report that arrived after the deletion, and changed the job from succeeded to failed.
     pub failed_exit: Option<RecordLocation>,
 }
 
@@ -97,8 +98,8 @@ pub struct RecordLocation {
     pub position: u64,
 }
 
-/// A reference to a job's exit record, which a node has read from history. Commands carry it
-/// because `apply` cannot read history itself.
+/// The location of the history record of a job's deletion, and the time at which a node read that
+/// record. Commands carry this because the state machine cannot read history itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckedExit {
     pub location: RecordLocation,
@@ -162,11 +163,11 @@ pub enum AttemptOutcome {
     /// A beanstalkd worker released the job without an error, in a queue without a retry limit
     /// (level 6).
     Postponed = 14,
-    /// An event: see [`FailureResolution::Resent`] (level 6).
+    /// Trellis retried the failed job by sending a copy of it (feature level 6).
     Resent = 15,
-    /// An event: see [`FailureResolution::Dismissed`] (level 6).
+    /// An operator decided not to retry the failed job (feature level 6).
     Dismissed = 16,
-    /// An event: see [`FailureResolution::Superseded`] (level 6).
+    /// The failed job needs no retry, because a later job does the same work (feature level 6).
     Superseded = 17,
 }
 
@@ -256,8 +257,9 @@ pub struct HistorySegment {
     pub bytes: u64,
     /// The sum of the records' fingerprints, through which the state digest covers the records.
     pub hash: u64,
-    /// The number of unresolved failed jobs whose exit record is in the segment. `None` if the
-    /// segment was started below feature level 6, and so neither counts nor indexes failed jobs.
+    /// The number of failed jobs whose deletion is recorded in this segment, and that have not been
+    /// retried, dismissed or superseded. `None` if the segment was started below feature level 6,
+    /// and so neither counts nor indexes failed jobs.
     pub failed_jobs: Option<u64>,
 }
 

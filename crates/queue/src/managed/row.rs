@@ -74,9 +74,10 @@ pub struct Counters {
     pub fault_sequence: u64,
     /// `None` if no delivery has failed, and below feature level 4.
     pub last_failure: Option<Arc<FailureRecord>>,
-    /// A job ID. Jobs with a lower ID reserve the memory for a failure only when they get
-    /// attributes. These jobs were in the tube when it became a queue or, from feature level 6,
-    /// while the queue had no retry limit and no retry delay. Always 0 below feature level 4.
+    /// Jobs with an ID below this have not reserved memory in advance for recording a failure. Each
+    /// reserves it when its [`Attributes`] are first stored. These jobs were in the tube when it
+    /// became a managed queue or, from feature level 6, while the queue had no retry limit and no
+    /// retry delay. Always 0 below feature level 4.
     pub converted_before: u64,
     pub reindexing: Reindexing,
     /// The number of failure reports. 0 below feature level 5.
@@ -141,8 +142,8 @@ pub struct FailureRecord {
     pub is_rejection: bool,
     /// [`Totals::done`] at that time.
     pub done: u64,
-    /// The number of failures since the last acknowledgement before this one. A change of the
-    /// consumer resets it to 0, as does the resolution of a failed job.
+    /// The number of consecutive failures, up to this one, with no acknowledgement between them. It
+    /// is reset to 0 when the queue's consumer changes or a failed job is resolved.
     pub streak: u64,
 }
 
@@ -356,8 +357,9 @@ pub struct Attributes {
     pub first_delivered: Timestamp,
     /// Set once an SQS client has received the message again, from feature level 4.
     pub sqs_redeliveries: Option<SqsRedeliveries>,
-    /// The message's chain of replacements, from feature level 6. `None` unless its send found a
-    /// pending message with the same deduplication ID.
+    /// The age and ordering state that this message passes on if a newer one replaces it. Set only
+    /// if an undelivered message had the same deduplication ID when this one was sent. Requires
+    /// feature level 6.
     pub chain: Option<Box<Chain>>,
 }
 
@@ -365,8 +367,8 @@ pub struct Attributes {
 /// *chain* is a series of messages in which each replaced the one before (ADR 0034).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// The ID of the chain's first message. Every replacement counts as being as old as that
-    /// message.
+    /// The ID of the original message in a series of replacements. When messages are ordered by
+    /// age, each replacement uses this ID instead of its own.
     pub first: JobId,
     pub first_sent: Timestamp,
     /// An older message with the same deduplication ID that could not be replaced. The messages of

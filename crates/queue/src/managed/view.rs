@@ -59,7 +59,8 @@ pub struct QueueActivity {
     pub last_hour: Totals,
     /// The failed jobs of the last hour that are not known to be resolved.
     pub unresolved_last_hour: u64,
-    /// For how many minutes, up to now, workers have postponed jobs without finishing any.
+    /// The number of minutes, up to now, during which workers have released jobs without an error
+    /// but have finished none.
     pub postponing_minutes: u64,
     /// Whether the cluster counts failed jobs, which it does from feature level 6.
     pub counts_failed_jobs: bool,

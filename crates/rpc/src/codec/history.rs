@@ -72,7 +72,7 @@ impl RecordId {
 pub struct IndexTerm(u32);
 
 impl IndexTerm {
-    /// The term under which the index lists the exit records of failed jobs.
+    /// The search term under which the history index lists the deletion records of failed jobs.
     pub const FAILED: Self = Self(1);
 
     /// Returns the term for a message key.

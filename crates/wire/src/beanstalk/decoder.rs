@@ -155,7 +155,7 @@ impl Decoder {
         let State::Line { scanned } = self.state else {
             return None;
         };
-        // Other commands need not be parsed twice.
+        // Only a put has a body. Skip parsing other commands here, because `step` will parse them.
         if !self.buffer.starts_with(b"put") {
             return None;
         }

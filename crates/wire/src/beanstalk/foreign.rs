@@ -8,8 +8,9 @@ pub enum ForeignProtocol {
     Http,
     /// A PROXY protocol header. Replying to it would shift every later reply by one command.
     Proxy,
-    /// A TLS handshake, which a web page or a webhook sends for an `https` URL. Its session ticket
-    /// can contain lines chosen by another server, which would otherwise run as commands.
+    /// A TLS handshake, which a browser or a webhook sender starts for an `https` URL. It is
+    /// rejected because a malicious server can plant text in the client's session ticket, and that
+    /// text would run as beanstalkd commands.
     Tls,
 }
 

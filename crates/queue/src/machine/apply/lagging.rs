@@ -17,21 +17,22 @@ use crate::{
     machine::{Machine, state::ReadyKey},
 };
 
-/// A job is offered at the latest when it has been ready for this many milliseconds. Until then, a
-/// worker of another node that is polling, or finishing a short job, can take it.
+/// The longest time for which a ready job is withheld from the workers of a lagging node. The delay
+/// lets a worker on another node, which may be polling or finishing a short job, take it first.
 const OFFER_AFTER_MS_MAX: u64 = 1_000;
 
-/// If a node lags by at most this much, a ready job is offered to it at once. The leader checks for
-/// delayed offers only ten times a second, and waiting for that would cost more than the lag does.
+/// If a node lags by at most this much, its workers may get a ready job at once. A job that is
+/// withheld from them must wait for a check that the leader runs only every 100 ms, which is not
+/// worthwhile for so small a lag.
 const IMMEDIATE_OFFER_LAG_MS_MAX: u64 = 1_000;
 
-/// With a larger lag, an offer is delayed by the lag divided by this. For example, a node that lags
-/// by 3 s is offered a job that has been ready for 300 ms.
+/// If a node lags by more than [`IMMEDIATE_OFFER_LAG_MS_MAX`], ready jobs are withheld from its
+/// workers for the lag divided by this. With a lag of 3 s, a job must have been ready for 300 ms.
 const OFFER_DELAY_DIVISOR: u64 = 10;
 
-/// A recorded lag is rounded up to a multiple of this, so that small changes need no log entry.
-/// Half of a TTR is always such a multiple too, so rounding does not change whether the lag exceeds
-/// half of a TTR.
+/// A node's recorded lag is rounded up to a multiple of this, so that small changes need no log
+/// entry. A node gets no job whose TTR is less than twice its lag. TTRs are whole seconds, so the
+/// rounding does not affect that check.
 const LAG_STEP_MS: u64 = 500;
 
 impl Machine {
@@ -117,8 +118,9 @@ impl Machine {
             .map(|(_, session)| session)
     }
 
-    /// Returns the tube's next job and the incarnation's first waiter on that tube, if the job may
-    /// be offered to that waiter at `now`.
+    /// Returns the tube's next job and the first session that waits for the tube on the lagging
+    /// node `incarnation`. Returns `None` if a node that lags by `lag_ms` may not get that job at
+    /// `now`.
     fn offer(
         &self,
         incarnation: IncarnationId,

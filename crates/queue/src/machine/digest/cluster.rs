@@ -1,4 +1,5 @@
-//! The fingerprints of the rows that belong to a whole group.
+//! Hashes the rows that apply to a whole Raft group, such as its routing table, for the state
+//! digest.
 
 use trellis_types::GroupId;
 

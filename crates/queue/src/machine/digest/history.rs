@@ -1,5 +1,5 @@
-//! The fingerprints of message history. Its records are not rows, so they enter the digest through
-//! the hash of their segment.
+//! Hashes message history for the state digest. The state machine keeps only a summary of each
+//! history segment, so the records are covered by a running hash in that summary.
 
 use crate::{
     machine::hash::RowHasher,

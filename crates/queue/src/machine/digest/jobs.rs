@@ -87,7 +87,8 @@ fn hash_state(state: JobState, hash: &mut RowHasher) {
             hash.write_session(holder);
             hash.write_u64(deadline.0);
             hash.write_u64(sequence);
-            // Feature level 1 has no start time, and its digest must not change.
+            // At feature level 1, `reserved_at` is always 0. Skip it then, so that the digest
+            // matches the one that older releases compute.
             if reserved_at != Timestamp(0) {
                 hash.write_u64(reserved_at.0);
             }

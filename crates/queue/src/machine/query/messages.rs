@@ -14,10 +14,10 @@ use crate::{
     managed::{KeyBlocker, KeyView, MessageGroupId, MessageView, Phase},
 };
 
-/// A listing of a queue's messages in flight scans the reservations of all tubes. Up to this many
-/// reservations of other tubes do not count as scanned, so that the listing's count and cursor
-/// reveal nothing about those tubes. Any further reservations do count, because the scan blocks
-/// `apply` and must stay bounded.
+/// To list a queue's messages in flight, a query scans the reservations of all tubes. It skips up
+/// to this many reservations of other tubes without counting them against its scan limit, so that
+/// the response reveals nothing about those tubes. Further ones do count, because the scan blocks
+/// the state machine and must stay bounded.
 const UNCOUNTED_RESERVATIONS_MAX: usize = 50_000;
 
 impl Machine {

@@ -9,8 +9,8 @@ use crate::{
     managed::Rate,
 };
 
-/// The maximum number of keys whose token buckets are read individually. The demand of the
-/// remaining keys is estimated from the totals in the queue's key index.
+/// The maximum number of keys whose rate limits are examined individually to compute how many
+/// workers a queue needs. The workers for the remaining keys are estimated from queue-wide totals.
 const EXAMINED_KEYS_MAX: usize = 100;
 /// The assumed run time per message for a queue that has not recorded a run time yet.
 const DEFAULT_RUN_MS: u64 = 1_000;
@@ -97,12 +97,12 @@ impl Load {
         }
     }
 
-    /// Returns how much more work per period `buckets` token buckets allow to start. The other
-    /// arguments are totals over those buckets.
+    /// Returns how many more milliseconds of work per period may start under `buckets` token
+    /// buckets with this rate. `messages`, `tokens` and `in_flight` are totals over those buckets.
     ///
-    /// The result is the larger of two amounts: one worker for each available token, or the work
-    /// that the rate sustains minus one worker for each message in flight. It is limited to one
-    /// worker for each of the `messages`.
+    /// One busy worker does `period_ms` of work per period. The buckets allow either a burst (one
+    /// worker per token) or their sustained rate (less the work in flight), whichever is larger.
+    /// The result is capped at one worker per waiting message.
     fn startable_ms(self, buckets: u64, messages: u64, tokens: u64, in_flight: u64) -> u64 {
         let work_of = |workers: u64| workers.saturating_mul(self.period_ms);
         let sustained = self

@@ -16,8 +16,8 @@ use crate::{
 pub(crate) struct MessageGroup {
     pub(crate) tube: TubeId,
     pub(crate) key: String,
-    /// In a fair queue, the order number under which the head is sorted. 0 if the queue
-    /// is not fair or the key has no turn.
+    /// The key's position in the round-robin of a fair queue; lower values are served first. 0 if
+    /// the queue is not fair or the key has no position yet.
     pub(crate) order: u64,
     /// The number of its messages, in any state.
     pub(crate) messages: u64,
@@ -70,15 +70,18 @@ impl MessageGroup {
     }
 }
 
-/// The sort key that orders heads by age: the head's priority, its key's number of messages in
-/// flight, and its job ID. A replacement uses the ID of the first message in its chain.
+/// Sorts keys by their first ready message: by its priority, then the key's number of messages in
+/// flight, then its job ID (oldest first). A message that replaced another uses the ID of the
+/// original message.
 type HeadAge = (Priority, u32, JobId);
 
-/// Summarizes a queue's keys, so that no command or query has to visit them all. It is derived from
-/// the rows at every feature level, and updated together with the heads.
+/// Indexes and totals over a queue's keys, so that no command or query has to visit every key. They
+/// are derived from the stored state, and so exist at every feature level. A key's entries are
+/// updated when its next deliverable message is recomputed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct KeyIndex {
-    /// In a fair queue, the keys that have a head, sorted by [`HeadAge`] instead of by turn.
+    /// In a fair queue, the keys that have a deliverable message, sorted by [`HeadAge`] instead of
+    /// in round-robin order.
     pub(crate) by_age: BTreeSet<(HeadAge, MessageGroupId)>,
     /// The keys with at least two messages, sorted by their number of messages. Many queues have
     /// only one message per key, and so need no entries here.
@@ -91,10 +94,10 @@ pub(crate) struct KeyIndex {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Demand {
     pub(crate) messages: u64,
-    /// The number of startable messages, counting at most the rate limit's burst size for each key,
-    /// and none for a key that is waiting for a token.
+    /// The number of ready messages that the per-key concurrency limit would let start now. Each
+    /// key counts at most its rate limit's burst size, or 0 while it waits for a token.
     pub(crate) within_burst: u64,
-    /// The number of keys that have a startable message.
+    /// The number of keys that have a ready message and whose concurrency limit would let it start.
     pub(crate) keys: u64,
 }
 

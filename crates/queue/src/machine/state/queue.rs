@@ -37,7 +37,8 @@ pub(crate) struct ManagedQueue {
     pub(crate) age_index: Option<AgeIndex>,
     /// The number of queues that use this one as their dead-letter queue.
     pub(crate) dead_letter_sources: u32,
-    /// The number of jobs that have reserved memory for a failure, but have no attributes yet.
+    /// The number of jobs that have reserved memory for recording a failure, but have not used it
+    /// yet because no `Attributes` are stored for them.
     pub(crate) unused_failure_reserves: u64,
 }
 

@@ -105,7 +105,7 @@ fn size(record: &ResumableRow) -> u64 {
     let ResumableRow {
         owner,
         replies,
-        // `RECORD_BYTES` covers these.
+        // The size of these fields is included in the constant `RECORD_BYTES`.
         key: _,
         generation: _,
         first_own_sequence: _,

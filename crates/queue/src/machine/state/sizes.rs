@@ -45,7 +45,7 @@ pub(crate) fn attribute_bytes(attributes: &Attributes) -> u64 {
     let Attributes {
         labels,
         message_group,
-        // `FAILURE_BYTES` covers these.
+        // The size of these fields is included in the constant `FAILURE_BYTES`.
         failures: _,
         error: _,
         reported_attempt: _,
@@ -99,7 +99,7 @@ pub(crate) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
     let Policy {
         history,
         from_body,
-        // `QUEUE_BYTES` covers these.
+        // The size of these fields is included in the constant `QUEUE_BYTES`.
         max_retries: _,
         retry_delay: _,
         retry_delay_max: _,

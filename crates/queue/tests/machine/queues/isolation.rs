@@ -255,7 +255,8 @@ fn a_key_wants_workers_for_its_tokens_or_for_its_rate() {
 fn a_fair_queue_competes_with_its_oldest_message_after_the_level_rises() {
     let (mut fixture, client) = setup_at_level(5);
     fixture.configure_queue(client, "mail", per_key(|keys| keys.fair = true));
-    // This makes the queue's order numbers run ahead of the job IDs.
+    // Each round-robin turn uses up a sort position, so after these deliveries the queue's sort
+    // positions are higher than the IDs of new jobs.
     fixture.send_messages(client, "mail", vec![keyed_message("a"); 20]);
     fixture.drain(client, "mail");
     fixture

@@ -190,7 +190,8 @@ impl Machine {
                     }
                     _ => JobState::Ready,
                 };
-                // The body is not part of the state, so the target cannot look for a key in it.
+                // The state machine cannot read stored bodies, so a target queue that extracts keys
+                // from bodies cannot do so for a moved message.
                 let is_key_unread = self.reads_keys(target)
                     && !self.reads_keys(queue)
                     && self.message_group_of(id).is_none();

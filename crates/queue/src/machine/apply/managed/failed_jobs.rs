@@ -17,13 +17,13 @@ use crate::{
     },
 };
 
-/// How long after a node has read a job's history its change is still accepted. This exceeds the
-/// time that a request may take.
+/// A command that reports or resolves a deleted job's failure is accepted only for this long after
+/// the submitting node read the job's history. This exceeds the time that a request may take.
 const CHECK_VALID_MS: u64 = 120_000;
 
 impl Machine {
-    /// Records a beanstalkd `release`. Without a retry limit, the framework decides what has
-    /// failed, so a release without an error only postpones the job.
+    /// Records a beanstalkd `release`. In a queue without a retry limit, the worker's framework
+    /// manages retries, so a release with no reported error is recorded as postponed, not failed.
     pub(crate) fn record_release(&mut self, tube: TubeId, id: JobId) {
         let is_postponed = self.has(Feature::FailedJobs)
             && self
@@ -64,7 +64,8 @@ impl Machine {
         will_retry: bool,
     ) -> Result<(), SettleOutcome> {
         let key = self.check_first_change(tube, job, exit, "report")?;
-        // If memory is full, counting a concurrent report twice is better than losing this one.
+        // This stores a record to detect duplicate reports, and fails if memory is full. Continue
+        // anyway: counting a report twice is better than losing it.
         self.remember_change(key);
         self.count_deletion_with_error(tube, will_retry);
         if !will_retry {
@@ -107,9 +108,10 @@ impl Machine {
         SettleOutcome::Applied
     }
 
-    /// Checks that no node has made this change yet, and returns the key for its deduplication
-    /// record. Fails with `Late` if the change has been made or the job's exit record has expired,
-    /// and with `Unknown` if the node read that record too long ago.
+    /// Checks that `change` ("report" or "resolution") has not been applied to the deleted `job`
+    /// yet, and returns the deduplication key under which to record it. Fails with `Late` if it has
+    /// been applied or the history record `exit` has expired, and with `Unknown` if the submitting
+    /// node read that record too long ago.
     fn check_first_change(
         &self,
         tube: TubeId,
@@ -131,13 +133,15 @@ impl Machine {
         }
     }
 
-    /// Stores the deduplication record of a change. Returns false if memory is full.
+    /// Stores a deduplication record under `key`, so that a job's failure is not reported or
+    /// resolved twice. Returns false if memory is full.
     fn remember_change(&mut self, key: [u64; 2]) -> bool {
         let has_memory = self.has_memory(1, JOB_MEMORY_BYTES, MemoryPurpose::Growth);
         if has_memory {
             let record = DedupRecord {
                 fingerprint: 0,
-                // The extra time covers the error of a node's estimate of the cluster time.
+                // Keep the record 10 s longer than a duplicate command stays valid, because the
+                // node that timestamps the command only estimates the cluster time.
                 expires_at: self.meta.now.after_ms(CHECK_VALID_MS + 10_000),
                 messages: Vec::new(),
                 waiter: None,

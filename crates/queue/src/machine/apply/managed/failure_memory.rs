@@ -17,15 +17,17 @@ use crate::{
 };
 
 impl Machine {
-    /// Reserves the failure memory of a new job, unless its queue allows deferring the reservation.
+    /// Reserves the memory for recording a failure of a new job, unless the job's queue allows
+    /// reserving it later, on first use.
     pub(crate) fn reserve_failure_memory(&mut self, job: JobId, tube: TubeId) {
         let may_defer = self.has(Feature::DeferredFailureMemory);
         let Some(managed) = self.managed(tube) else {
             return;
         };
-        // Without a retry limit or a retry delay, the number of failures affects no delivery, so
-        // deferring is safe. An SQS queue, recognized by its annotations, never defers: it needs
-        // the memory to honor late receipt handles.
+        // Without a retry limit or a retry delay, an unrecorded failure affects no delivery, so the
+        // memory for recording it can be reserved later. An SQS queue (one with annotations) always
+        // reserves it now, because it needs the memory to accept the receipt handles of deliveries
+        // that have timed out.
         let policy = &managed.config.policy;
         let retries_as_tube = policy.max_retries.is_none() && policy.retry_delay == Seconds(0);
         if may_defer && retries_as_tube && managed.config.annotations.is_empty() {
@@ -38,8 +40,8 @@ impl Machine {
         self.account_memory(0, self.failure_bytes_of(job, tube));
     }
 
-    /// Defers the reservation for `job` and all earlier jobs of the queue. Frees the failure memory
-    /// that those jobs have reserved but not used.
+    /// Makes `job` and all earlier jobs of the queue reserve the memory for recording a failure
+    /// only when they need it. Frees what those jobs have already reserved but not used.
     fn defer_failure_memory_up_to(&mut self, job: JobId, tube: TubeId) {
         self.mark_dirty(Key::Counters(tube));
         if let Some(managed) = self.managed_mut(tube) {
@@ -49,8 +51,8 @@ impl Machine {
         }
     }
 
-    /// Frees the failure memory of a job that leaves `tube`. Call this before the job's attributes
-    /// change.
+    /// Frees the memory that a job leaving `tube` has reserved for recording a failure. Call this
+    /// before the job's attributes change, because the amount depends on whether it has any.
     pub(crate) fn release_failure_memory(&mut self, job: JobId, tube: TubeId) {
         let bytes = self.failure_bytes_of(job, tube);
         self.account_memory(bytes, 0);
@@ -60,8 +62,8 @@ impl Machine {
         }
     }
 
-    /// Marks a job's failure memory as used, and charges it now if it was deferred. Call this just
-    /// before the job gets its first attributes.
+    /// Marks the memory for recording a failure of `job` as used, and reserves it now if the job
+    /// has not done so yet. Call this just before the job is first added to `self.attributes`.
     pub(super) fn use_failure_memory(&mut self, job: JobId) {
         if let Some(tube) = self.queue_of(job) {
             self.release_failure_memory(job, tube);
@@ -103,7 +105,8 @@ impl Machine {
             && !self.attributes.contains_key(&job)
     }
 
-    /// Returns the memory that a job must still reserve before it gets attributes.
+    /// Returns the number of bytes that `job` must still reserve before a failure can be recorded
+    /// for it.
     fn deferred_failure_bytes(&self, job: JobId) -> u64 {
         let tube = self.jobs.get(job).map(|job| job.tube);
         if tube.is_some_and(|tube| self.defers_failure_memory(job, tube)) {
@@ -120,9 +123,9 @@ impl Machine {
         !self.has_free_bytes(self.deferred_failure_bytes(job), MemoryPurpose::Statistics)
     }
 
-    /// Returns whether there is memory to store a reported error for `job`. A final report, after
-    /// which the worker deletes the job, gets more headroom. If that report were dropped, the
-    /// failed job would count as a success.
+    /// Returns whether there is memory to store a reported error for `job`. If the worker will
+    /// delete the job without a retry, the report may exceed the memory limit by more than other
+    /// reports may. If that report were dropped, the failed job would count as a success.
     pub(super) fn has_memory_for_report(&self, job: JobId, will_retry: bool) -> bool {
         let is_final = !will_retry && self.reservations.contains_key(&job);
         let purpose = if is_final && self.has(Feature::DeferredFailureMemory) {

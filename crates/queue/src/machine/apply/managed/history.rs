@@ -230,13 +230,12 @@ impl Machine {
         tubes.filter(|tube| self.keeps_history(*tube)).collect()
     }
 
-    /// Stores the cluster ID and, if it has changed, records a gap in the history of every queue
-    /// that keeps one.
+    /// Stores the cluster ID. If the ID has changed, marks each queue's history as having a gap,
+    /// because a restored or recovered cluster may lack the last records of the old one.
     ///
-    /// A restored or recovered cluster may lack the last records of the old one. Below feature
-    /// level 6, setting a new cluster's first ID also records a gap. From level 6 it does not: for
-    /// a job that failed in the cluster's first second, the gap would prevent a retry from checking
-    /// whether the job has run again.
+    /// From feature level 6, a new cluster's first ID marks no gap. Before a failed job is retried,
+    /// history must show that it has not run again, and a gap would make that impossible for jobs
+    /// that failed in the cluster's first second.
     pub(crate) fn set_history_cluster_id(&mut self, cluster: u64) {
         if !self.has(Feature::MessageHistory) {
             return;
@@ -283,7 +282,7 @@ fn attempt_bytes(attempt: &Attempt) -> usize {
         worker,
         error,
         full_error,
-        // `RECORD_BYTES` covers these.
+        // The size of these fields is included in the constant `RECORD_BYTES`.
         number: _,
         started: _,
         outcome: _,
@@ -313,9 +312,9 @@ fn exit_bytes(exit: &MessageExit) -> usize {
         labels,
         body_bytes,
         keeps_body,
-        // The trailer is part of the body.
+        // The trailer (metadata appended to the body) is counted in the body's size.
         trailer_bytes: _,
-        // `RECORD_BYTES` covers these.
+        // The size of these fields is included in the constant `RECORD_BYTES`.
         reason: _,
         created: _,
         priority: _,

@@ -61,8 +61,9 @@ impl Machine {
                 sequence: self.allocate_sequence(),
             }
         } else if let Some(until) = self.key_delay(tube, id, message, replaced).max(not_before) {
-            // Delay the message even if `until` has passed, because the earlier message's timer
-            // may not have fired yet.
+            // `until` is the due time of an earlier message that this one must not overtake. Delay
+            // this one even if that time has passed, because the earlier message's timer may not
+            // have fired yet.
             JobState::Delayed {
                 until: until.max(self.meta.now.after_ms(delay_ms)),
             }
@@ -166,11 +167,13 @@ impl Machine {
             });
     }
 
-    /// Counts a new job in its queue's totals, and returns its order number.
+    /// Counts a new job in its queue's totals, and returns its order number, which sorts it among
+    /// the jobs of equal priority.
     ///
-    /// That is `order` if given, and normally the job's ID otherwise. From feature level 3, a new
-    /// number is allocated if the queue has already allocated numbers up to that ID. Below level 3,
-    /// one is allocated for a message without a key in a fair queue.
+    /// The number is `new_job.order` if set, and normally the job's ID otherwise. From feature
+    /// level 3, the queue allocates a higher number if its numbering has already reached that ID,
+    /// so that the job sorts last. Below level 3, it allocates one for a keyless message in a fair
+    /// queue.
     pub(crate) fn on_job_inserted(
         &mut self,
         job: JobId,
@@ -215,14 +218,14 @@ impl Machine {
         }
     }
 
-    /// Allocates an order number for `position`. Returns `None` if the message uses its default
-    /// order number.
+    /// Allocates the number that sorts a message at `position` among the messages of equal
+    /// priority. Returns `None` for the default position.
     pub(super) fn order_number(&mut self, tube: TubeId, position: QueuePosition) -> Option<u64> {
         match position {
             QueuePosition::Default => None,
             QueuePosition::Back => Some(self.next_order(tube)),
-            // These numbers decrease from 2^63. Each sorts before the earlier ones, but after all
-            // ordinary order numbers.
+            // Count down from 2^63, so that the newest `Front` message sorts before the older ones.
+            // It still sorts after ordinary messages, so callers give `Front` a separate priority.
             QueuePosition::Front => Some((1_u64 << 63).saturating_sub(self.allocate_sequence())),
         }
     }

@@ -36,8 +36,9 @@ impl Machine {
         };
         let error = error.get(..error.floor_char_boundary(limits::ERROR_BYTES_MAX));
         let at = self.meta.now;
-        // A report for a deleted job does not lengthen an existing failure streak. Failed jobs are
-        // shown by a separate queue status, which ends when they are resolved.
+        // An error that is reported for a deleted job does not extend a run of consecutive
+        // failures. The queue's status shows such jobs separately, until they are retried,
+        // dismissed or superseded.
         let is_finished = self.has(Feature::FailedJobs) && self.jobs.get(job).is_none();
         self.mark_dirty(Key::Counters(tube));
         let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) else {

@@ -71,8 +71,8 @@ impl Machine {
             _ => job.created,
         };
         let new_chain = Chain {
-            // If `job` replaced a message below feature level 6, it has no chain. The order number
-            // that it inherited then stands in for the ID of the first message.
+            // Below feature level 6, a replacement did not record the original message's ID. It did
+            // inherit that message's `order`, so use that as an approximation of the ID.
             first: JobId(job.order).min(job.id),
             first_sent,
             follows: None,

@@ -142,8 +142,9 @@ impl Machine {
             trailer_bytes: message.trailer_bytes,
             keeps_body: false,
         });
-        // If the last record is a failure report for an attempt that has already ended, the exit
-        // needs a separate record. A record with both would be read as a failed job.
+        // If the last history record is an error report for an attempt that has already ended,
+        // record the job's removal separately. A combined record would wrongly mean that the job
+        // was deleted because of that error.
         let last_attempt = self
             .report
             .records
@@ -185,8 +186,8 @@ impl Machine {
         if self.jobs.get(id).is_some_and(|job| job.reserves == 1)
             && let Some(due) = self.retention_start(id)
         {
-            // A replacement inherits `ready_since` from the message that it replaced, so its wait
-            // can have begun before its retention period did.
+            // A message that replaced another inherits its `ready_since`, which can be earlier than
+            // `due`. Measure the wait from the earlier of the two.
             let due = ready_since
                 .filter(|_| self.has(Feature::TimelyReplacements))
                 .map_or(due, |since| since.min(due));

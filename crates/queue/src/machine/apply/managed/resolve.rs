@@ -83,8 +83,9 @@ impl Machine {
                 follows: Some(old.job),
             },
         };
-        // Wait for the message in `chain.follows` only if `old` is still delayed. If a kick has
-        // made `old` ready ahead of that message, the replacement stays ready too.
+        // `chain.follows` is an older message that the new one must not overtake. Wait for it only
+        // if `old` is still delayed. If a kick has already made `old` ready ahead of that message,
+        // the replacement stays ready too.
         if self.first_delay_end(old.job).is_some() {
             plan.not_before = chain.follows.and_then(|job| self.first_delay_end(job));
         }

@@ -121,7 +121,8 @@ impl Machine {
         (message, is_matched)
     }
 
-    /// Resolves, admits and inserts one message. A refusal changes nothing.
+    /// Deduplicates one message, checks it against the queue's limits and stores it. If the message
+    /// is refused, no state changes.
     pub(crate) fn send_one(
         &mut self,
         tube: TubeId,

@@ -24,8 +24,9 @@ impl Machine {
         }
     }
 
-    /// Updates the head of the shared turn if its first message has changed. Below feature level 6,
-    /// each new head goes behind the heads of the same priority.
+    /// In a fair queue, all messages without a key share one round-robin position. This updates
+    /// which of them is delivered next. Below feature level 6, each change of that message moves
+    /// the position behind all keys of the same priority.
     pub(super) fn advance_shared_turn(&mut self, tube: TubeId) {
         let first = self.first_unkeyed(tube);
         if self.has(Feature::KeptTurns) {

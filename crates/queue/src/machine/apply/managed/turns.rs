@@ -8,13 +8,15 @@ use trellis_types::JobId;
 
 use crate::{Feature, Key, TubeId, machine::Machine, managed::MessageGroupId};
 
-/// Marks a key that has no turn. When the key next has a head, it gets a turn behind all others.
+/// Marks a key that has no position in a fair queue's round-robin. When the key next has a
+/// deliverable message, it is placed behind all other keys.
 pub(super) const NO_TURN: u64 = 0;
 const FIRST_TURN: u64 = 1;
 
 impl Machine {
-    /// Returns the turn that a key should have now. The key keeps its current `turn`, unless that
-    /// is [`NO_TURN`] and the key has a head. It then gets a new turn at the back.
+    /// Returns a key's position in a fair queue's round-robin. This is its current `turn`, unless
+    /// that is [`NO_TURN`] and the key has a deliverable message (`has_head`). The key then gets a
+    /// new position at the back.
     pub(super) fn kept_turn(&mut self, tube: TubeId, turn: u64, has_head: bool) -> u64 {
         if turn == NO_TURN && has_head {
             self.next_order(tube)
@@ -29,8 +31,9 @@ impl Machine {
         }
     }
 
-    /// Gives back the turn and the rate-limit tokens that the reservation of `job` has used. Call
-    /// this before the reservation is removed.
+    /// Compensates for a delivery of `job` that reached no worker: moves the job's key to the front
+    /// of the round-robin, and gives back its rate-limit tokens. Call this before the reservation
+    /// is removed.
     pub(crate) fn refund_delivery(&mut self, job: JobId) {
         if self.has(Feature::KeptTurns)
             && let Some(tube) = self.queue_of(job)
@@ -43,8 +46,8 @@ impl Machine {
         }
     }
 
-    /// Sets the turn of the key of `job`. The caller must change the job's state in the same step,
-    /// because that change causes the key's head to be refreshed.
+    /// Sets the round-robin position of the key of `job`. The caller must also change the job's
+    /// state in the same command, because only that causes the key to be sorted again.
     fn set_turn(&mut self, tube: TubeId, job: JobId, turn: u64) {
         let may_have_turns = self.managed(tube).is_some_and(|managed| {
             managed.shares_turn || managed.counters.reindexing.keys.is_some()

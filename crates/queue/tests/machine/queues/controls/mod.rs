@@ -279,8 +279,9 @@ impl Run {
         Ok(())
     }
 
-    /// Compares each job's due time with the model. The newest job is checked first, because its
-    /// wrong due time explains a failure better than the absence of the job that it replaced.
+    /// Compares each job's due time with the model, newest job first. If a job was wrongly
+    /// replaced, the test then reports the replacement's due time, which is more useful than
+    /// reporting that the old job is missing.
     fn compare_due_times(&self) -> Result<(), Fault> {
         let now = time(self.model.now);
         for job in self.model.jobs.values().rev().filter(|job| !job.is_running) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use trellis_types::JobId;
 
-/// A key with a rate may start one job in this many seconds.
+/// A rate-limited key may start one job in this many seconds.
 pub(super) const RATE_PERIOD_S: u32 = 5;
 pub(super) const KEYS: [Option<u8>; 4] = [None, Some(0), Some(1), Some(2)];
 
@@ -26,14 +26,14 @@ pub(super) struct Settings {
 pub(super) struct Job {
     pub(super) id: u64,
     pub(super) lane: Lane,
-    /// The deduplication ID, while the job is pending.
+    /// The deduplication ID, or `None` once a newer job can no longer replace this one.
     pub(super) pending: Option<u8>,
     pub(super) priority: u32,
     /// When the job becomes ready, or became ready.
     pub(super) due: u32,
-    /// When the first delay in its chain of replacements ends.
+    /// The earliest due time that was requested for this job or for any job that it has replaced.
     pub(super) earliest: u32,
-    /// The send time and the ID of the first job in its chain of replacements.
+    /// The job's send time and ID. A job that replaces another inherits both values.
     pub(super) age: (u32, u64),
     pub(super) is_running: bool,
     place: u64,
@@ -46,7 +46,8 @@ pub(super) struct Model {
     pub(super) settings: [Settings; 3],
     pub(super) jobs: BTreeMap<u64, Job>,
     last_id: u64,
-    /// The step since which each key has waited for its turn.
+    /// For each key, the number of the test step in which it began to wait for its round-robin
+    /// turn.
     turns: BTreeMap<Lane, usize>,
     next_starts: BTreeMap<Lane, u32>,
 }
@@ -180,7 +181,8 @@ impl Model {
             .collect()
     }
 
-    /// Returns the job that decides which of `tubes` serves a worker.
+    /// Returns the most urgent deliverable job in `tubes`, by priority and then age. A worker that
+    /// watches `tubes` must be served from that job's tube.
     pub(super) fn most_urgent(&self, tubes: &[usize]) -> Option<Job> {
         let competing = |&tube: &usize| {
             if self.settings[tube].fair {
