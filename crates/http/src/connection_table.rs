@@ -25,10 +25,10 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// A connection that was used within this time is not idle. Its next request may be on its way.
 const IDLE_MIN: Duration = Duration::from_secs(1);
-/// An overflow connection whose request has run for this long may be closed to admit a new
-/// connection.
+/// If a connection was accepted above the port's limit and its request has run for this long, it
+/// may be closed to admit a new connection.
 const OVERFLOW_REQUEST_MAX: Duration = Duration::from_secs(3);
-/// How often a waiting connection checks whether another has become idle.
+/// How often a new connection to a full port looks for an idle connection that it can replace.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connections of one port.
@@ -65,7 +65,7 @@ pub(crate) enum Activity {
     WebSocket,
 }
 
-/// One connection's place, which is freed on drop.
+/// A handle to one connection's entry in the [`ConnectionTable`]. Dropping it removes the entry.
 pub(crate) struct Place {
     table: Arc<ConnectionTable>,
     id: u64,
@@ -85,7 +85,7 @@ impl ConnectionTable {
         })
     }
 
-    /// Waits for a place for a new connection.
+    /// Waits until the port has room for a new connection, and adds the connection to the table.
     pub(crate) async fn admit(self: &Arc<Self>) -> Place {
         let eviction = CancellationToken::new();
         loop {
@@ -137,8 +137,9 @@ impl Places {
             .or_else(|| self.overflow.get_mut(&id))
     }
 
-    /// Returns whether a regular place is available for `client`. If all are taken and another
-    /// client holds more than half of them, this closes one of that client's connections.
+    /// Returns whether a connection of `client` fits within the port's limit. If the port is full
+    /// and another client holds more than half of the connections, this closes one of those to make
+    /// room.
     fn make_room_for(&mut self, client: &str) -> bool {
         if self.regular.len() < self.regular_max {
             return true;
@@ -205,7 +206,7 @@ impl Place {
         self.table.places.lock().overflow.contains_key(&self.id)
     }
 
-    /// Resolves when another connection has taken this place.
+    /// Resolves when this connection must close to make room for another.
     pub(crate) fn evicted(&self) -> WaitForCancellationFutureOwned {
         self.eviction.clone().cancelled_owned()
     }

@@ -89,7 +89,8 @@ impl Connection {
         }
     }
 
-    /// Whether the connection exceeds the port's limit, so that its request must not wait.
+    /// Whether the connection was accepted above the port's limit. Only a few such connections are
+    /// allowed, so their requests must not hold them open by waiting.
     pub(crate) fn is_overflow(&self) -> bool {
         self.place.as_ref().is_some_and(|place| place.is_overflow())
     }

@@ -1,5 +1,6 @@
-//! An accepted HTTP connection. It adds what hyper lacks: the exact spelling of a WebSocket
-//! header, eviction from a full port, and a lingering close.
+//! Wraps an accepted HTTP connection to do three things that hyper cannot. It writes
+//! `Sec-WebSocket-Accept` in exactly that case, closes the connection when a full port needs room,
+//! and discards remaining input before a normal close.
 
 use std::{
     io::{self, IoSlice},

@@ -28,11 +28,11 @@ pub(crate) enum CountSource {
     None,
     /// The queue's backlog before the request.
     Backlog,
-    /// The response of a bulk action.
+    /// The count is read from the response to a bulk action.
     Progress,
-    /// The response of an action on failed jobs.
+    /// The count is read from the response to a retry or dismissal of failed jobs.
     FailedJobProgress,
-    /// The response of a send.
+    /// The count is read from the response to a send request.
     SentMessages,
 }
 

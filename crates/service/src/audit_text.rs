@@ -7,7 +7,8 @@ use trellis_api::job::is_unprintable;
 
 /// The limit for one segment of a path, which fits a percent-encoded queue name.
 const SEGMENT_CHARS_MAX: usize = 600;
-/// The limit for one field of a change, which fits all message IDs that a request may have.
+/// The maximum length of one JSON field in an audit log entry. It is large enough for the longest
+/// list of message IDs that a request may contain.
 const FIELD_CHARS_MAX: usize = 8_000;
 /// The maximum number of path segments or fields. It is large enough for a path whose queue name
 /// consists entirely of slashes.

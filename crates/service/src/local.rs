@@ -48,9 +48,9 @@ const STORAGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub struct LocalQueues {
     shared: Arc<Shared>,
-    /// The client to which the [`Pool`] charges the work of this handle.
+    /// The client whose concurrency limits in the [`Pool`] apply to work done through this handle.
     client: String,
-    /// Selects the slots in which this handle reads bodies and history.
+    /// Determines which concurrency limit applies when this handle reads bodies or history.
     read_kind: ReadKind,
     visibility: Visibility,
 }
@@ -137,7 +137,8 @@ impl LocalQueues {
         }
     }
 
-    /// Returns a handle whose scans and bulk actions count as those of `caller`.
+    /// Returns a handle whose scans and bulk actions count toward the concurrency limits of
+    /// `caller`.
     #[must_use]
     pub fn for_client(&self, caller: &Caller) -> Self {
         Self {
@@ -152,7 +153,8 @@ impl LocalQueues {
     pub(crate) fn for_request(&self, caller: &Caller, route: &Route, raw: &RawRequest) -> Self {
         let mut local = self.for_client(caller);
         local.read_kind = ReadKind::of(route, raw);
-        // A command shows no message of another queue, so sends and pulls need not copy the caller.
+        // Commands such as send and pull never return another queue's messages, so they need no
+        // redaction. Skipping it avoids cloning `caller`.
         if route.workload != Workload::Command {
             local.visibility = Visibility::of(caller);
         }
@@ -164,7 +166,7 @@ impl LocalQueues {
         self.slot(Work::Read(self.read_kind)).await
     }
 
-    /// Waits for one of this client's slots in the pool.
+    /// Waits until the concurrency limits allow this client to start `work`.
     pub(crate) async fn slot(&self, work: Work) -> Result<Slot, Problem> {
         self.shared.pool.reserve(&self.client, work).await
     }
@@ -283,8 +285,9 @@ impl LocalQueues {
         }
     }
 
-    /// Returns whether only idle references keep the tube, so that it must be treated as absent
-    /// (design 7.8). A tube counts as in use if a worker polls it as one of several tubes.
+    /// Returns whether the tube should be reported as nonexistent, because no client uses it and it
+    /// remains only until the nodes release their references to it. A tube counts as in use if a
+    /// worker polls it as one of several tubes.
     async fn is_unused(&self, name: &TubeName) -> Result<bool, Problem> {
         let data_plane = self.node()?.data_plane();
         let unused = data_plane.unused_tubes(Some(name)).await;
@@ -376,7 +379,7 @@ impl LocalQueues {
     }
 
     /// Runs `read_state` as a linearizable read, then passes its result to `read`, together with
-    /// the message history up to that state. `read` runs in the pool.
+    /// the message history up to that state. `read` runs on a thread that may block.
     pub(crate) async fn read_history<S: Send + 'static, R: Send + 'static>(
         &self,
         read_state: impl FnOnce(&StateView<'_>) -> S + Send + 'static,

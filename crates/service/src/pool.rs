@@ -30,7 +30,8 @@ const TURN_LENGTH: Duration = Duration::from_millis(20);
 const CLIENTS_MAX: usize = 8;
 const SLOTS_PER_CLIENT: usize = 2;
 
-/// Each kind of work has its own slots, so it waits only for work of that kind.
+/// A kind of expensive work. Each kind has its own concurrency limit, so it waits only for work of
+/// the same kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// Reads bodies or history records.
@@ -52,12 +53,12 @@ pub(crate) struct Pool {
     memory_bytes: usize,
 }
 
-/// The right to do one piece of work.
+/// A permit to run one expensive operation, such as a scan or a step of a bulk action.
 pub(crate) struct Slot {
     _permit: Permit,
-    /// The semaphore that grants turns to scans. `None` for other kinds of work.
+    /// The semaphore from which a scan acquires each time slice. `None` for other kinds of work.
     turns: Option<Arc<Semaphore>>,
-    /// The current turn and its start.
+    /// The permit for the scan's current time slice, and when that slice began.
     turn: Mutex<Option<(OwnedSemaphorePermit, Instant)>>,
     memory: Arc<Semaphore>,
     memory_bytes: usize,

@@ -1,4 +1,5 @@
-//! What a caller may see of its dead letters while they are in a queue that it may not read.
+//! Limits what a caller sees of messages that have moved from its queue to a dead-letter queue that
+//! it has no permission to read.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -22,20 +23,22 @@ impl Visibility {
         self.0.as_ref().is_none_or(|caller| caller.may(permission))
     }
 
-    /// Removes what has happened to a dead letter since it moved to a queue that is not visible.
-    /// Filters must see the result too, or a search for an error would reveal that error.
+    /// If the message has moved to a dead-letter queue that the caller may not read, hides what has
+    /// happened to it there. Apply search filters to the redacted view, because a match would
+    /// otherwise reveal a hidden error text.
     pub(crate) fn redact<'a>(&self, view: &'a MessageView) -> Cow<'a, MessageView> {
         let source = match &view.dead_letter {
             Some(source) if !self.includes(&view.queue) => source,
             _ => return Cow::Borrowed(view),
         };
-        // A message stores only its latest error, which any later delivery may have replaced.
+        // Hide the error if the message has been delivered from the dead-letter queue. Only the
+        // latest error is stored, so it may come from that queue's worker.
         let error = if view.attempt == source.attempt {
             view.error.clone()
         } else {
             String::new()
         };
-        // No `..`: a new field must not compile until it is either kept or removed here.
+        // Every field is listed, so that adding one forces a decision on whether to redact it.
         Cow::Owned(MessageView {
             job: view.job,
             queue: view.queue.clone(),

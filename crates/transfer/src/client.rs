@@ -134,8 +134,8 @@ impl BeanstalkClient {
         self.send(&[Request::Quit]);
         // Errors and timeouts do not matter here, because the connection is no longer needed.
         let _ = self.socket.set_read_timeout(Some(QUIT_TIMEOUT));
-        // The server takes a second to refuse each pipelined reserve, so replies can keep arriving
-        // for a long time. Limit the total wait, and not only each read.
+        // Limit the total wait, and not only each read. If the client lacks permission to reserve,
+        // the server refuses one pipelined reserve per second, so replies can keep arriving.
         let started = Instant::now();
         while started.elapsed() < QUIT_TIMEOUT
             && matches!(self.stream.read(&mut self.buffer), Ok(1..))

@@ -27,7 +27,8 @@ impl Delays {
     /// Records the duration of a request that contained delayed messages with these distinct keys.
     pub(crate) fn record(&mut self, keys: impl IntoIterator<Item = OrderedKey>, elapsed_ms: u64) {
         for key in keys {
-            // The extra 2 ms cover the rounding of both clocks.
+            // The extra 2 ms allow for the local clock and the cluster's clock each rounding to
+            // milliseconds.
             *self.postponed_ms.entry(key).or_default() += elapsed_ms + 2;
         }
     }

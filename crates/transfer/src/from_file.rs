@@ -280,7 +280,8 @@ struct FileImport<'a> {
     delays: Delays,
     /// The source's buried jobs, including those that an earlier run has copied.
     buried: BTreeSet<JobId>,
-    /// The tubes whose first buried job has already been included in a batch.
+    /// The tubes whose first buried job has already been included in a batch. That job ends its
+    /// batch, so that a missing permission to bury is detected early.
     tubes_with_burial: BTreeSet<TubeName>,
 }
 
@@ -352,8 +353,9 @@ impl FileImport<'_> {
                 bytes <= bytes_max && queue_of(job) == queue
             });
         let length = batch.count().max(1);
-        // End the batch at a tube's first buried job. Without the `consume` permission, the import
-        // can neither bury nor delete a copy, so this leaves at most one copy in the wrong state.
+        // End the batch at a tube's first buried job, to test whether the target allows burying.
+        // Without the `consume` permission, the import can neither bury nor delete a job that it
+        // has put, so at most one job is then left in the wrong state.
         let first_burial = jobs.iter().take(length).position(|job| {
             queue.is_none()
                 && job.header.state == State::Buried
@@ -435,8 +437,8 @@ impl FileImport<'_> {
         if !batch.is_empty()
             && let Some(error) = self.copier.copy(&mut self.target, batch)?
         {
-            // The target has not stored the jobs that it refused. End the batch, so that the next
-            // run does not report them as possible duplicates.
+            // After a permission error, the refused jobs are certainly not in the target. Mark the
+            // batch as complete, so that the next run does not report them as possible duplicates.
             if error.is_refusal {
                 self.copier.progress_file.end_batch()?;
             }

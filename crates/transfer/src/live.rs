@@ -85,8 +85,8 @@ pub(crate) fn import(args: &ImportArgs, from: &str) -> Result<(), Failure> {
     import.copier.print_report(result, args.json)
 }
 
-/// Describes what the import may lose or stop at. The jobs themselves cannot be checked, because
-/// the protocol shows only the first of each tube without reserving them.
+/// Returns warnings about data that the import may lose and jobs that may be too large for the
+/// target. They are based on the servers' `stats`, because the protocol cannot list a tube's jobs.
 fn find_risks(source: &mut Source, target: &Target, to: &str) -> Result<Vec<String>, ServerError> {
     let mut risks = Vec::new();
     let (source_max, target_max) = (source.client.stat("max-job-size")?, target.body_bytes_max);
@@ -260,9 +260,9 @@ impl LiveImport<'_> {
                 if found.is_empty() {
                     break;
                 }
-                // Move the first buried job alone. Without the `consume` permission, the import can
-                // neither bury nor delete a copy, so this leaves at most one copy in the wrong
-                // state.
+                // Move the first buried job alone, to test whether the target allows burying.
+                // Without the `consume` permission, the import can neither bury nor delete a job
+                // that it has put, so at most one job is then left in the wrong state.
                 if state == State::Buried && remaining == count {
                     found.truncate(1);
                 }
@@ -412,8 +412,8 @@ impl LiveImport<'_> {
         if original.is_none() {
             self.copier.record_moved(1, 0);
         }
-        // One of the two jobs is gone or differs, so it is unknown whether the job is processed
-        // only once.
+        // The original or its copy is gone, or they do not match. The job may be processed twice,
+        // so report it as a possible duplicate.
         self.copier.progress_file.record_duplicate(
             pending_move.source_id,
             &pending_move.tube,
@@ -433,7 +433,8 @@ fn tube_and_body(
     match (stats, client.call(Request::Peek(job))?) {
         (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
         (Some(_), Reply::NotFound) => {
-            // Unless the job has just been deleted, the server has refused the peek.
+            // `stats-job` found the job, but `peek` did not. If the job still exists, the import
+            // lacks permission to peek at it.
             let Some(stats) = client.stats_of(job)? else {
                 return Ok(None);
             };

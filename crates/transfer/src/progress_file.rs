@@ -38,7 +38,7 @@ pub(crate) struct ProgressFile {
     unconfirmed: Vec<(JobId, TubeName)>,
     /// The jobs of the current batch that were copied, and may still be in the source.
     pending_moves: Vec<PendingMove>,
-    /// Whether a `try` record is not yet followed by an `end`.
+    /// Whether a batch of jobs has been recorded as started but not yet as complete.
     batch_open: bool,
     duplicates: PossibleDuplicates,
     /// The queues that this import has started to create and has not fully configured.
@@ -248,8 +248,8 @@ impl ProgressFile {
         &self.pending_moves
     }
 
-    /// Returns whether this run or an earlier one has copied the job. This is always false without
-    /// `track_copied`.
+    /// Returns whether this run or an earlier one has copied the job. This is always false unless
+    /// [`Self::open`] was called with `track_copied`.
     pub(crate) fn is_copied(&self, source_id: JobId) -> bool {
         self.copied
             .as_ref()

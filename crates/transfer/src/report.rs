@@ -8,7 +8,8 @@ use trellis_types::TubeName;
 
 use crate::{progress_file::PossibleDuplicates, source::server::JobCounts};
 
-/// The names of the settings in `NewQueue::limits`.
+/// The queue settings that an import applies last, because they could reject or replace imported
+/// messages.
 pub(crate) const LIMIT_SETTINGS: [&str; 5] = [
     "closed",
     "max_messages",

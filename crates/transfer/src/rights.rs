@@ -54,7 +54,8 @@ impl BeanstalkClient {
         match self.call(Request::ReserveWithTimeout(Seconds(0)))? {
             Reply::UnknownCommand => return Ok(Some(false)),
             Reply::TimedOut | Reply::DeadlineSoon => {}
-            // The job has become ready since `stats-tube`.
+            // The reserve was only a permission test, but a job became ready just before it.
+            // Release that job.
             Reply::Reserved { job, .. } => {
                 if let Some(stats) = self.stats_of(job)? {
                     self.call(Request::Release {
@@ -104,8 +105,8 @@ impl BeanstalkClient {
         }
     }
 
-    /// Fails if the `NOT_FOUND` to a `delete` is known to have been a refusal. The job must be one
-    /// that no worker can have reserved meanwhile.
+    /// Call this after `delete` has returned `NOT_FOUND`. Fails if the real cause is known to be a
+    /// missing permission. The job must be one that no worker can have reserved meanwhile.
     pub(crate) fn check_failed_delete(
         &mut self,
         tube: &TubeName,

@@ -117,7 +117,7 @@ fn unreachable_groups(client: &Client) -> Result<Vec<UnreachableGroup>, Failure>
 }
 
 /// Adds the field `unreachable`, with the reason, to each unreachable group in `overview`. The
-/// overview is untyped, so that it keeps the fields of newer releases.
+/// overview stays raw JSON, so that fields added by newer servers are preserved.
 fn mark_unreachable(overview: &mut Value, unreachable: &[UnreachableGroup]) {
     for UnreachableGroup { group, reason } in unreachable {
         let all = overview["groups"].as_array_mut().into_iter().flatten();

@@ -120,8 +120,8 @@ impl AdminResponse {
         }
     }
 
-    /// Like [`Self::into_result`], but parses the body. `--json` must print the unparsed body
-    /// instead, which includes the fields of newer releases.
+    /// Like [`Self::into_result`], but deserializes the body into `T`. Do not use this for `--json`
+    /// output, because `T` drops any fields that a newer server has added.
     pub fn parse<T: DeserializeOwned>(self) -> Result<T, Failure> {
         serde_json::from_value(self.into_result()?).map_err(invalid_response)
     }

@@ -29,7 +29,7 @@ pub struct Client {
     agent: Agent,
     token: Option<String>,
     worker_name: Option<String>,
-    /// The groups that were missing from any response so far.
+    /// The Raft groups (shards) whose data was missing from any response so far.
     pub(super) missed_groups: Mutex<BTreeSet<GroupId>>,
 }
 

@@ -113,7 +113,8 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
         }
         result => result?,
     };
-    // In a dry run the cluster accepts any target, because `apply` may be about to create it.
+    // Check the target queue here. The cluster skips that check in a dry run, because
+    // `trellis apply` previews schedules whose queues it has not created yet.
     if args.dry_run
         && let Some(queue) = &request.body.queue
     {

@@ -46,7 +46,8 @@ pub(super) fn plan(
         let (mut step, impact) = plan_queue(client, project, &name, dry_run)
             .map_err(|error| locate(project, &name, error))?;
         warnings.extend(impact.iter().flat_map(|impact| impact.warnings(&name)));
-        // The step lists only what the file specifies, but a new queue also gets the defaults.
+        // Show a new queue's effective retry policy. It may include defaults, and `step` otherwise
+        // lists only the settings in the project file.
         if dry_run
             && step.change == Change::Created
             && let Some(settings) = impact.and_then(|impact| impact.settings)

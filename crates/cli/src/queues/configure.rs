@@ -26,7 +26,7 @@ use crate::{
     sqs_attributes::SQS,
 };
 
-/// How long a converted tube keeps finished jobs by default: one day.
+/// The default history retention that `trellis tubes convert` sets: one day.
 const HISTORY_DEFAULT_S: u32 = 86_400;
 
 /// Runs `trellis queues create`.

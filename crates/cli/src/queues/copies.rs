@@ -20,7 +20,7 @@ use crate::{
     output::{message_count, one_line},
 };
 
-/// An error names at most this many full keys, so that it stays readable.
+/// The maximum number of keys listed in the error about keys that have reached their message limit.
 const NAMED_KEYS_MAX: usize = 20;
 
 /// The messages that were not sent again because their keys are *full*, that is, at the limit
@@ -28,12 +28,12 @@ const NAMED_KEYS_MAX: usize = 20;
 #[derive(Default)]
 pub(super) struct FullKeys {
     messages: u64,
-    /// Describes each key, with its first refused message.
+    /// For each key at its message limit: the key, its queue and the first refused message's ID.
     keys: Vec<String>,
 }
 
 impl FullKeys {
-    /// Fails if a key was full.
+    /// Fails if any message was not resent because its key had reached `per_key.max_messages`.
     pub(super) fn require_none(mut self) -> Result<(), Failure> {
         if self.keys.is_empty() {
             return Ok(());
@@ -68,7 +68,8 @@ impl Originals {
         query: &SearchQuery,
         ids: Option<&BTreeSet<JobId>>,
     ) -> Result<Self, ClientError> {
-        // A copy is sent after its original has finished, so none precedes the period.
+        // Find the copies that were already sent. A copy is sent after its original has finished,
+        // so the search need not go back further than `query.since`.
         let copies = SearchQuery {
             since: query.since.clone(),
             only_resent: true,
@@ -85,7 +86,8 @@ impl Originals {
                 let Some(job) = parse_id("id", &message.id).ok().filter(is_wanted) else {
                     return;
                 };
-                // The copies that an earlier run sent may be done by now, and so match too.
+                // A search for done messages also finds completed copies from an earlier resend.
+                // Skip them, so that repeating the command does not copy the copies.
                 let is_done_copy = query.outcome == Some(ExitOutcome::Done)
                     && message.labels.contains_key(RESENT_FROM);
                 if resent.contains(&message.id) || is_done_copy {
@@ -104,8 +106,8 @@ impl Originals {
         })
     }
 
-    /// Sends the copies, oldest first, and counts them in `tally`. If a key is full, its remaining
-    /// messages are skipped and counted in `full`. Messages with other keys are still sent.
+    /// Sends a copy of each message, oldest first, and counts them in `tally`. Once a key reaches
+    /// its message limit, its remaining messages are skipped and counted in `full`.
     pub(super) fn send(
         &self,
         client: &Client,
@@ -122,13 +124,15 @@ impl Originals {
                 full.messages += 1;
                 continue;
             }
-            // The same key for every run, so that two simultaneous runs send one copy.
+            // The idempotency key depends only on the message ID, so that two concurrent commands
+            // send only one copy.
             match send_copy(client, queue, &id, Some(format!("resend-{id}"))) {
                 Ok(_) => tally.done += 1,
                 Err(error) if error.has_code(Code::NotKept) => tally.not_kept += 1,
                 Err(error) if is_key_full(&error) => {
                     refused_keys.extend(key);
-                    // The copy of a message without a key can get one from its body.
+                    // If the original had no key, the queue has derived the copy's key from its
+                    // body.
                     let name = one_line(key.unwrap_or("the body's key"));
                     full.keys.push(format!("{name} in {queue} (from {id})"));
                     full.messages += 1;

@@ -62,7 +62,7 @@ enum Jobs {
     Listed(Originals),
 }
 
-/// The sum of the responses for one selection.
+/// The combined results of the API requests that retry or dismiss a set of failed jobs.
 #[derive(Default)]
 struct Progress {
     tally: Tally,
@@ -222,8 +222,8 @@ impl<'a> Plan<'a> {
         if confirm.dry_run {
             return Ok(expected);
         }
-        // Unchecked jobs are those for which a later run cannot be ruled out. If the user has
-        // declined to retry them, ask whether to retry the other jobs.
+        // `unchecked` counts the failed jobs that may already have run again. If the user has
+        // declined to retry those, ask whether to retry the other jobs.
         let has_declined = expected.unchecked > 0;
         if expected.done > 0 && !force && (self.needs_confirmation || has_declined) {
             confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
@@ -326,7 +326,7 @@ impl<'a> Plan<'a> {
 }
 
 impl Part {
-    /// Whether this part has no job to send or to resolve.
+    /// Whether the dry run found no job to retry, dismiss or mark as superseded by a later run.
     fn is_empty(&self) -> bool {
         let tally = self.expected.tally;
         tally.done + tally.superseded + tally.unchecked == 0

@@ -70,8 +70,8 @@ pub(super) fn no_match(client: &Client, prefix: &str) -> Failure {
         .unwrap_or_else(|| Failure::new(Exit::Failed, reason))
 }
 
-/// Calls `change` for each target. If that fails, and the targets belong to several queues, the
-/// error names the queues that are left.
+/// Calls `change` for each target, and stops at the first error. If the targets belong to several
+/// queues, the error lists the queues that were not completely processed.
 pub(super) fn change_each<T>(
     targets: &[T],
     queue_of: impl Fn(&T) -> &str,

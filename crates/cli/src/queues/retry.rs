@@ -1,4 +1,5 @@
-//! `trellis queues retry` and `dismiss`, which choose between live messages and failed jobs.
+//! The commands `trellis queues retry` and `dismiss`. This module decides whether a command applies
+//! to messages that are still in a queue, or to failed jobs in the queue's history.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +66,8 @@ pub(super) fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     )
 }
 
-/// Acts on the given IDs, or else on the matching failed jobs.
+/// Retries or dismisses the jobs in `subset.ids`. If no IDs are given, it selects the failed jobs
+/// that match `subset` and `period`.
 fn act(
     verb: Verb,
     pattern: &str,

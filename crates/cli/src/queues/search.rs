@@ -101,8 +101,8 @@ pub(super) fn find(
     })
 }
 
-/// Reads all pages of a search. Returns the coverage of the history, and the number of messages
-/// that could not be searched for a text.
+/// Calls `visit` for each match on every page of a search. Returns how far back the history is
+/// complete, and how many messages a text filter skipped because their bodies were not kept.
 pub(super) fn for_each_match(
     client: &Client,
     queue: &str,

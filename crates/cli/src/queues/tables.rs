@@ -71,7 +71,8 @@ fn last_error(message: &Message) -> String {
     }
 }
 
-/// Formats a header and a row for each message. If any has a name, the names follow the IDs.
+/// Aligns `rows`, which are a header followed by one row per message. If any message has a job
+/// name, a name column is inserted after the ID column.
 fn align_with_names<const N: usize>(mut rows: Vec<[String; N]>, messages: &[Message]) -> String {
     if messages.iter().any(|message| message.name.is_some()) {
         let width = rows.iter().map(|row| row[0].len()).max().unwrap_or(0);

@@ -91,8 +91,9 @@ fn routes(adf: AdfState) -> Router {
         .with_state(adf)
 }
 
-/// Middleware that requires `admin` on all queues, because the Adf actions do not check permissions
-/// themselves. The port trusts every other client, so this refuses only webhook deliveries.
+/// Middleware that requires `admin` on all queues, because the Adf handlers do not check
+/// permissions themselves. The Adf port gives ordinary clients full access, so in practice this
+/// refuses only Trellis's own webhook requests, if a webhook URL points at this port.
 async fn require_all_queues(
     Extension(caller): Extension<Caller>,
     request: Request,

@@ -71,7 +71,8 @@ impl Admission {
         }
     }
 
-    /// Applies the browser checks, and forbids long polls on an overflow connection.
+    /// Refuses cross-site browser requests and DNS rebinding. If the connection was accepted above
+    /// the port's connection limit, the returned caller is not allowed to long-poll.
     pub(super) fn check_caller(
         &self,
         caller: Caller,

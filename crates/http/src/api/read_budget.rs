@@ -46,7 +46,8 @@ impl ReadBudget {
         }
         match self.results.reserve(owner, bytes, BUDGET_WAIT).await {
             Some(permit) => response.map(|body| permit.attach(body)),
-            // A refusal would tell the client that nothing has changed.
+            // The bulk change has already been applied, so send its response even though it exceeds
+            // the memory budget. An overload error would imply that nothing had changed.
             None if workload == Workload::BulkChange => response,
             None => Overload::Responses.refuse(&address).into(),
         }

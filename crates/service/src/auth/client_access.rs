@@ -8,7 +8,8 @@ use super::{
     token_file::AccessFile,
 };
 
-/// Decides which beanstalkd clients are restricted, and finds their entries.
+/// Decides which beanstalkd clients are restricted, and looks up their permissions in the access
+/// file.
 #[derive(Clone, Debug)]
 pub struct ClientAccess {
     trusts_local_clients: bool,
@@ -24,7 +25,7 @@ impl ClientAccess {
         })
     }
 
-    /// Whether this client may do everything, whatever the file says.
+    /// Whether this client has all permissions, regardless of the access file.
     pub fn trusts(&self, origin: &ClientOrigin) -> bool {
         self.trusts_local_clients && origin.is_local
     }

@@ -51,7 +51,7 @@ pub(super) struct ClientEntry {
     connections_max: Option<NonZeroUsize>,
 }
 
-/// The entries, in the order of the file.
+/// The `[[client]]` entries of the access file, in file order.
 #[derive(Debug, Default)]
 pub(super) struct ClientList {
     by_certificate: Vec<(String, ListedClient)>,
@@ -146,8 +146,8 @@ fn is_same_dns_name(listed: &str, name: &str) -> bool {
     !listed.contains(':') && listed.eq_ignore_ascii_case(name)
 }
 
-/// Validates a client's name, which is used as a metric label and as the token name of the client's
-/// workers.
+/// Validates a client's name. The name appears in metric labels, and in worker listings in place of
+/// a token name.
 fn check_name(name: &str) -> Result<(), String> {
     let max = limits::WORKER_TEXT_BYTES_MAX;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);

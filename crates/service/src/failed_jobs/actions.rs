@@ -98,8 +98,8 @@ pub(crate) async fn retry(
             id: message_id(copy),
         });
     }
-    // Resolve the jobs only after sending the copies. Resolving adds records to history. If history
-    // is full, they could evict jobs that have not been copied yet.
+    // Mark the failed jobs as resolved only after sending their copies. Marking adds records to
+    // history, and in a full history those could evict jobs that have not been copied yet.
     resolve(local, queue, &resolved).await?;
     Ok(progress)
 }
@@ -148,8 +148,8 @@ async fn select(
         period: Some(parse_period(since, until)?),
     };
     let ids = selection.ids.as_deref().map(parse_ids).transpose()?;
-    // Generated clients send an unset list as an empty one. Without `all`, such a list still selects
-    // nothing, because the client may have computed it.
+    // Generated API clients send an unset list as an empty one, so ignore empty `ids` if `all` is
+    // set. Otherwise an empty list selects no jobs, because the client may really have found none.
     let ids = ids.filter(|ids| !(ids.is_empty() && selection.all));
     let has_condition = ids.is_some() || !conditions.filter.is_empty() || since.or(until).is_some();
     if !has_condition && !selection.all {

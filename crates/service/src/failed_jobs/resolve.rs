@@ -10,8 +10,8 @@ use trellis_types::{JobId, TubeName, limits};
 use super::scan::{Conditions, FailedJob, read_queue_history};
 use crate::local::LocalQueues;
 
-/// Records the resolution of each job. Returns the number of jobs that were not already resolved.
-/// Below feature level 6, this records nothing and returns 0.
+/// Marks each failed job as resolved (retried, dismissed or superseded). Returns the number of jobs
+/// that were not already resolved. Below feature level 6, this records nothing and returns 0.
 pub(super) async fn resolve(
     local: &LocalQueues,
     queue: &TubeName,

@@ -26,21 +26,23 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// If a queue's review takes longer than [`QUICK_REVIEW`], its next review waits for this many
-/// times the excess. For example, a review of 120 ms is followed by a pause of 5 s. This limits a
-/// queue's slow reviews to about 2% of a core.
+/// If checking a queue's failed jobs takes longer than [`QUICK_REVIEW`], the next check waits for
+/// this many times the excess. For example, a check of 120 ms is followed by a pause of 5 s. This
+/// limits a queue's slow checks to about 2% of a core.
 const QUEUE_PAUSE_FACTOR: u32 = 50;
 const QUEUE_PAUSE_MAX: Duration = Duration::from_secs(120);
 const QUICK_REVIEW: Duration = Duration::from_millis(20);
-/// Like [`QUEUE_PAUSE_FACTOR`], for the pause after a round through all queues. The factor is
-/// smaller, because this pause delays the detection of failing jobs in every queue.
+/// After checking the failed jobs of all queues, the leader pauses in proportion to the time spent.
+/// This factor is smaller than [`QUEUE_PAUSE_FACTOR`], because the pause delays the detection of
+/// failing jobs in every queue.
 const ROUND_PAUSE_FACTOR: u32 = 10;
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A worker's failure report is expected within this time of the job's deletion.
 const REPORT_DELAY_MS: u64 = 10_000;
 
-/// A queue's state. While it is unchanged, another review would find nothing new.
+/// A snapshot of a queue's counters. While it is unchanged, the leader need not check the queue's
+/// failed jobs again.
 #[derive(Clone, Default, PartialEq)]
 struct QueueState {
     unresolved: u64,
@@ -50,7 +52,7 @@ struct QueueState {
     failing_name: Option<Arc<str>>,
 }
 
-/// A queue's last complete review.
+/// The leader's last completed background check of a queue's failed jobs.
 #[derive(Default)]
 struct Review {
     state: QueueState,
@@ -130,8 +132,8 @@ async fn review(
     last: &Review,
 ) -> Result<(), Problem> {
     resolve_superseded(local, queue, last.began_at).await?;
-    // If no job name is failing and no job has failed since the last review, the result cannot have
-    // changed.
+    // Skip the search for a job name with a high failure rate if no name is currently flagged and
+    // no job has failed since the last check.
     if state.given_up == last.state.given_up && state.failing_name.is_none() {
         return Ok(());
     }
@@ -170,7 +172,7 @@ async fn resolve_superseded(
             let start = cursor.unwrap_or_else(|| history.start_of_counted());
             let (jobs, next) = history.page(&Conditions::default(), start)?;
             let mut successors = Successors::of(&jobs);
-            // A successor can finish before the original job is reported as failed, and therefore
+            // A rerun of a job can finish before the original is reported as failed, and therefore
             // before `since`. For recent failures, search back to the job's creation.
             let new_jobs = jobs
                 .iter()

@@ -18,7 +18,8 @@ use crate::{
     messages::scan::{READ_BYTES_MAX, SEEK_COST_BYTES},
 };
 
-/// The most jobs in a page. Each page costs a scan for later jobs, so pages are large.
+/// The maximum number of failed jobs in a page. It is large because each page needs its own scan to
+/// find out which of its jobs have already run again.
 const PAGE_JOBS_MAX: usize = 2_000;
 
 /// A cached list of at least this many failed jobs is expensive to rebuild. If the only change is
@@ -70,7 +71,8 @@ pub(crate) struct QueueHistory<'a> {
     pub(crate) now: Timestamp,
 }
 
-/// Runs `read` in the pool, after a linearizable read of the queue's segments.
+/// Calls `read` with the queue's history, on a thread that may block. The list of history segments
+/// comes from a linearizable read.
 pub(crate) async fn read_queue_history<R: Send + 'static>(
     local: &LocalQueues,
     queue: &TubeName,
@@ -237,8 +239,8 @@ impl QueueHistory<'_> {
         Ok(is_complete)
     }
 
-    /// Visits the jobs that the queue counts as failed, newest first. Returns false if it stopped
-    /// at its limit.
+    /// Visits the unresolved failed jobs, newest first, in the history segments that have a count
+    /// of failed jobs. Returns false if it stopped early at [`READ_BYTES_MAX`].
     pub(crate) fn visit_counted(&self, visit: &mut dyn FnMut(FailedJob)) -> io::Result<bool> {
         let mut bytes = 0;
         for &(number, segment) in self
@@ -273,13 +275,15 @@ impl QueueHistory<'_> {
             .and_then(|stored| self.select(stored, conditions)))
     }
 
-    /// Returns the exit record of a job that has no resolution.
+    /// Returns the history record that was written when the job left its queue. Returns `None` if
+    /// there is none, or if the job was already retried, dismissed or superseded.
     fn unresolved_exit(&self, id: JobId) -> io::Result<Option<StoredRecord>> {
         let found = amended_exit(self.reader, &self.segments, id)?;
         Ok(found.and_then(|(stored, resolution)| resolution.is_none().then_some(stored)))
     }
 
-    /// Visits the exit records in a segment that may belong to unresolved failed jobs.
+    /// Visits the records in a history segment that may describe the deletion of an unresolved
+    /// failed job. The caller must check each one.
     fn scan_candidates(
         &self,
         number: u64,

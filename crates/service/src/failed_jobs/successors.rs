@@ -30,29 +30,30 @@ const DELETED: &str =
     "a later job with the same framework ID was delivered and then deleted, so it may have run";
 const NO_ID: &str = "they have no framework ID, so a retry by their framework cannot be recognized";
 
-/// What the search says about one failed job.
+/// The result of searching for a failed job's successor: a later job that does the same work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finding {
     NoSuccessor,
     Resolved(FailureResolution),
-    /// The search could not rule out a successor. The text gives the reason.
+    /// The search could not determine whether the job has run again. The text gives the reason.
     Unchecked(&'static str),
 }
 
-/// A search for the successors of a set of failed jobs. Its memory use depends on the size of that
-/// set, and not on the number of jobs that it examines.
+/// A search for later jobs that repeat the work of a set of failed jobs. Its memory use depends on
+/// the size of that set, and not on the number of jobs that it examines.
 #[derive(Default)]
 pub(super) struct Successors {
     /// For each failed job, whether a copy of it has been found.
     has_copy: BTreeMap<JobId, bool>,
-    /// For each failed job's framework ID, the latest job that is known to have that ID.
+    /// Maps the ID that a framework such as Laravel gave each failed job to the latest job that is
+    /// known to have the same ID.
     latest: BTreeMap<String, JobId>,
-    /// Like `latest`, but for jobs that were delivered and then deleted without an acknowledgement.
-    /// Such a job may or may not have run.
+    /// For each framework-assigned ID, the latest job that was delivered and then deleted without
+    /// an acknowledgement. Such a job may or may not have run.
     latest_deleted: BTreeMap<String, JobId>,
     largest_body: u32,
-    /// The latest job that could be a successor, but whose body history has not kept. A job whose
-    /// body is more than twice `largest_body` is assumed not to be a successor.
+    /// The latest job that might be a rerun of a failed job, but cannot be checked because its body
+    /// was not kept. Jobs more than twice the size of the largest failed job are ignored.
     latest_unreadable: Option<JobId>,
     complete_since: Timestamp,
     is_cut: bool,

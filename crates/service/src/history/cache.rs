@@ -21,8 +21,8 @@ use crate::budget::{Budget, Capacity, Permit};
 
 /// A queue's cache is discarded after it has been unused for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(120);
-/// How long a scan waits for the lock on a queue's cache before it runs without the cache. The scan
-/// that holds the lock may itself be waiting for a slot in the pool.
+/// How long a scan waits for the lock on a queue's cache before it runs without the cache. The wait
+/// is limited because the lock's holder may itself be queued behind other scans.
 const LOCK_WAIT: Duration = Duration::from_secs(8);
 /// The maximum number of queues that have a cache. Other queues are scanned without one.
 const QUEUES_MAX: usize = 256;
@@ -49,7 +49,8 @@ pub(crate) struct QueueCache {
     memory: Permit,
 }
 
-/// Exclusive access to a queue's cache. On drop, the cache is emptied unless it fits the budget.
+/// Exclusive access to a queue's cache. On drop, the cache is emptied if it exceeds its memory
+/// budget.
 pub(crate) struct CacheGuard {
     cache: OwnedMutexGuard<QueueCache>,
     queue: TubeName,
@@ -89,7 +90,7 @@ pub(crate) struct FailureCounts {
     /// Distinguishes the queue from an earlier one with its name.
     pub(crate) version: u64,
     pub(crate) given_up: u64,
-    /// How many of the jobs in `given_up` have been resolved or have left history.
+    /// How many of the queue's failed jobs have been resolved or are no longer in history.
     pub(crate) gone: u64,
     pub(crate) reports: u64,
 }

@@ -135,8 +135,8 @@ pub(super) fn amend(record: &mut HistoryRecord, report: &Attempt) {
     }
 }
 
-/// Amends a record with the latest report that follows it in these segments. Returns the job's
-/// resolution, if it has one.
+/// Updates `stored` with the latest failure report for its job that was recorded after it. Returns
+/// how the job's failure was resolved (for example, by a retry), if it was.
 pub(crate) fn amend_from_history(
     stored: &mut StoredRecord,
     reader: &MessageHistory,
@@ -160,7 +160,8 @@ pub(crate) fn amend_from_history(
     Ok(resolution)
 }
 
-/// Combines [`last_exit`] and [`amend_from_history`].
+/// Returns the history record that was written when the job last left its queue, updated with any
+/// later failure report. Also returns how the failure was resolved, if it was.
 pub(crate) fn amended_exit(
     reader: &MessageHistory,
     segments: &[(u64, HistorySegment)],

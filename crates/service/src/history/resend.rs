@@ -94,8 +94,8 @@ pub(crate) async fn resend(
     Ok(sent)
 }
 
-/// Builds a copy of a finished message from its exit record. Returns `None` if history has not kept
-/// the body.
+/// Builds a copy of a finished message from the history record that was written when it left its
+/// queue. Returns `None` if history has not kept the body.
 pub(crate) fn copy_of(stored: StoredRecord) -> Option<Message> {
     let exit = stored.record.exit.filter(|exit| exit.keeps_body)?;
     let mut labels: BTreeMap<_, _> = exit.labels.iter().cloned().collect();

@@ -8,8 +8,8 @@ use trellis_node::{MessageHistory, RecordId, StoredRecord};
 use trellis_queue::managed::{AttemptOutcome, HistorySegment};
 use trellis_types::{JobId, Timestamp};
 
-/// The summaries of a segment's records, from the highest job ID down. The records with the lowest
-/// IDs are missing if the [`Allowance`] did not cover them.
+/// The summaries of a history segment's records, from the highest job ID down. The records with the
+/// lowest IDs are missing if the scan reached its limit on records or bytes.
 #[derive(Default)]
 pub(super) struct SegmentSummary {
     pub(super) records: Vec<RecordSummary>,
@@ -58,9 +58,9 @@ impl Allowance {
 }
 
 impl SegmentSummary {
-    /// Adds the segment's new records, and keeps as many records as `allowance` covers. The dropped
-    /// records are never needed again: the allowance is spent on newer records first, so the part
-    /// that is left for older ones only shrinks.
+    /// Adds the segment's new records, and drops the oldest ones that exceed the scan limits in
+    /// `allowance`. Later scans will not need the dropped records, because they count newer records
+    /// first and so reach the limits no later.
     pub(super) fn update(
         &mut self,
         reader: &MessageHistory,
@@ -91,7 +91,8 @@ impl SegmentSummary {
     ) -> io::Result<()> {
         let (mut scanned, mut missing) = (Vec::new(), segment.records - self.length);
         reader.scan(number, None, RecordId::FIRST, &mut |stored| {
-            // The disk may already have later records than the state that was read.
+            // Skip the records that were written to disk after `segment` was read from the state
+            // machine.
             if stored.position < segment.records {
                 missing -= u64::from(stored.position >= self.length);
                 let record = self.summarize(stored);

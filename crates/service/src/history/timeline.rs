@@ -30,7 +30,8 @@ use crate::{
 
 /// The most records in a timeline. An outage of a webhook receiver can cause thousands of attempts.
 const RECORDS_MAX: usize = 1_000;
-/// The most records that keep their whole error, which bounds the size of the response.
+/// The maximum number of attempts for which a timeline includes the full error text. This limits
+/// the size of the response.
 const FULL_ERRORS_MAX: usize = 20;
 
 /// What the state machine contributes to a timeline.

@@ -53,7 +53,8 @@ pub(crate) async fn act(
         BulkOperation::Redrive => cx.caller.check_send("*")?,
         BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
-    // Generated clients send an unset list as an empty one.
+    // Generated API clients send an unset list as an empty one, so ignore empty `ids` if the
+    // request selects messages in another way.
     let has_other_choice = body.selection.is_some() || body.all;
     let ids = body
         .ids

@@ -10,12 +10,14 @@ use trellis_types::{Timestamp, TubeName};
 use super::search::{SearchPosition, search};
 use crate::{history::cache::KnownNames, local::LocalQueues};
 
-/// The most bodies that one read of the state machine pins in order to examine them.
+/// The maximum number of message bodies that a scan pins (protects from deletion) in one read of
+/// the state machine.
 pub(crate) const BODIES_PER_READ: usize = 256;
 /// The limit on the bytes of bodies that one request reads. Each body counts as its size plus
 /// [`SEEK_COST_BYTES`].
 pub(crate) const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The fixed cost of one disk read.
+/// The overhead of one disk read, expressed in bytes so that it can count toward a scan's byte
+/// limit.
 pub(crate) const SEEK_COST_BYTES: usize = 4 * 1024;
 
 /// A pass over the messages of a queue that are in one state.
@@ -98,7 +100,8 @@ pub(crate) fn loaded_bytes_max(filter: &Filter) -> usize {
     }
 }
 
-/// Returns how many bodies one read may pin for `filter`, if they all have the largest size.
+/// Returns how many bodies to read per batch, so that a batch stays within [`READ_BYTES_MAX`] even
+/// if every body has the largest size that is loaded for `filter`.
 pub(crate) fn bodies_per_read(local: &LocalQueues, filter: &Filter) -> Result<usize, Problem> {
     let largest = local.node()?.data_plane().settings().body_bytes_max as usize;
     Ok((READ_BYTES_MAX / largest.clamp(1, loaded_bytes_max(filter))).clamp(1, BODIES_PER_READ))
@@ -111,8 +114,8 @@ pub(crate) struct Content<'a> {
     pub(crate) trailer: &'a [u8],
 }
 
-/// Loads one body at a time in the pool, and collects what `examine` returns for it. A body larger
-/// than `bytes_max` is not loaded, and `examine` receives `None` for it.
+/// Loads one body at a time on a blocking thread, and collects what `examine` returns for it. A
+/// body larger than `bytes_max` is not loaded, and `examine` receives `None` for it.
 pub(crate) async fn examine_bodies<T: Send + 'static, R: Send + 'static>(
     local: &LocalQueues,
     items: Vec<(T, PinnedBody)>,

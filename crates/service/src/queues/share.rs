@@ -7,8 +7,8 @@ use trellis_types::TubeName;
 
 use crate::{auth::access::Caller, local::LocalQueues};
 
-/// Fails if creating the tube would exceed the caller's share. The error code is `QueueFull`, as
-/// for a put that reaches any other limit.
+/// Fails if creating the tube would exceed the caller's tube quota. The error code is `QueueFull`,
+/// as for a put that reaches any other limit.
 pub(crate) async fn claim_tube(
     local: &LocalQueues,
     caller: &Caller,
@@ -17,7 +17,7 @@ pub(crate) async fn claim_tube(
     claim(local, caller, (TubeKind::Tube, name), Code::QueueFull).await
 }
 
-/// Refuses to create a queue beyond the caller's share.
+/// Fails if creating the queue would exceed the caller's quota of queues or of tubes.
 pub async fn claim_queue(
     local: &LocalQueues,
     caller: &Caller,

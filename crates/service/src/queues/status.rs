@@ -37,11 +37,12 @@ const RECOVERY_STREAK: u64 = 5;
 /// After this many seconds, a failure no longer affects the status of a queue that has nothing to
 /// deliver.
 const FAILURE_AGE_MAX_S: u64 = 3_600;
-/// A queue is failing once its workers have only postponed jobs for this many minutes.
+/// A queue is reported as failing if, for this many minutes, its workers have postponed jobs and
+/// finished none.
 const POSTPONING_MINUTES: u64 = 3;
 /// This many consecutive messages without a key show that the per-key settings do nothing.
 const KEYLESS_STREAK: u64 = 100;
-/// For this many seconds, the status reports a message whose key could not be read.
+/// How long a queue's status shows a warning after a message's key could not be read from its body.
 const UNREAD_KEY_AGE_MAX_S: u64 = 3_600;
 /// A pause of at least this length, a year, is reported as lasting until the queue is resumed.
 const TIMED_PAUSE_MAX_S: u64 = 365 * 86_400;
@@ -342,8 +343,9 @@ fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
     }
     // A rejection is counted only in `died`.
     let failures = (recent.failed_attempts() - recent.given_up).max(recent.died);
-    // The counters do not show which failed attempts belong to jobs that have been resolved. Once
-    // all failed jobs are resolved, ignore the failed attempts until another attempt fails.
+    // Stop reporting the queue as failing once all its failed jobs have been retried, dismissed or
+    // superseded, until another attempt fails. All recent failed attempts are ignored, because the
+    // counters do not show which of them belong to those jobs.
     let is_resolved = recent.given_up > 0
         && activity.unresolved_last_hour == 0
         && managed

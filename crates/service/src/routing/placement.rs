@@ -48,8 +48,8 @@ pub fn check_owner(local: &LocalQueues, queue: &TubeName) -> Result<(), String> 
 }
 
 /// Whether the response to a request that began without a routing table may be returned. A new node
-/// can learn of the other groups while a request waits for it to catch up. Such a request must be
-/// routed again if it had no effect.
+/// can learn of other Raft groups while it handles the request, so the wrong group may have
+/// answered. In that case, a request that had no effect must be routed again.
 pub fn is_final_without_routing(local: &LocalQueues, is_read: bool, status: StatusCode) -> bool {
     let had_no_effect = is_read || status == StatusCode::NOT_FOUND;
     !had_no_effect || !local.has_groups()

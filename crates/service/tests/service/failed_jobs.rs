@@ -6,8 +6,8 @@ use trellis_service::{Caller, review_failed_jobs};
 
 use crate::fixture::Group;
 
-/// A client for the queue `far`, which has the settings of a converted tube. In a pair of groups,
-/// the queue is placed on the second group.
+/// A client for the queue `far`, which has the settings that `trellis tubes convert` applies. In
+/// tests with two Raft groups, the queue is on the second group.
 struct Tube<'a>(&'a Group);
 
 fn job(class: &str, uuid: impl ToString) -> Value {
@@ -54,7 +54,8 @@ impl<'a> Tube<'a> {
         self.call("POST", "/messages", json!({"body": body}));
     }
 
-    /// Deletes the next job as its worker, after an optional report. Returns its ID.
+    /// Pulls the next job, sends the failure `report` if given, and deletes the job. Returns its
+    /// ID.
     fn work(&self, report: Option<Value>) -> String {
         let message = &self.call("POST", "/pull", json!({}))["messages"][0];
         let id = message["id"].as_str().expect("a job");
@@ -84,7 +85,8 @@ impl<'a> Tube<'a> {
         id
     }
 
-    /// Returns the numbers of jobs that are sent, superseded and unchecked.
+    /// Retries the selected failed jobs. Returns how many were resent, how many had already run
+    /// again, and how many could not be checked for a later run.
     fn retry(&self, selection: Value) -> Value {
         let progress = self.call("POST", "/failed-jobs/retry", selection);
         json!([

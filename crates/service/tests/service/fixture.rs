@@ -32,7 +32,8 @@ impl Group {
     }
 
     pub(crate) fn with_jobs_max(jobs_max: u64) -> Self {
-        // Tests wait for provisional leases to end and for calls to a lost group to fail.
+        // Use production timers, because some tests wait for an unconfirmed lease to expire or for
+        // a call to an unreachable group to time out.
         let mut cluster = Cluster::with_timers(&[NODE], Timers::Production);
         cluster.jobs_max = jobs_max;
         cluster.start(NODE);
@@ -68,7 +69,7 @@ impl Group {
         groups
     }
 
-    /// Makes two separate groups a [pair](Self::pair).
+    /// Joins two independent Raft groups into one sharded cluster.
     pub(crate) fn join(groups: &[Self; 2]) {
         let (first, address) = (
             groups[0].cluster.node(NODE),

@@ -46,7 +46,8 @@ fn counts_by_name_follow_each_change_and_do_not_read_history_again() {
             body(json!({"max": 5, "timeout_s": 3_600})),
         ))
         .expect("messages");
-    // Each new record sorts before, after or between the earlier ones.
+    // Acknowledge out of order, so that new history records sort before, after and between the
+    // existing ones.
     for (done, index) in (1..).zip([2, 4, 0, 3]) {
         let acks = json!({"ack": [pulled.messages[index].lease_id]});
         group

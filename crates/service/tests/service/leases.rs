@@ -27,7 +27,8 @@ fn a_pull_that_waits_for_memory_costs_no_attempt() {
         .expect("sent");
     let pull = PullMessages::request(queue.clone(), body(json!({"timeout_s": 1, "wait_s": 20})));
     let local = group.service.local();
-    // The message is in flight for only a second, so wait for the state after that.
+    // Wait until the message is ready again after its first delivery. It is in flight for only a
+    // second, so polling could miss that state.
     let has_expired = || {
         let view = local.read_local(|replica| replica.machine.message(JobId(1)));
         let view = view.expect("a read").expect("the message exists");

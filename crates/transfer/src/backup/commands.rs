@@ -151,7 +151,7 @@ fn download(
     let stream = admin.stream(&format!("/v1/backup?{query}"))?;
     let mut reader = BackupReader::open(stream).map_err(to_failure)?;
     copy_blocks(&mut reader, &mut target, args.json, to_failure)?;
-    // An older release ignores the parameter, and sends its own shard.
+    // An older node ignores the requested `group`, and sends a backup of its own shard.
     if group.is_some() && group != reader.lineage().map(|lineage| lineage.group) {
         let reason =
             "the node sent another shard's backup; upgrade it, or back up each shard separately";
@@ -165,7 +165,8 @@ fn download(
         (Some(keep), Some(file)) => files::remove_oldest(file, &header.cluster, keep as usize)?,
         _ => Vec::new(),
     };
-    // Otherwise the operator would learn this only when the backups are needed.
+    // Warn now if a restore from this directory would be refused. Otherwise the operator would find
+    // out only when the backups are needed.
     if let Some(parent) = file
         .as_deref()
         .and_then(std::path::Path::parent)
@@ -188,7 +189,8 @@ fn download(
 /// Runs `trellis backup copy`.
 fn copy(source: &Path, destination: &Path, force: bool) -> Result<(), Failure> {
     let (name, mut reader) = open(source)?;
-    // Retention goes by file name, so an old backup must not be named as a new one.
+    // Name the copy after the time of the backup, not the current time, because `--keep` uses file
+    // names to decide which backups are the oldest.
     let mut target = if destination != Path::new("-") && destination.is_dir() {
         BackupTarget::create(
             &destination.join(files::file_name_at(reader.header().written_at_ms)),

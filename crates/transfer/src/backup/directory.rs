@@ -28,7 +28,8 @@ use super::{
 struct BackupEntry {
     path: PathBuf,
     header: Result<BackupHeader, BackupError>,
-    /// `None` if the first block is unreadable.
+    /// The backup's shard and the clusters from which its cluster descends, or `None` if the first
+    /// block is unreadable.
     lineage: Option<BackupLineage>,
 }
 
@@ -151,8 +152,8 @@ pub fn with_latest<T>(
         })?;
         let chosen = owners.iter().find(|owner| owner.lineage == lineage);
         let chosen = chosen.map(|owner| (owner.lineage, owner.group));
-        // If the damaged backups are another shard's only ones, the valid ones must not be taken
-        // for them.
+        // Also detect other shards by their subdirectories. If all backups of one shard are
+        // unreadable, another shard's backup must not be restored in their place.
         let has_other_group = |entry: &BackupEntry| {
             let subdirectory = entry.path.parent().filter(|parent| *parent != path);
             subdirectory
@@ -166,7 +167,8 @@ pub fn with_latest<T>(
             );
             return Err(Failure::new(Exit::Failed, message));
         }
-        // A backup without an owner cannot be restored. It stays, so that its error is reported.
+        // `owner()` is `None` if the start of a backup is unreadable. Keep such a backup in the
+        // list, unless it is in another shard's subdirectory, so that its error is reported.
         entries.retain(|entry| match entry.owner() {
             Some(owner) => Some((owner.lineage, owner.group)) == chosen,
             None => !has_other_group(entry),

@@ -29,7 +29,7 @@ pub fn backup_failure(name: &str, error: &BackupError) -> Failure {
 }
 
 /// Opens the backup in `file`, or on standard input for `-`, and reads its header. Also returns a
-/// name for messages.
+/// name for the input, to use in reports and error messages.
 pub fn open(file: &Path) -> Result<(String, BackupReader<Box<dyn Read>>), Failure> {
     let (name, input): (_, Box<dyn Read>) = match file.to_str() {
         Some("-") => ("standard input".to_owned(), Box::new(io::stdin())),

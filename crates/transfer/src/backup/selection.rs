@@ -6,7 +6,7 @@
 use trellis_rpc::ClusterId;
 use trellis_types::GroupId;
 
-/// Whose backup a file is.
+/// The shard and cluster that a backup was taken from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Owner {
     pub(super) group: GroupId,
@@ -15,16 +15,19 @@ pub(super) struct Owner {
     pub(super) lineage: ClusterId,
 }
 
-/// Returns the lineage to restore. `owners` is ordered from the newest backup to the oldest. The
-/// error describes what the directory contains.
+/// Chooses which backups to restore from, and returns their lineage: the ID of the original
+/// cluster, before any restore or recovery. `owners` is ordered from the newest backup to the
+/// oldest. If there is no single choice, the error describes what the directory contains.
 pub(super) fn choose_lineage(
     owners: &[Owner],
     group: Option<GroupId>,
 ) -> Result<ClusterId, String> {
-    // The newest backup gives the shard, because a cluster is shard 0 until it is added to another.
+    // Among backups that descend from the same cluster, take the shard number from the newest.
+    // Older ones may say 0, because a cluster is shard 0 until it joins a sharded cluster.
     let mut newest: Vec<Owner> = Vec::new();
     for (index, owner) in owners.iter().enumerate() {
-        // A cluster that was restored from an import does not record where it came from.
+        // Ignore a file written by `trellis import` unless it is the newest. A cluster restored
+        // from it keeps no link to it, so the file would look like an unrelated cluster's backup.
         let is_old_import = index > 0 && owner.cluster == ClusterId::NONE;
         if !is_old_import && newest.iter().all(|other| other.lineage != owner.lineage) {
             newest.push(*owner);
@@ -56,8 +59,8 @@ pub(super) fn choose_lineage(
             return Err(format!("backups of {}: {remedy}", describe(&candidates)));
         }
     };
-    // If two copies have taken turns, both were running, and the newest backup may be that of a
-    // test restore.
+    // If the backups alternate between two cluster IDs, both clusters were running at once. Refuse
+    // to choose, because the newest backup may come from a test restore.
     let mut older = (owners.iter())
         .filter(|owner| owner.lineage == chosen.lineage)
         .skip_while(|owner| owner.cluster == chosen.cluster);
@@ -74,7 +77,7 @@ pub(super) fn choose_lineage(
 mod tests {
     use super::*;
 
-    /// Each backup is its shard, cluster and lineage.
+    /// Calls `choose_lineage` for backups given as (shard, cluster ID, original cluster ID).
     fn choose(backups: &[(u16, u128, u128)], group: Option<u16>) -> Result<u128, String> {
         let owners = backups.iter().map(|&(group, cluster, lineage)| Owner {
             group: GroupId(group),

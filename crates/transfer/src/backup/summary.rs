@@ -14,7 +14,7 @@ pub struct BackupSummary {
     /// The path, or the name of a standard stream.
     pub(super) file: String,
     pub(super) bytes: u64,
-    /// Whether the backup has its trailer.
+    /// Whether the backup is complete, that is, it ends with a trailer.
     pub(super) whole: bool,
     pub(super) written: String,
     written_ms: u64,
@@ -24,12 +24,13 @@ pub struct BackupSummary {
     pub(super) cluster: Option<String>,
     /// The ID of the node that wrote the backup.
     node: String,
-    /// That node's name.
+    /// The name of the node that wrote the backup.
     name: String,
     term: u64,
     index: u64,
     digest: String,
-    /// `None` if the first block is unreadable.
+    /// The backup's shard and the clusters from which its cluster descends, or `None` if the first
+    /// block is unreadable.
     #[serde(flatten)]
     lineage: Option<Lineage>,
     /// The counts from the backup's trailer, or `None` if the trailer is missing.

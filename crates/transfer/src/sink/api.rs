@@ -15,8 +15,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a client for the target's HTTP API, or a message that explains why there is none.
 ///
-/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port. A
-/// marker tube verifies that the API belongs to the same cluster, if the token may read that tube.
+/// It uses `--api` if given, and otherwise tries `TRELLIS_API` and the target's default API port.
+/// To verify that the API belongs to the same cluster, it creates a randomly named tube on the
+/// target and looks for it through the API, if the token may read that tube.
 pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, String> {
     let to = &target.client.address.clone();
     if target.client.stat("trellis-members").is_err() {
@@ -25,7 +26,8 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
     let marker = target
         .use_marker_tube()
         .map_err(|connection_error| connection_error.to_string())?;
-    // If the import has no permission on the marker tube, `use` succeeds without creating it.
+    // Check that `marker`, the temporary tube that identifies the cluster, exists. If the import
+    // has no permission on that tube, `use` succeeds without creating it.
     let lacks_marker = matches!(
         target.client.call(Request::StatsTube(marker.clone())),
         Ok(Reply::NotFound | Reply::UnknownCommand)
@@ -41,9 +43,9 @@ pub(crate) fn find(args: &ImportArgs, target: &mut Target) -> Result<Client, Str
             Ok(None) => Err(format!(
                 "the API at {address} does not belong to the cluster at {to} (--to)"
             )),
-            // A token that is limited to some queues cannot read the marker. An address from
-            // `TRELLIS_API` is then rejected, because it may name another cluster, such as
-            // production during a drill.
+            // A token that is limited to some queues cannot read the temporary tube that identifies
+            // the cluster. An address from `TRELLIS_API` is then rejected, because it may name
+            // another cluster, such as production during a test restore.
             Err(error) if !error.has_code(Code::NotAllowed) || !is_trusted => {
                 Err(error.failure.message)
             }

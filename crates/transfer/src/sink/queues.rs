@@ -38,7 +38,7 @@ pub(crate) struct RestorePlan {
     pub(crate) api: Client,
     /// The selected queues whose messages go through the import route.
     pub(crate) queues: BTreeSet<TubeName>,
-    /// The jobs of those queues that are too large for the import route, and are put as plain jobs
+    /// The messages that are too large for the HTTP import route, and are put as plain jobs
     /// instead.
     oversized: BTreeSet<JobId>,
     /// The queues to create. Each comes after its dead-letter queue.
@@ -50,8 +50,8 @@ pub(crate) struct RestorePlan {
 struct NewQueue {
     name: TubeName,
     settings: ChangedSettings,
-    /// The settings that can reject messages, which are applied last. A queue may have held more
-    /// than they allow, for example as dead letters.
+    /// The settings that can reject messages. They are applied after the import, because the backup
+    /// may hold more messages than they allow, for example in a dead-letter queue.
     limits: ChangedSettings,
     consumer: Option<NewConsumer>,
     pause: Option<u32>,
@@ -128,7 +128,8 @@ impl RestorePlan {
         managed: &ManagedMetadata,
         progress_file: &ProgressFile,
     ) -> Result<(), Failure> {
-        // Support is probed per queue, because each Raft group has its own feature level.
+        // Send an empty import request to test whether the route is supported. This is done per
+        // queue, because each Raft group has its own feature level.
         let probe = ImportMessages::request(name.clone(), ImportedMessages::default());
         let unsupported = match self.api.call(&probe) {
             Ok(_) => None,
@@ -208,8 +209,8 @@ impl RestorePlan {
             self.warnings.push(format!("{name}: {} of more than {IMPORTED_MESSAGE_BYTES_MAX} bytes will be imported without history", message_count(load.oversized)));
         }
         for source in &load.dead_letter_sources {
-            // A redrive to the source queue has the same requirements as a dead-letter queue:
-            // permission to send, and the same Raft group.
+            // Check that dead letters can be moved back to `source`, by previewing it as this
+            // queue's dead-letter queue. Both need permission to send and the same Raft group.
             let mut link = ProposedChange::default();
             link.settings.dead_letter_queue = Some(Some(source.to_string()));
             match preview(&self.api, name.as_str(), &link, false) {
@@ -278,8 +279,8 @@ impl RestorePlan {
         let Some(saved) = QueueAnnotations::read(annotations).consumer else {
             return Ok(None);
         };
-        // The kind goes through the parser, because a backup from a newer release may have an
-        // unknown one.
+        // Validate the consumer's kind by parsing it, because a backup from a newer release may
+        // have a kind that this release does not know.
         let result = parse_change(&Map::new(), Some(&json!({ "kind": saved.kind }))).and_then(
             |mut change| {
                 if let Some(consumer) = &mut change.consumer
@@ -373,7 +374,8 @@ fn take_limits(settings: &mut ChangedSettings) -> ChangedSettings {
         max_messages,
         max_bytes,
         ops_per_day,
-        // Large messages are imported with `put`, and must not replace others.
+        // Large messages are imported with `put`. With `from_body` set, they could get a
+        // deduplication ID from their body and replace other messages.
         from_body,
         max_retries: _,
         retry_delay_s: _,

@@ -113,7 +113,7 @@ struct BuiltState {
     machine: Machine,
     /// Maps each job's ID in the new state to its index in the source's list.
     job_indexes: BTreeMap<JobId, usize>,
-    /// The old and new IDs of the jobs whose ID was too high.
+    /// The old and new IDs of the jobs that were renumbered because their ID exceeded `JOB_ID_MAX`.
     renamed: Vec<(JobId, JobId)>,
 }
 

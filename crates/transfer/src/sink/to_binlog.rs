@@ -113,7 +113,7 @@ impl<'a> BinlogWriter<'a> {
             longest = longest.max(job.header.body_bytes);
             let mut header: Header = job.header;
             if header.state == State::Buried {
-                // beanstalkd increments this counter when it loads a buried job.
+                // Subtract one, because beanstalkd increments `buries` when it loads a buried job.
                 header.buries = header.buries.saturating_sub(1);
             }
             record.clear();
@@ -174,8 +174,8 @@ impl Drop for BinlogWriter<'_> {
 mod tests {
     use super::*;
 
-    /// A process cannot conflict with its own `fcntl` lock, so this checks the descriptor, whose
-    /// closing releases it.
+    /// Checks that the lock file stays open, because closing it releases the lock. The test cannot
+    /// try to take the lock, because `fcntl` locks never conflict within one process.
     #[test]
     fn the_lock_is_held_until_the_binlog_is_complete() {
         let dir = tempfile::tempdir().expect("a directory");

@@ -96,8 +96,8 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
                     _ => 0,
                 };
                 let header = to_binlog_header(&job, clock);
-                // `import --out` writes plain jobs, which have no trailer, so it needs the checksum
-                // of the body alone.
+                // The stored checksum also covers the metadata after the body (the trailer).
+                // `import --out` drops that metadata, so it needs the checksum of the body alone.
                 let crc = match job.trailer_bytes {
                     0 => crc,
                     _ => crc32c::crc32c(&record.body[..header.body_bytes as usize]),
@@ -115,8 +115,8 @@ pub(crate) fn read(path: &Path, tubes: &[TubeName], salvage: bool) -> Result<Fil
             }
         }
     }
-    // If the backup is damaged, a missing tube may be in a lost block. The damage is reported
-    // instead.
+    // Check that the requested tubes exist only if the backup is intact. In a damaged backup, a
+    // tube may seem to be missing because its block is unreadable.
     if damages.is_empty() {
         check_tubes(path, tubes, |name| managed.has_tube(name))?;
     }

@@ -21,7 +21,7 @@ use crate::backup::backup_failure;
 pub(crate) struct BodyPosition {
     /// The number of the binlog file or backup block.
     pub(crate) file_or_block: u64,
-    /// The byte offset in that file, or the record index in that block.
+    /// The body's byte offset in its binlog file, or its record index in its backup block.
     pub(crate) offset: u64,
     pub(crate) crc: u32,
 }
@@ -32,7 +32,7 @@ pub(crate) enum BodyReader {
 }
 
 impl BodyReader {
-    /// Reads a job's body, without its trailer.
+    /// Reads a job's body, without the metadata that is stored after it.
     pub(crate) fn read(&mut self, job: &LoggedJob<BodyPosition>) -> Result<Bytes, Failure> {
         match self {
             Self::Binlog(bodies) => bodies.read(job),
@@ -59,7 +59,7 @@ pub(crate) struct BackupBodies {
 }
 
 impl BackupBodies {
-    /// Returns a job's body and its trailer.
+    /// Returns a job's body and the metadata that is stored after it.
     pub(crate) fn read(
         &mut self,
         job: &LoggedJob<BodyPosition>,
@@ -118,7 +118,8 @@ impl BinlogBodies {
             Some((number, handle)) if number == file => handle,
             _ => File::open(&path).map_err(to_failure)?,
         };
-        // The replay has already read this many bytes here, so the length is not corrupt.
+        // `body_bytes` is safe to allocate, because the first pass over the binlog has already read
+        // a body of this length.
         let mut body = vec![0; job.header.body_bytes as usize];
         handle
             .read_exact_at(&mut body, offset)

@@ -24,7 +24,7 @@ pub(crate) struct FileSource {
     /// A description of each part that could not be read.
     pub(crate) damages: Vec<String>,
     pub(crate) bodies: BodyReader,
-    /// Empty for a binlog.
+    /// The queue settings and message attributes from a backup. Empty if the source is a binlog.
     pub(crate) managed: ManagedMetadata,
 }
 

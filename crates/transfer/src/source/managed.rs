@@ -29,11 +29,12 @@ pub(crate) struct ManagedMetadata {
     queues: BTreeMap<TubeName, (TubeId, QueueConfig)>,
     keys: BTreeMap<MessageGroupId, String>,
     attributes: BTreeMap<JobId, Attributes>,
-    /// The `JobRow::order` of each job for which it differs from the ID.
+    /// Each job's sort position among jobs of equal priority. Stored only if it differs from the
+    /// job's ID.
     orders: BTreeMap<JobId, u64>,
     /// The messages that have no TTR of their own.
     without_ttr: BTreeSet<JobId>,
-    /// The trailer size of each message that has one.
+    /// The size of the metadata stored after the body, for each message that has such metadata.
     trailer_bytes: BTreeMap<JobId, u32>,
 }
 
@@ -60,7 +61,7 @@ impl ManagedMetadata {
                 name,
                 pause,
                 pause_until,
-                // These are sessions of the source cluster.
+                // References track the source cluster's client sessions, so they are not imported.
                 references: _,
                 // Statistics start again in the target.
                 total_jobs: _,
@@ -102,7 +103,8 @@ impl ManagedMetadata {
             | Row::Resumable(_) => {}
             // Statistics and message history start again in the target.
             Row::Counters(_) | Row::TimeSeries(_) | Row::HistorySegment(_) => {}
-            // These refer to the IDs of the source's messages.
+            // Deduplication records are not imported, because they refer to message IDs in the
+            // source.
             Row::DedupRecord(_) => {}
             // Documents, such as schedules and tokens, belong to no queue.
             Row::Document(_) => {}
@@ -170,7 +172,7 @@ impl ManagedMetadata {
         self.orders.get(&job).copied().unwrap_or(job.0)
     }
 
-    /// Returns the size of a message including its trailer.
+    /// Returns the size of a message's body plus the metadata that is stored after it.
     pub(crate) fn stored_bytes(&self, job: &LoggedJob<BodyPosition>) -> usize {
         job.header.body_bytes as usize
             + self
@@ -199,18 +201,20 @@ impl ManagedMetadata {
             dead_letter,
             // Deduplication records are not copied, which `losses` reports.
             dedup: _,
-            // Ages start again in the target.
+            // These times are not imported, because a message's age restarts from zero in the
+            // target.
             arrival: _,
             first_delivered: _,
             // These concern leases and receipt handles, which are valid only in the source.
             reported_attempt: _,
             will_retry: _,
             sqs_redeliveries: _,
-            // An imported message has a new ID and a new age.
+            // `chain` holds the ID and send time of a message that this one replaced. Neither
+            // applies in the target.
             chain: _,
         } = stored.cloned().unwrap_or_default();
-        // The values are compared because, below feature level 3, every message stored a copy of
-        // its queue's timeout.
+        // A TTR counts as the message's own only if it differs from the queue's timeout. Below
+        // feature level 3, every message stored a copy of that timeout.
         let has_own_timeout = self
             .queue(&job.tube)
             .is_some_and(|queue| queue.policy.processing_timeout != job.ttr);
@@ -237,7 +241,7 @@ impl ManagedMetadata {
             reason,
             at,
             failures,
-            // The target knows the source queue only by name.
+            // The tube ID is not valid in the target, which identifies the original queue by name.
             tube: _,
             // The attempt number identifies a lease, which is valid only in the source.
             attempt: _,
@@ -279,7 +283,8 @@ impl ManagedMetadata {
                 reported_attempt: _,
                 will_retry: _,
                 sqs_redeliveries: _,
-                // An imported message has a new ID and a new age.
+                // `chain` holds the ID and send time of a message that this one replaced. Neither
+                // applies in the target, so no warning is needed.
                 chain: _,
             } = attributes;
             let plain = !uses_api(job);

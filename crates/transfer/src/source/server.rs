@@ -22,8 +22,8 @@ use crate::{
 /// one at a time, and each needs a round trip to a majority.
 const READ_CONNECTIONS: usize = 16;
 
-/// The most tubes whose stats are requested in one round, and the upper bound of
-/// `Source::scan_window`.
+/// The maximum number of tubes whose stats are requested in one batch. It also limits how many job
+/// IDs after a peeked job are looked up at once.
 const STATS_BATCH_MAX: u64 = 1_024;
 
 /// The server from which an import takes jobs.
@@ -173,7 +173,8 @@ impl Source {
             let previous = reserved.len();
             self.client.send(&requests);
             let mut replies = Vec::with_capacity(count);
-            // The server takes a second to refuse each reserve, so stop at the first refusal.
+            // Stop at the first `UNKNOWN_COMMAND`, which means that permission was denied. The
+            // server delays each such reply by a second.
             while replies.len() < count && replies.last() != Some(&Reply::UnknownCommand) {
                 self.client.receive(1, &mut replies)?;
             }

@@ -43,7 +43,7 @@ struct SurvivorReport {
     reserved: u64,
     delayed: u64,
     buried: u64,
-    /// Whether the node has committed entries that its cluster has lost.
+    /// Whether this node holds committed log entries that the rest of its cluster has lost.
     has_lost_entries: bool,
     others: Vec<OtherMember>,
     /// Why the node must not be recovered.

@@ -24,8 +24,8 @@ pub(super) fn add_status(metrics: &mut Metrics, status: &Status) {
     add_capacity(metrics, status);
 }
 
-/// Adds what is known before the node has started. That includes its readiness, because a missing
-/// series triggers no alert.
+/// Adds the identity and readiness metrics before the node has started. Readiness is reported as 0
+/// and not omitted, because a missing series triggers no alert.
 pub(super) fn add_status_without_node(metrics: &mut Metrics, name: &str, is_quarantined: bool) {
     let unknown_id = "";
     add_identity(metrics, env!("CARGO_PKG_VERSION"), unknown_id, name);

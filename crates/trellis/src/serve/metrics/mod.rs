@@ -48,7 +48,7 @@ impl MetricsCollector {
     /// Returns the current metrics.
     pub(super) fn collect(&self) -> Metrics {
         let mut metrics = self.with_node().unwrap_or_else(|| self.without_node());
-        // The certificates are loaded before the node exists.
+        // TLS metrics are available even during startup, because the certificates are loaded first.
         let ports: Vec<_> = self.tls.iter().map(PortMonitor::metrics).collect();
         add_tls(&mut metrics, &ports);
         metrics

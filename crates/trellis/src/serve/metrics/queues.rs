@@ -10,7 +10,8 @@ use trellis_types::{Timestamp, TubeName};
 
 /// The number of managed queues that get their own labeled metrics. Each adds about 50 time series.
 const LABELED_QUEUES_MAX: usize = 100;
-/// The number of queues per read, which limits how long a read blocks `apply`.
+/// The number of queues inspected each time the state machine is locked. This limits how long a
+/// scrape keeps log entries from being applied.
 const QUEUES_PER_READ: usize = 50;
 
 /// Adds the metrics of all queues together.
