@@ -24,17 +24,20 @@ use crate::{
 /// The number of threads that may read bodies from disk at once, for all connections together.
 const CONCURRENT_FETCHES_MAX: usize = 8;
 
-/// Every connection may pipeline this many commands, and watch this many tubes.
+/// Every connection may pipeline this many commands and watch this many tubes, even if other
+/// connections have used up the node-wide limits.
 const GUARANTEED_ITEMS: usize = 8;
 
-/// Every connection may pipeline puts with this many bytes in total.
+/// Every connection may pipeline puts of this total size, even if other connections have used up
+/// the node-wide limit.
 const GUARANTEED_PUT_BYTES: usize = 4 * 1024;
 
 /// The number of connections that may be waiting for their PROXY header at once. At this limit, the
 /// accept loop pauses.
 const PENDING_HEADERS_MAX: usize = 256;
 
-/// The number of refused connections that may wait to be closed. Further ones are closed at once.
+/// The maximum number of refused connections that are kept open briefly to slow down reconnects.
+/// Further refused connections are closed at once.
 const DELAYED_CLOSES_MAX: usize = 64;
 
 /// The settings, budgets and logs that all connections share.
@@ -45,9 +48,10 @@ pub(crate) struct FrontendContext {
     pub proxies: AllowList,
     /// See [`PENDING_HEADERS_MAX`].
     pub pending_headers: Arc<Semaphore>,
-    /// See [`Frontend::with_access`](crate::Frontend::with_access).
+    /// Identifies clients and their permissions. Set by
+    /// [`Frontend::with_access`](crate::Frontend::with_access).
     pub clients: OnceLock<Arc<Clients>>,
-    /// See [`DELAYED_CLOSES_MAX`].
+    /// Limits the refused connections that are waiting to be closed to [`DELAYED_CLOSES_MAX`].
     pub delayed_closes: Arc<Semaphore>,
     /// See [`Frontend::with_tls`](crate::Frontend::with_tls).
     pub tls: OnceLock<HandshakePool>,

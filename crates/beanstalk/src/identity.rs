@@ -37,7 +37,7 @@ impl Clients {
         if self.access.trusts(&origin) {
             return Ok(None);
         }
-        // Subscribing comes first, so that no change is missed.
+        // Subscribe before identifying the client, so that no reload of the access file is missed.
         let reloads = self.access.subscribe();
         let client = self.access.identify(&origin);
         let count = self.count_connections(&client.name, 1);

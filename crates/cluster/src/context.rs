@@ -90,7 +90,7 @@ pub struct ClusterContext {
     pub(crate) log_history: Mutex<LogHistory>,
     /// The members that are behind, and are expected to catch up. Empty unless this node leads.
     pub(crate) catching_up: Mutex<BTreeSet<NodeId>>,
-    /// Why members do not catch up, according to the leader.
+    /// For each member that is failing to catch up with the log, the reason that the leader gives.
     pub(crate) catch_up_failures: Mutex<BTreeMap<NodeId, String>>,
     /// How long the oldest uncommitted entry in this node's log has waited.
     pub(crate) commit_wait: Mutex<Duration>,
@@ -490,8 +490,8 @@ impl ClusterContext {
         self.verdicts.borrow().resigning_term == Some(term)
     }
 
-    /// Returns how suitable this node is as the leader. A draining node stays fit while the cluster
-    /// needs it.
+    /// Returns how suitable this node is as the leader. Draining lowers its fitness only if the
+    /// cluster can do without this node.
     pub(crate) fn fitness(&self) -> Fitness {
         let verdicts = self.verdicts.borrow().clone();
         if self.quarantine_reason.get().is_some() {

@@ -17,9 +17,9 @@ use crate::settings::ELECTION_TIME_MAX;
 /// leader has lost its majority, and the factor allows for that pause.
 const SYNCS_PER_ELECTION: u32 = 8;
 
-/// The maximum grace period after the vote is synced, unless the previous election was also slow
-/// and failed. One slow sync does not show that the next will be slow too, and a long grace period
-/// would delay the replacement of a candidate that fails.
+/// The longest time for which a node refuses pre-votes after syncing its vote to disk. One slow
+/// sync may be an exception, and a long wait would delay replacing a failed candidate. This limit
+/// does not apply if the previous election was also slow and failed.
 const FIRST_GRACE_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]

@@ -72,8 +72,8 @@ pub(crate) fn consumable<'a>(
 /// What a restricted client needs for a command.
 pub(crate) enum Need<'a> {
     Nothing,
-    /// A permission on at least one tube, because the command can create the replicated record of a
-    /// resumable session.
+    /// The client needs a permission on at least one tube. The command can store a session record
+    /// in the replicated state, which a client without any permission must not do.
     AnyRight,
     /// If the command creates this tube, the client must be below its share: the number of tubes
     /// that one client may have.
@@ -114,7 +114,8 @@ impl<'a> Need<'a> {
             // `kick 0` changes and reveals nothing, so any permission is enough. The router sends
             // it to detect whether the proxy has resumed the session elsewhere.
             Request::Kick { bound: 0 } => Self::AnyRight,
-            // The reply to `list-tubes` is filtered.
+            // These need no permission. The reply to `list-tubes` omits the tubes that the client
+            // may not see.
             Request::ListTubes
             | Request::Ignore(_)
             | Request::Stats

@@ -250,7 +250,7 @@ mod tests {
     /// The signature of the default [`Signed`] request with the secret `secret`, computed without
     /// the signing library.
     const SIGNATURE: &str = "4adaaefcf6f5b56deee758edfc61ff086fc3df43de407098a7e90f85a8dfc043";
-    /// The Unix time of that request.
+    /// The Unix time at which the test request was signed.
     const SIGNED_AT: u64 = 1_896_091_200;
 
     struct Signed {

@@ -147,8 +147,9 @@ pub struct StateOptions {
     /// The number of closed windows that may wait for the writer. When that many are waiting and
     /// the open window is full, `apply` blocks.
     pub queued_windows_max: usize,
-    /// How long the writer may spend reading bodies for the history records of one window. The
-    /// copier thread adds the remaining bodies to their records later.
+    /// How long the writer may spend reading job bodies for the history records in one batch of
+    /// changes. After that, it writes records without bodies, and a background thread adds the
+    /// bodies later.
     pub body_read_time: Duration,
     /// The size of the written windows that triggers a flush, which makes them durable.
     pub flush_bytes: u64,

@@ -153,7 +153,7 @@ fn classify_file(mut file: impl Read + Seek) -> io::Result<ManifestEnd> {
 struct ValidPrefix {
     /// The offset at which the next record would start.
     end: usize,
-    /// Whether the last record is a fragment of an edit that continues.
+    /// Whether the last record is a non-final fragment of a RocksDB version edit.
     within_edit: bool,
     last_payload: Range<usize>,
 }

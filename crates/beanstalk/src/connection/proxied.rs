@@ -15,8 +15,9 @@ use trellis_wire::beanstalk::{
 use super::outbox::Outbox;
 use crate::node_handle::{NodeHandle, SessionHandle};
 
-/// How long before a heartbeat the node makes an extra check of whether the session still has jobs.
-/// A check queries the other groups, but their answers are available only to the next check.
+/// How long before each heartbeat to the proxy the node asks the other Raft groups whether the
+/// session has reserved jobs. They answer asynchronously, so asking early lets the heartbeat report
+/// a fresh result.
 const JOB_CHECK_LEAD: Duration = Duration::from_millis(250);
 
 /// A connection whose hello the node has accepted.

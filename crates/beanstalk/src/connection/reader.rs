@@ -40,8 +40,8 @@ const READ_BYTES_MAX: usize = 64 * 1024;
 /// How often a connection that is waiting for a large body checks whether that body is overdue.
 const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a connection keeps its permit to read a large body while it waits for capacity in the
-/// put budget. Without a limit, puts to a failed shard would hold all permits and block the large
+/// How long a connection may hold a permit to read a large job body while it waits for memory for
+/// that body. Without this limit, puts to a failed shard would hold all permits and block large
 /// puts to every other shard.
 const PERMIT_WAIT_MAX: Duration = Duration::from_millis(500);
 
@@ -147,7 +147,7 @@ pub(crate) async fn serve<B: NodeHandle>(
         let writing = outbox.run_writer(&socket);
         let following = async {
             match identity {
-                // The future is boxed, so that it takes no memory in an unrestricted connection.
+                // Boxing the future saves its memory in connections that have no `identity`.
                 Some(identity) => {
                     Box::pin(identity.follow(|rights| session.set_rights(rights))).await
                 }
@@ -377,8 +377,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                 self.outbox.on_submit(replies_expected, has_unbounded_reply);
                 self.session.submit(&mut self.requests);
                 self.requests.clear();
-                // A permit covers only one large body, which belonged to the first submitted
-                // request.
+                // Release the permit to read a large job body. If a permit is held, its put has
+                // just been submitted, and the next large body needs a new permit.
                 self.large_body_permit = None;
             }
             if has_hung_up {
@@ -535,7 +535,8 @@ impl<B: NodeHandle> Reader<'_, B> {
                 .await?;
             let permit = Arc::clone(self.large_bodies).acquire(body_bytes);
             let permit = self.while_connected(permit).await?;
-            // Other bodies may have taken the capacity meanwhile.
+            // Check the capacity again, because other connections may have used it up while this
+            // one waited for the permit.
             let capacity = timeout(PERMIT_WAIT_MAX, session.wait_for_capacity(body_bytes));
             if self.while_connected(capacity).await?.is_ok() {
                 self.large_body_permit = permit;

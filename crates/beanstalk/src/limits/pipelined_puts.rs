@@ -56,7 +56,8 @@ impl PipelinedPuts {
         true
     }
 
-    /// Returns whether a put did not fit, and no request has been answered since.
+    /// Returns whether a put is waiting because it exceeded the byte limit. The next reply clears
+    /// this state.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_blocked
     }

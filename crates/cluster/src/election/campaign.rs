@@ -64,7 +64,7 @@ pub(crate) struct Answer {
     pub(crate) last_log: Option<Position>,
 }
 
-/// What a voter knows without a poll.
+/// A voter's local inputs to its decision whether to campaign, known without asking other voters.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Voter<'a> {
     pub(crate) id: NodeId,
@@ -85,9 +85,9 @@ pub(crate) enum Decision {
     Follow,
     /// Campaign at once, and override the leader's lease.
     Replace,
-    /// Campaign as for [`Self::Replace`], although this node cannot win. The purpose is to end the
-    /// leader's term. Until then, the voters that can win do not campaign, because they have not
-    /// heard that the leader has left, or are [`Fitness::LegacyUnfit`].
+    /// Campaign at once, although this node cannot win, in order to end the leader's term. The
+    /// voters that could win are not campaigning yet: they have not heard that the leader has left,
+    /// or they run an older release that delays their campaign ([`Fitness::LegacyUnfit`]).
     Depose,
     /// Campaign with a pre-vote, which cannot disturb a leader.
     Campaign,
@@ -148,10 +148,11 @@ impl Voter<'_> {
     /// silent. The caller then skips the pre-vote, which could fail for seconds: a leader that can
     /// send but cannot receive keeps renewing its lease on the followers.
     fn has_majority_lost_leader(&self, answers: &BTreeMap<NodeId, Answer>) -> bool {
-        // A new leader with slow disks is silent too, and must not be interrupted.
+        // Require that the leader has been heard from in this term. A newly elected leader may be
+        // silent only because disks are slow, and must not be replaced for that.
         let has_served = self.knows_leader && self.silence < self.election_age;
-        // `Left` does not count, because it may come from a voter that already follows a later
-        // leader.
+        // Count only voters that report the leader as `Silent`. An answer of `Left` may come from a
+        // voter that already follows a newer leader.
         let agreeing = answers
             .iter()
             .filter(|(id, answer)| **id == self.id || answer.leader == LeaderOpinion::Silent)
@@ -159,9 +160,9 @@ impl Voter<'_> {
         has_served && self.membership.is_majority(&agreeing.collect())
     }
 
-    /// How long this voter lets an election run before it starts another. A former leader that has
-    /// resigned waits longer, because the fault that made it resign may also keep its poll from
-    /// reaching a better candidate.
+    /// How long this voter lets an election run before it starts another. A leader that has
+    /// resigned waits twice as long, because its own network fault may be hiding a better candidate
+    /// from it.
     fn election_wait(&self) -> Duration {
         match self.fitness {
             Fitness::Resigned => self.settings.election_max * 2,
@@ -169,8 +170,8 @@ impl Voter<'_> {
         }
     }
 
-    /// Whether Raft's election timeout may start a campaign, whatever a poll shows. This bounds the
-    /// wait for a candidate that fails to win.
+    /// Whether Raft's election timeout may start a campaign on this voter, even if another voter is
+    /// a better candidate. This fallback limits the wait if the better candidate fails to win.
     pub(crate) fn may_campaign_on_timeout(&self) -> bool {
         let turn = self.settings.election_max * 2 + ELECTION_TIME;
         match self.fitness {
@@ -178,7 +179,8 @@ impl Voter<'_> {
             Fitness::Draining | Fitness::Slow | Fitness::LegacyUnfit | Fitness::DiskFault => {
                 self.silence > turn
             }
-            // A slow node of release 0.4.0 campaigns after `turn * 2`. Give that node time to win.
+            // Wait longest, so that any other node can win first. That includes a slow node running
+            // release 0.4.0, which campaigns only after `turn * 2`.
             Fitness::Resigned => self.silence > turn * 2 + ELECTION_TIME,
             Fitness::Quarantined => false,
         }

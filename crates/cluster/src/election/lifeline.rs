@@ -23,16 +23,17 @@ use crate::ClusterContext;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// A follower accepts no entries for this long after its leader resigns. Otherwise the logs would
-/// change between the poll and the vote, and the chosen candidate could lose to an unfit voter.
+/// A follower accepts no entries for this long after its leader resigns. The followers compare
+/// their logs to choose a successor, and that successor could lose the election if other logs grew
+/// before the vote.
 const APPEND_PAUSE: Duration = Duration::from_secs(1);
 
 /// The minimum time between two [`APPEND_PAUSE`]s in one term. If the followers cannot elect a
 /// successor, the leader may resign repeatedly, and each pause would stop all writes.
 const APPEND_PAUSE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Keeps a lifeline open to the current leader. While that leader refuses connections,
-/// `exited_term` holds the leader's term. Returns when consensus stops.
+/// Keeps a `Lifeline` stream open to the current leader, to learn when it resigns or exits. While
+/// that leader refuses connections, `exited_term` holds its term. Returns when consensus stops.
 pub(super) async fn watch_leaders(
     context: &ClusterContext,
     consensus: &Consensus,
@@ -68,7 +69,7 @@ pub(super) async fn watch_leaders(
     }
 }
 
-/// The lifeline of one term.
+/// A follower's state for the stream on which it watches the leader of one term.
 struct Lifeline<'a> {
     context: &'a ClusterContext,
     consensus: &'a Consensus,
@@ -98,12 +99,12 @@ impl Lifeline<'_> {
         }
     }
 
-    /// Opens the stream and stores each set of verdicts that arrives. Returns when the stream
-    /// breaks or cannot be opened.
+    /// Opens the `Lifeline` stream to `leader`, and stores each update on which nodes are slow and
+    /// whether the leader has resigned. Returns when the stream breaks or cannot be opened.
     async fn adopt_verdicts(&mut self, leader: &Member) -> Option<()> {
         let context = self.context;
-        // Use the heartbeat connection. On any other, the verdicts could be stuck behind a large
-        // message that a faulty link never delivers.
+        // Use the heartbeat connection. On any other, the leader's messages on this stream could be
+        // stuck behind a large message that a faulty link never delivers.
         let mut peer = context
             .peers
             .peer_client(leader.id, &leader.address, ChannelKind::Heartbeat)

@@ -14,7 +14,8 @@ use trellis_types::NodeId;
 use super::campaign::{Answer, Fitness, LeaderOpinion};
 use crate::ClusterContext;
 
-/// How long a voter may take to check the leader itself and respond.
+/// How long this node waits for another voter to answer whether the leader is gone. That includes
+/// the voter's own attempt to connect to the leader.
 const POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The part of [`POLL_TIMEOUT`] that the polled voter may spend on connecting to the leader.
@@ -49,16 +50,17 @@ pub(super) async fn poll_voters(
 }
 
 async fn ask(context: &ClusterContext, voter: &Member, request: pb::GoneRequest) -> Option<Answer> {
-    // Votes use this connection too, so an answer shows that a vote can arrive.
+    // Use the same connection as Raft's vote requests, so that a reply shows that this voter is
+    // also reachable in an election.
     let mut peer = context
         .peers
         .peer_client(voter.id, &voter.address, ChannelKind::Heartbeat)
         .ok()?;
     let response = timeout(POLL_TIMEOUT, peer.gone(request)).await.ok()?.ok()?;
     let reply = response.into_inner();
-    // A voter in a later term has already campaigned, so it counts as agreeing that the leader has
-    // left. This node may still need to campaign: that voter loses if the resigned leader has sent
-    // this node more entries since that voter's poll.
+    // A voter that is already in a later term counts as agreeing that the leader has left. That
+    // voter's election can fail if this node has a longer log, so this node may still need to
+    // campaign.
     let leader = if reply.is_leader_only_silent {
         LeaderOpinion::Silent
     } else if reply.leader_gone || reply.term > request.term {
@@ -107,8 +109,8 @@ async fn opinion_of(context: &ClusterContext, leader: &Member, term: u64) -> Lea
     let is_refused = context.peers.is_connection_refused(&leader.address);
     let has_exited =
         !context.has_leader_resigned(term) && timeout(PROBE_TIMEOUT, is_refused).await == Ok(true);
-    // Check for a resignation again. The polling node has only just received the resignation, so it
-    // often reaches this node during the probe above.
+    // Check again whether the leader has resigned. Its resignation often arrives while this node is
+    // testing the connection to the leader.
     if has_exited || context.has_leader_resigned(term) {
         LeaderOpinion::Left
     } else if context.is_leader_silent() {

@@ -23,32 +23,34 @@ use crate::{
     timeouts::QUORUM_ACK_AGE_MAX,
 };
 
-/// The leader resigns once a majority has been late or blocked for this long. That leaves time for
-/// an election within the five seconds after which clients get errors.
+/// The leader resigns once it has lacked a majority of responsive voters for this long. That leaves
+/// time for an election before clients' commands time out at five seconds.
 const RESIGN_AFTER: Duration = Duration::from_millis(2_250);
 
-/// Replaces [`RESIGN_AFTER`] in an outage once there have been as many resignations as voters. The
-/// cause may then be one large entry that is slow to send on every link, and each election restarts
-/// the transfer of that entry.
+/// How long a leader that cannot replicate to a majority waits before resigning, if as many leaders
+/// as there are voters have already resigned. This is longer than [`RESIGN_AFTER`], because the
+/// cause may be one large entry that is slow on every link, and each election restarts its
+/// transfer.
 const SHARED_OUTAGE_AFTER: Duration = Duration::from_millis(3_500);
 
-/// A follower counts toward a new resignation only if it was late within this time. Otherwise the
-/// follower may have recovered.
+/// When the leader decides whether to resign because followers are late, it counts only those that
+/// were late within this period. The others may have recovered.
 const LATE_WITHIN: Duration = Duration::from_millis(600);
 
-/// The maximum debt of a follower. It exceeds [`RESIGN_AFTER`], so that one prompt reply does not
-/// make the leader withdraw its resignation.
+/// The cap on a follower's debt (its accumulated time of being late). The cap is above the
+/// resignation threshold, [`RESIGN_AFTER`], so that one timely reply does not make the leader
+/// withdraw its resignation.
 const DEBT_MAX: Duration = Duration::from_secs(3);
 
-/// Each follower's initial debt if the previous leader resigned. If the followers stay late, the
-/// debt reaches [`RESIGN_AFTER`] in 1 s instead of 2.25 s.
+/// The debt (accumulated time of being late) that each follower starts with if the previous leader
+/// resigned. If the followers stay late, they reach [`RESIGN_AFTER`] in 1 s instead of 2.25 s.
 const INHERITED_DEBT: Duration = Duration::from_millis(1_250);
 
 /// Earlier resignations are forgotten once a majority has not been late for this long.
 const RESTORED_AFTER: Duration = Duration::from_secs(3);
 
-/// The minimum time for which each successive leader of a degraded cluster leads before it resigns,
-/// once earlier resignations have not helped. See [`Resignation::backoff`].
+/// When commits stay slow although several leaders have resigned, each further leader must lead for
+/// the next of these times before it may resign too. See [`Resignation::backoff`].
 const BACKOFF_SECONDS: [u64; 5] = [4, 16, 60, 240, 960];
 
 /// Whether the leader stays or resigns, and why.
@@ -81,14 +83,15 @@ impl State {
     }
 }
 
-/// The leader's decision during one term.
+/// The state from which a leader decides, during one term, whether to resign.
 #[derive(Debug)]
 pub(crate) struct Resignation {
     leader: NodeId,
     elected_at: Instant,
-    /// The leaders that have resigned since a majority was last prompt, oldest first.
+    /// The earlier leaders that have resigned, oldest first. The list is cleared once a majority of
+    /// the voters responds on time again.
     predecessors: Vec<NodeId>,
-    /// Each follower's debt. A follower does not count as late while it is catching up.
+    /// Each follower's accumulated time of being late, excluding time spent catching up.
     debts: BTreeMap<NodeId, Debt>,
     state: State,
 }
@@ -108,7 +111,8 @@ impl Resignation {
         self.state
     }
 
-    /// Returns the `predecessors` for the next leader.
+    /// Returns the leaders that have recently resigned, oldest first, including this one if it has
+    /// resigned. The next leader inherits the list.
     pub(crate) fn resigned_leaders(&self, membership: &Membership) -> Vec<NodeId> {
         let mut leaders = self.predecessors.clone();
         leaders.extend(self.state.has_resigned().then_some(self.leader));
@@ -123,7 +127,8 @@ impl Resignation {
         now: Instant,
     ) -> State {
         self.update_debts(followers, membership, now);
-        // A new leader has not heard from its followers yet.
+        // Keep the current state until a newly elected leader has had time to hear from its
+        // followers.
         if now < self.elected_at + QUORUM_ACK_AGE_MAX {
             return self.state;
         }
@@ -173,7 +178,8 @@ impl Resignation {
             let is_still_late = self.state.has_resigned() || debt.was_late_within(LATE_WITHIN);
             follower.is_catching_up || !(is_still_late && debt.has_reached(RESIGN_AFTER))
         });
-        // A follower that is catching up cannot win, but it can vote.
+        // Resigning helps only if the reachable followers can elect a successor. Followers that are
+        // catching up count too, because they can vote.
         let reachable: BTreeSet<NodeId> = followers.keys().copied().collect();
 
         if !is_outage && !is_degraded {
@@ -189,10 +195,11 @@ impl Resignation {
         }
     }
 
-    /// Returns how long this leader must lead before it may resign from a degraded cluster.
+    /// Returns how long this leader must lead before it may resign because commits are slow.
     ///
-    /// A minority of the voters may be faulty, so that many leaders resign without a backoff. With
-    /// five voters, the first two leaders do not wait, the third waits 4 s, and the fourth 16 s.
+    /// Up to `membership.minority()` successive leaders may themselves be faulty, so they do not
+    /// wait. With five voters, the first two leaders do not wait, the third waits 4 s, and the
+    /// fourth 16 s.
     fn backoff(&self, membership: &Membership) -> Duration {
         match self.predecessors.len().checked_sub(membership.minority()) {
             Some(step) => Duration::from_secs(BACKOFF_SECONDS[step.min(BACKOFF_SECONDS.len() - 1)]),

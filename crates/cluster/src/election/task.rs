@@ -22,7 +22,7 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time between two polls while this node has no leader.
+/// How often a node without a leader asks the other voters for their state, to choose a candidate.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Watches the leader, and starts a campaign when this node should replace it. Never returns.
@@ -66,7 +66,8 @@ impl Campaigner<'_> {
                 (self.role, self.election_started_at) = (role, time::now());
             }
             let (state, decision) = tokio::select! {
-                // The answers to a poll are useless in another term.
+                // Abandon the decision if the role or term changes, because the other voters'
+                // answers are then out of date.
                 biased;
                 Ok(()) = roles.changed() => continue,
                 decided = self.decide() => decided,
@@ -128,7 +129,8 @@ impl Campaigner<'_> {
                 poll_voters(self.context, self.consensus).await
             }
         };
-        // The leader may have recovered during the poll.
+        // Read this node's state again, because the leader may have recovered while the other
+        // voters were being queried.
         let voter = self.voter(&membership);
         (voter.state(), voter.decide(&answers))
     }
@@ -167,9 +169,8 @@ impl Campaigner<'_> {
     }
 }
 
-/// Transfers leadership away if this node is elected while it is draining, or if an earlier
-/// transfer has failed. The drain itself transfers leadership only if the node leads when the drain
-/// begins, and does not wait for the retry delay after a failure.
+/// While this node is draining, hands leadership to another voter if this node gets elected or a
+/// transfer has failed. The transfer at the start of a drain covers neither case.
 async fn transfer_while_draining(context: &ClusterContext, consensus: &Consensus) {
     let mut ticks = time::ticker(CHECK_INTERVAL);
     let mut is_transfer_due = false;

@@ -81,10 +81,10 @@ impl HistoryLimiter {
         }
     }
 
-    /// Returns the recently reported disks of the voters. It skips those that need or have just
-    /// installed a snapshot, because they are using the space that the limit reserves for it.
-    /// It also skips this leader while the leader retains log entries for a member that is catching
-    /// up, because those entries are purged if the space is needed.
+    /// Returns the voters' recently reported disk space, from which the limit on message history is
+    /// computed. It skips nodes whose disk usage is only temporarily high: voters that need or have
+    /// just installed a snapshot, and this leader while it retains log entries for a lagging
+    /// member.
     fn voter_disks(&mut self, context: &ClusterContext, consensus: &Consensus) -> Vec<DiskSpace> {
         let (membership, metrics) = (consensus.membership(), consensus.metrics());
         let lagging = metrics.peers.iter().filter(|peer| {

@@ -280,12 +280,14 @@ impl Maintenance {
         };
         let current = consensus.with_machine(|machine| machine.server().puts_refused);
         if !all_could_report {
-            // A follower sets a quota too, so that the quota is in force as soon as the node is
-            // elected. The node cannot propose "puts refused" here. It keeps the quota at one byte
-            // or more, so that the entry that uses up the quota triggers the refusal.
+            // This node is a follower or a new leader, so it cannot set the "puts refused" flag
+            // yet. It still sets a disk quota, which applies as soon as it leads. Unless puts are
+            // already refused, the quota is at least one byte, because refusal starts only when an
+            // entry uses up the quota.
             //
-            // A node that is low on space must not refuse puts while a majority has space. If such
-            // a node is elected, it transfers leadership at its next check.
+            // If this node is low on space, its own budget is ignored, so that it does not refuse
+            // puts that a majority can store. If elected, it transfers leadership at its next
+            // check.
             let quota = if grace.is_some() {
                 majority_budget
             } else {

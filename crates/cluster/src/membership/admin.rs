@@ -292,7 +292,7 @@ pub(crate) async fn transfer_leadership(
     transfer_to(context, consensus, to).await
 }
 
-/// Whether [`transfer_to`] still refuses because of an earlier failure.
+/// Whether a leadership transfer failed so recently that [`transfer_to`] refuses to start another.
 pub(crate) fn has_transfer_just_failed(context: &ClusterContext) -> bool {
     let failed_at = *context.transfer_failed_at.lock();
     failed_at.is_some_and(|at| time::since(at) < TRANSFER_RETRY_DELAY)

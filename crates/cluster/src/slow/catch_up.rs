@@ -8,20 +8,21 @@ use std::{
 
 use trellis_consensus::SnapshotProgress;
 
-/// The period over which [`CatchUp::is_gaining`] measures progress. The lag of a member that gains
-/// is no reason for the leader to resign.
+/// The period over which [`CatchUp::is_gaining`] checks whether a lagging member receives entries
+/// faster than the leader appends them. The leader does not resign because of such a member's lag.
 const SHORT_PERIOD: Duration = Duration::from_secs(2);
 
 /// The period over which [`CatchUp::deserves_log`] measures progress. It is longer than a typical
 /// burst of writes.
 const LONG_PERIOD: Duration = Duration::from_secs(30);
 
-/// How long the leader retains the log for a member that has fallen behind and is not yet gaining.
+/// How long the leader retains log entries for a lagging member before it requires the lag to
+/// shrink.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// The minimum pace at which a member's delay counts as shrinking. At 125%, the member receives in
-/// 2 s the entries that the leader appended over 2.5 s. If the leader's own link is the bottleneck,
-/// all members receive entries at about the same pace.
+/// How fast a lagging member must advance through the log, relative to real time, for its delay to
+/// count as shrinking. At 125%, it receives in 2 s the entries that the leader appended over 2.5 s.
+/// The margin above 100% excludes members that merely keep pace on a saturated leader's link.
 const PACE_PERCENT_MIN: u32 = 125;
 
 /// The margin used when the bytes that a member received are compared with the bytes that the
@@ -75,8 +76,8 @@ pub(crate) type BytesAfter<'a> = &'a dyn Fn(u64) -> u64;
 #[derive(Debug)]
 pub(crate) struct CatchUp {
     latest: Sample,
-    /// The samples of the last [`LONG_PERIOD`], since the member fell behind or a snapshot was
-    /// verified or installed. Oldest first.
+    /// The samples of the last [`LONG_PERIOD`], oldest first. Only the latest is kept while the
+    /// member is up to date, or while its snapshot is being verified or installed.
     samples: VecDeque<Sample>,
     advanced_at: Instant,
     /// When the member last returned from an absence. See [`ABSENCE_MIN`].
@@ -131,8 +132,9 @@ impl CatchUp {
         self.latest.at - self.advanced_at
     }
 
-    /// Whether the member is behind and is currently gaining. A member that has just returned from
-    /// an absence is assumed to be gaining, because replication takes a moment to resume.
+    /// Whether the member is behind, but receives entries faster than the leader appends them. This
+    /// is assumed for a member that has just become reachable again, because replication takes a
+    /// moment to resume.
     pub(crate) fn is_gaining(&self, bytes_after: BytesAfter<'_>) -> bool {
         let has_just_returned = self
             .returned_at
@@ -144,9 +146,9 @@ impl CatchUp {
                     && self.has_own_bandwidth(bytes_after)))
     }
 
-    /// Whether the member's progress shows that the leader's link is not the bottleneck. A
-    /// saturated link at the leader also slows the arrival of new writes, so a member can appear to
-    /// gain only because the leader appends less.
+    /// Whether the member catches up fast enough to rule out a saturated network link at the
+    /// leader. Such a link also slows incoming writes, so the member's lag could shrink only
+    /// because the leader appends less.
     fn has_own_bandwidth(&self, bytes_after: BytesAfter<'_>) -> bool {
         let (start, end) = (self.first_within(SHORT_PERIOD), &self.latest);
         let (Some(from), Some(to), false) =
@@ -156,7 +158,8 @@ impl CatchUp {
         };
         let delay_shrinks =
             to.saturating_duration_since(from) * 100 >= (end.at - start.at) * PACE_PERCENT_MIN;
-        // The delay grows even on a good link while the member receives a burst of writes.
+        // Also compare byte counts. While the member receives entries that were written in a burst,
+        // its lag in seconds grows even on a fast link.
         let bytes = |from, to| bytes_after(from).saturating_sub(bytes_after(to));
         let leads_by_far = bytes(start.received, end.received)
             > 2 * bytes(start.appended, end.appended) + LEAD_BYTES_MIN;

@@ -3,14 +3,15 @@
 use std::time::{Duration, Instant};
 
 const REPAY_DIVISOR: u32 = 3;
-/// Each run of late observations counts as lasting at least this long, so that the many short
-/// delays caused by packet loss add up.
+/// Each time a follower becomes late, it counts as late for at least this long, so that the many
+/// short delays caused by packet loss add up.
 const EPISODE_MIN: Duration = Duration::from_millis(450);
 const RECENT: Duration = Duration::from_secs(2);
-/// The maximum time that one update accounts for. A single long pause of the leader's process must
-/// not add enough debt to make the leader resign.
+/// The maximum time that one update adds to a follower's accumulated lateness. Without this limit,
+/// a single long pause of the leader's process could make the leader resign.
 const STEP_MAX: Duration = Duration::from_secs(1);
-/// An unreachable node keeps its debt for this long, because it may be pausing repeatedly.
+/// An unreachable node's debt (accumulated lateness) starts to shrink only after this long, because
+/// the node may be pausing repeatedly.
 const KEPT_FOR: Duration = Duration::from_secs(5);
 
 /// The time for which a follower was late, minus a third of the time for which it was on time. For

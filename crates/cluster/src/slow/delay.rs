@@ -53,8 +53,8 @@ impl LogHistory {
         self.age_of_first(at, |sample| sample.last > index)
     }
 
-    /// Returns for how long, at the time `at`, the entry after `index` had been committed. Returns
-    /// `None` if that happened before this history begins.
+    /// Returns the time from the commit of entry `index + 1` until `at`, or `None` if that entry
+    /// was committed before the oldest recorded sample.
     pub(crate) fn commit_age(&self, index: u64, at: Instant) -> Option<Duration> {
         (self.0.front()?.committed <= index).then(|| self.committed_for(index, at))
     }

@@ -24,21 +24,24 @@ use super::{
 /// limit pauses a process for less, and TCP waits for longer before it retransmits a packet.
 pub const SLOW_NODE_DELAY_DEFAULT: Duration = Duration::from_millis(100);
 
-/// A follower that has been late for this long is no longer *prompt*.
+/// A follower counts as *prompt* (responding on time) until its accumulated lateness reaches this
+/// value.
 const PROMPT_DEBT_MAX: Duration = Duration::from_millis(1_250);
 /// A follower with this debt is slow, until it has repaid all of it.
 const SLOW_DEBT: Duration = Duration::from_secs(5);
-/// The initial debt of a former leader that has just resigned. It is also the maximum debt of a
-/// node that serves no clients yet, so that such a node is not newly judged slow.
+/// A debt (accumulated lateness) that is too small to mark a node as slow. A leader that has just
+/// resigned starts with this debt. It is also the cap for a node that serves no clients yet, so
+/// that such a node is not newly marked as slow.
 const SUSPECT_DEBT: Duration = Duration::from_millis(2_250);
 
-/// All verdicts are withdrawn after this time without a prompt majority. A faulty leader is
-/// replaced sooner, so its successor still inherits the verdicts.
+/// If no majority responds on time for this long, the whole cluster is slow, so individual nodes
+/// are no longer marked as slow. A faulty leader is replaced sooner than this, so its successor
+/// still inherits the list of slow nodes.
 const SHARED_SLOWNESS_AFTER: Duration = Duration::from_secs(4);
 
-/// The longest delay that [`may_have_small_share`] attributes to the leader's link. Beyond it, the
-/// follower's clients should move to another node whatever the cause, before their commands time
-/// out.
+/// The longest follower delay that is excused because the leader's network link is saturated (see
+/// [`may_have_small_share`]). With a longer delay, the follower's clients should move to another
+/// node before their commands time out, whatever the cause.
 const SMALL_SHARE_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// If a node is slow again this soon, its debt doubles, up to [`RELAPSES_MAX`] times. Its own
@@ -48,12 +51,14 @@ const RELAPSES_MAX: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct Account {
-    /// The debt from all delays. It decides whether the follower is prompt.
+    /// The follower's accumulated lateness, whatever the cause. It decides whether the follower
+    /// counts toward a majority that responds on time.
     total_debt: Debt,
-    /// The debt from delays while a majority was prompt. It decides whether the follower is slow.
+    /// The lateness that the follower accumulated while a majority responded on time. It decides
+    /// whether the follower is marked as slow.
     own_debt: Debt,
     is_slow: bool,
-    /// The latest delay.
+    /// The length and symptom of the delay when the follower was last late.
     evidence: Evidence,
     recovered_at: Option<Instant>,
     relapses: u32,
@@ -119,7 +124,7 @@ impl Account {
     }
 }
 
-/// Tracks each follower's debts and verdict during one term of the leader.
+/// Decides which followers are slow, from how long each has been late. A leader has one per term.
 #[derive(Debug)]
 pub(crate) struct Judge {
     leader: NodeId,
@@ -200,8 +205,7 @@ impl Judge {
         membership.is_majority(&prompt.chain([self.leader]).collect())
     }
 
-    /// Keeps at most `minority` verdicts, for the nodes that were late most recently, and withdraws
-    /// the other verdicts.
+    /// Leaves at most `minority` nodes marked as slow: those that were late most recently.
     fn limit_verdicts(&mut self, minority: usize) {
         let mut slow: Vec<_> = self
             .accounts

@@ -17,24 +17,25 @@ use super::{
 };
 use crate::{ClusterContext, DataPlaneControl, timeouts::LIVE_REPORT_AGE_MAX};
 
-/// A follower's distance is its shortest round trip in this many checks, up to [`DISTANCE_MAX`].
+/// A follower's *distance* (base network latency) is its shortest heartbeat round trip in this many
+/// recent checks, capped at [`DISTANCE_MAX`].
 const DISTANCE_CHECKS: usize = 10;
 const DISTANCE_MAX: Duration = Duration::from_millis(200);
-/// The multiple of a follower's distance that is added to its allowed delay. TCP takes this many
-/// round trips to send a job of the default maximum size on an idle connection.
+/// A follower may lag by this many extra network round trips before it counts as late. TCP takes
+/// that many to send a job of the default maximum size on an idle connection.
 const DISTANCE_FACTOR: u32 = 3;
 
-/// Load raises the delay that a follower is allowed. Each multiple of these rates adds a
-/// millisecond, up to [`LOAD_ALLOWANCE_MAX`]. For example, 800 commands per second add 100 ms.
+/// Under load, a follower may lag more before it counts as late: one millisecond more for each
+/// multiple of these rates, up to [`LOAD_ALLOWANCE_MAX`]. For example, 800 commands per second add
+/// 100 ms.
 const COMMANDS_PER_SECOND_PER_MS: u64 = 8;
 const BYTES_PER_SECOND_PER_MS: u64 = 32 * 1024;
 const LOAD_ALLOWANCE_MAX: Duration = Duration::from_millis(350);
 const LOAD_WINDOW_SECONDS: u64 = 3;
 
-/// Entries are *queuing* on a link if a heartbeat overtakes them by more than `slow_node_ms`
-/// divided by this value. With `slow_node_ms` at 100, the follower then lacks an entry that was
-/// appended more than 10 ms before the heartbeat was sent. On a link with spare capacity, the entry
-/// arrives first.
+/// `slow_node_ms` divided by this value is the threshold for detecting that log entries are queuing
+/// on the link to a follower. With `slow_node_ms` at 100, they are queuing if a heartbeat arrives
+/// before an entry that was appended more than 10 ms before the heartbeat was sent.
 const QUEUING_DIVISOR: u32 = 10;
 /// A link is *congested* if entries were queuing at this many of the last 64 checks.
 const CONGESTED_CHECKS: u32 = 2;
@@ -81,7 +82,7 @@ impl LinkHistory {
     }
 }
 
-/// The measurements of one term.
+/// The leader's measurements of the other members' delays and progress during one term.
 pub(super) struct Measurements<'a> {
     context: &'a ClusterContext,
     consensus: &'a Consensus,
@@ -223,8 +224,9 @@ impl<'a> Measurements<'a> {
             .consensus
             .with_machine(|machine| machine.incarnation(peer.node));
         let link = self.links.entry(peer.node).or_default();
-        // A late ping alone does not show that the follower's commands are blocked, because replies
-        // to pings queue behind batches in an overload. Its batches must have stopped too.
+        // Count the follower's forwarded commands as blocked only for as long as its ping is late
+        // and none of its command batches has been applied. A late ping alone may only be queued
+        // behind batches in an overload.
         let commands_blocked_for = link
             .age_of_batch(incarnation.map_or(0, |view| view.last_seq), now)
             .min(forwarding.unwrap_or_default());

@@ -30,7 +30,8 @@ pub(crate) struct Observation {
 #[cfg(test)]
 pub(crate) type Pattern = &'static str;
 
-/// Returns the observations of the check at `ms`. There is one every 100 ms.
+/// Returns what the leader observes `ms` milliseconds into a test. Each character of a follower's
+/// pattern covers 100 ms.
 #[cfg(test)]
 pub(crate) fn from_patterns(
     followers: impl IntoIterator<Item = NodeId>,

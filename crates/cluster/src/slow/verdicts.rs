@@ -27,8 +27,9 @@ pub(crate) struct Verdicts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) evidence: Evidence,
-    /// The node's remaining [debt](super::debt::Debt). The verdict ends when the debt reaches zero.
-    /// `None` if the leader runs release 0.4.0, which does not report debts.
+    /// The node's remaining [debt](super::debt::Debt), or accumulated lateness. The node stops
+    /// counting as slow when this reaches zero. `None` if the leader runs release 0.4.0, which does
+    /// not report it.
     pub(crate) debt: Option<Duration>,
 }
 
@@ -40,8 +41,8 @@ pub(crate) struct Evidence {
 }
 
 impl Verdicts {
-    /// Whether `node` is among the latest `minority` leaders that have resigned. Earlier ones do
-    /// not count, so that a majority of candidates remains.
+    /// Whether `node` is one of the most recently resigned leaders. Only the last `minority`
+    /// resignations count, so that a majority of the voters can still campaign without a penalty.
     pub(crate) fn has_resigned(&self, node: NodeId, minority: usize) -> bool {
         let mut latest = self.resigned.iter().rev().take(minority);
         latest.any(|resigned| *resigned == node)

@@ -13,7 +13,8 @@ use openraft::{
 
 use crate::raft::{LogId, StateMachine, TypeConfig};
 
-/// Brings `machine` up to `committed`, with one bounded read of the log in memory at a time.
+/// Applies log entries to `machine` up to `committed`. They are read in chunks of bounded size to
+/// limit memory use.
 pub(super) async fn replay(
     log: &mut impl RaftLogStorage<TypeConfig>,
     machine: &mut StateMachine,

@@ -161,15 +161,16 @@ async fn recover(
         .read_committed()
         .await
         .map_err(|error| storage_error(&error))?;
-    // The replay blocks forever at an entry that raises the feature level beyond this binary's, so
-    // wait for that case too.
+    // The replay blocks forever at an entry that raises the feature level beyond what this binary
+    // supports. Detect that case concurrently, and return an error.
     let unsupported_level = machine.applied().unsupported_level.subscribe();
     tokio::select! {
         replayed = replay(log, machine, committed) => replayed.map_err(|error| storage_error(&error))?,
         level_error = feature_level::wait_for_unsupported(unsupported_level) => return Err(level_error.into()),
     }
 
-    // This search loads the entries that are not applied yet, so it must follow the replay.
+    // `get_membership` loads all unapplied log entries. Calling it after the replay keeps their
+    // number small.
     let membership = StorageHelper::new(log, machine)
         .with_id(me)
         .get_membership()

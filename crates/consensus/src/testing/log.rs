@@ -73,8 +73,8 @@ impl MemoryLog {
         self.0.lock().read_delay = delay;
     }
 
-    /// Returns the most entries that one read without a limit in bytes has returned since the
-    /// previous call.
+    /// Returns and resets the largest number of entries that a single log read has returned. Reads
+    /// with a byte limit are not counted.
     pub fn take_longest_read(&self) -> usize {
         std::mem::take(&mut self.0.lock().longest_read)
     }

@@ -28,7 +28,8 @@ use crate::{
 /// The default number of unwritten windows at which `apply` must wait.
 const WINDOWS_MAX: usize = 1_000;
 
-/// This many unwritten windows count as a backlog.
+/// The store reports a backlog once this many windows (batches of state changes) wait to be
+/// written.
 const BACKLOG_WINDOWS: usize = 32;
 
 /// A [`StateStore`] in memory. Each entry's changes form one window, which becomes durable once the

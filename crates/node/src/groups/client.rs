@@ -272,8 +272,8 @@ impl RouterTask {
         // itself.
         self.record_stats(&mut stats);
         self.send_batch(&mut batch);
-        // Update the account before the replies are delivered, because the client may send its next
-        // put as soon as it has a reply.
+        // Release the memory budget of answered puts before delivering the replies, because the
+        // client may send its next put as soon as it has a reply.
         self.update_put_account(replies.len());
         let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
         self.reply_queue

@@ -20,7 +20,7 @@ use crate::{
 /// The group that accepts a put, or `None` while its tube is being reassigned.
 type Target = Option<GroupId>;
 
-/// A node's budget for each target.
+/// A node's memory budgets for unanswered puts, one for each Raft group that puts are routed to.
 pub(crate) struct PutBudgets {
     bytes_max: usize,
     by_target: Mutex<BTreeMap<Target, Arc<Budget>>>,
@@ -41,7 +41,8 @@ impl PutBudgets {
     }
 }
 
-/// One connection's use of the budgets. Its session handle and its router's task share this.
+/// Tracks what one connection has charged to the memory budgets for routed puts. The connection's
+/// session handle and router task share this value.
 pub(crate) struct PutAccount {
     target: Target,
     budget: Arc<Budget>,

@@ -158,7 +158,8 @@ impl Router {
     /// Updates the set of jobs that the client has reserved.
     pub(super) fn track_reservations(&mut self, index: usize, reply: &SessionReply) {
         if matches!(reply, SessionReply::Reserved { .. } | SessionReply::Touched) {
-            // The result of a running poll may be older than this reservation.
+            // Discard any pending query of the client's reservations, because its result may not
+            // reflect this reserve or touch.
             self.reservations_poll = None;
         }
         if let SessionReply::Resumed(resumed) = reply {

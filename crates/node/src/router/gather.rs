@@ -98,7 +98,8 @@ impl PartialReplies {
 /// Adds the values of another group that can be aggregated. The remaining values describe the
 /// client's own node.
 fn merge_stats(stats: &mut ServerStats, other: &ServerStats) {
-    // No `..`: a new value must not compile until it is either merged or ignored here.
+    // List every field without `..`, so that adding a field to `ServerStats` is a compile error
+    // until it is handled here.
     let ServerStats {
         view: other_view,
         counters,

@@ -215,7 +215,8 @@ impl Router {
             Request::Reserve | Request::ReserveWithTimeout(_) if self.quiet_since.is_some() => {
                 Plan::Reply(SessionReply::TimedOut)
             }
-            // The client may not reserve from any watched tube. The home group sends the refusal.
+            // The client may not reserve from any watched tube. Pass the request to this node's own
+            // group, which refuses it.
             Request::Reserve | Request::ReserveWithTimeout(_)
                 if self.consumable().next().is_none() =>
             {

@@ -307,7 +307,8 @@ impl Router {
         }
         match reply {
             SessionReply::Reserved { .. } => self.complete(0, group, reply, now),
-            // The group has refused the client, and would do so again.
+            // The group has rejected the reserve, for example for lack of a permission. A retry
+            // would fail too, so pass the error to the client.
             SessionReply::Invalid(_) => self.finish_reserve(reply),
             // Usually another client has reserved the job first.
             _ => self.poll_all(now),

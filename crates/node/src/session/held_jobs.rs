@@ -8,8 +8,8 @@ use rustc_hash::FxHashMap;
 use trellis_queue::{Change, Key, Machine};
 use trellis_types::{ConnectionId, JobId, SessionId};
 
-/// The maximum number of tracked jobs. A command for an untracked job still works, but needs a
-/// lookup.
+/// The maximum number of reserved jobs that are tracked. A command for an untracked job still
+/// works, but its permission check must look up the job's tube.
 const HELD_JOBS_MAX: usize = 65_536;
 
 #[derive(Default)]
@@ -26,7 +26,8 @@ impl HeldJobs {
             .is_some_and(|holder| holder.connection == connection)
     }
 
-    /// Records a reservation of a local session, unless the same entry has already ended it.
+    /// Records that the local session `holder` has reserved `job`, unless the log entry that made
+    /// the reservation has also ended it.
     pub(crate) fn insert(&mut self, job: JobId, holder: SessionId, machine: &Machine) {
         if self.0.len() < HELD_JOBS_MAX && machine.active_holder(job) == Some(holder) {
             self.0.insert(job, holder);

@@ -39,9 +39,10 @@ impl Outbound {
         unsent.chain(inflight).sum::<usize>() >= CONGESTED_COMMANDS
     }
 
-    /// Accounts for `bytes` of requests that will wait in their session. Returns `None` if too many
-    /// bytes are already waiting. The caller must then add the requests to a batch, because only
-    /// batched requests count toward the budget that stops the frontends from reading more.
+    /// Counts `bytes` of requests that are held back in their session while the log is congested.
+    /// Returns `None` if too many bytes are held already. The caller must then submit the requests,
+    /// because only submitted requests make the node stop reading from clients when memory is
+    /// short.
     pub(crate) fn try_hold(&self, bytes: usize) -> Option<Charge> {
         self.held
             .has_capacity()

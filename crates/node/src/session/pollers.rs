@@ -12,7 +12,8 @@ use super::table::SessionTable;
 const TUBES_MAX: usize = 10_000;
 
 impl SessionTable {
-    /// Records a router's poll, which does not pass through the session's pipeline.
+    /// Records that a router has checked `tubes` for ready jobs on behalf of session `id`. Such
+    /// checks bypass the session's request pipeline, so they must be recorded separately.
     pub(crate) fn record_poll(&mut self, id: ConnectionId, tubes: &[TubeName], now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.recent_polls.record(tubes, now);

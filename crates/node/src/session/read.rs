@@ -38,12 +38,12 @@ pub(crate) enum ReadQuery {
     Rights(RightsCheck),
 }
 
-/// What a request of a restricted session waits for.
+/// A step of a permission check that must finish before a request is allowed or refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RightsCheck {
-    /// The [`JobLocation`] of this job.
+    /// Looks up the job's [`JobLocation`], because the permission depends on the job's tube.
     Job(JobId),
-    /// Whether this tube exists, or the client may create it without exceeding its share of tubes.
+    /// Checks that this tube exists, or that creating it keeps the client within its tube limit.
     Share(TubeName, Arc<ClientRights>),
     /// The delay before a reserve is refused.
     RefusedReserve,

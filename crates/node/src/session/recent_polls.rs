@@ -13,8 +13,8 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 /// The maximum number of tubes remembered per session. It limits memory and the work for each poll.
 const TUBES_MAX: usize = 64;
 
-/// When each tube was last polled. The watch list is not enough, because some workers watch their
-/// tubes in turn.
+/// When a session last polled each tube for jobs. The session's watch list does not show all of
+/// these tubes, because some workers watch only one tube at a time.
 #[derive(Clone, Default)]
 pub(crate) struct RecentPolls(BTreeMap<TubeName, Instant>);
 

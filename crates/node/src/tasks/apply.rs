@@ -25,8 +25,9 @@ pub struct DataPlaneObserver {
     effects: Effects,
     puts_refused: bool,
     level: u32,
-    /// Whether a restricted session may have a reserved job. While this is false, an entry's
-    /// changes need not be checked, which saves locking the session table.
+    /// Whether a session with restricted rights may currently hold a reserved job. While this is
+    /// false, applied entries need not be checked for ended reservations, which saves locking the
+    /// session table.
     has_held_jobs: bool,
 }
 

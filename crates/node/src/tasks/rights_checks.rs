@@ -14,7 +14,8 @@ use crate::{
     session::{PendingRead, ReadQuery, RightsCheck},
 };
 
-/// Starts the checks that need no read index, and removes them from `reads`.
+/// Starts the permission checks that can run without a Raft read index, and removes them from
+/// `reads`.
 pub(super) fn start_local_checks(
     context: &Arc<NodeContext>,
     running: &RunningParts,

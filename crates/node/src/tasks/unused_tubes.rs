@@ -88,8 +88,8 @@ async fn catch_up(context: &NodeContext, running: &RunningParts) -> bool {
     }
 }
 
-/// Returns the incarnations whose references keep `tube` (any tube if `None`) in existence.
-/// Suspended and lagging incarnations are omitted, because they are unlikely to respond in time.
+/// Returns the incarnations (runs of a node) whose references keep `tube` in existence, or any tube
+/// if `None`. Suspended and lagging ones are omitted, because they are unlikely to respond in time.
 fn owners_to_ask(machine: &Machine, tube: Option<&TubeName>) -> Vec<IncarnationId> {
     let mut owners = match tube {
         _ if !machine.has(Feature::DeferredCleanup) => Vec::new(),

@@ -84,8 +84,8 @@ async fn clients_of_followers_see_no_error_or_duplicate_when_the_leader_dies() {
 /// leader is a separate case, because it closes none of its streams.
 #[tokio::test(start_paused = true)]
 async fn clients_of_followers_pause_for_one_election_when_the_leader_dies_or_is_isolated() {
-    // The leader lease and an election timeout of up to 900 ms each, and then the backoffs of Raft
-    // and the forwarder.
+    // This allows up to 900 ms for the leader lease to expire, up to 900 ms for the election
+    // timeout, and the rest for retry delays in Raft and in forwarding commands to the new leader.
     const PAUSE_MAX: Duration = Duration::from_millis(2_500);
     for is_killed in [true, false] {
         let mut cluster = Cluster::new(3).await;

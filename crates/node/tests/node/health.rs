@@ -105,8 +105,8 @@ fn a_new_leader_limits_its_first_entries_to_the_free_space() {
 fn a_leader_forgets_how_little_space_it_had_in_an_earlier_term() {
     let (cluster, first, successor) = start_nearly_full();
     transfer_leadership(&cluster, successor);
-    // The status does not show the disk quota. To know that the former leader has seen the free
-    // space, cause a disk shortage, end it, and wait for the status to show each step.
+    // Wait until the former leader has recomputed its disk quota. Its status does not show the
+    // quota, so cause a disk shortage, end it, and wait for the status to show each step.
     for (free, short_nodes) in [(1 << 20, 3), (1 << 39, 0)] {
         set_free(&cluster, free);
         cluster.wait("the former leader to check all disks", |cluster| {

@@ -221,7 +221,8 @@ async fn a_client_without_rights_creates_no_resumable_session() {
         (&unlisted, 1, false, "NotResumed"),
         (&unlisted, 2, true, "NotResumed"),
         (&listed, 3, false, "Resumed"),
-        // A client that has lost its rights can still move its session, to finish its jobs.
+        // A client that has lost its rights can still resume its session to finish its reserved
+        // jobs.
         (&unlisted, 4, true, "Resumed"),
     ] {
         let request = ResumeRequest {

@@ -168,7 +168,8 @@ fn state(owner: &DataPlane, name: &TubeName, jobs: Jobs) -> Option<String> {
     })
 }
 
-/// Sends one command through `home`, for a new tube of `owner`.
+/// Checks one command with one permission. The client connects to the node `home`, and the command
+/// targets a tube in the group of the node `owner`.
 async fn check_case(
     (home, owner): (&DataPlane, &DataPlane),
 

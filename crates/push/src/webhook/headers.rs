@@ -36,10 +36,10 @@ const RESERVED: [&str; 18] = [
     "webhook-timestamp",
 ];
 
-/// Whether a request is the delivery of a webhook by a Trellis node.
+/// Whether a request is a webhook delivery from a Trellis node.
 ///
-/// Every release sends both headers, and a user can neither replace nor remove them. Other senders
-/// of webhooks also use `webhook-id`, so that alone proves nothing.
+/// Every release sends `webhook-id` and `queue-attempt`, and users cannot override either. Both are
+/// required here, because other webhook senders also use `webhook-id`.
 pub fn is_webhook_delivery(headers: &HeaderMap) -> bool {
     headers.contains_key(WEBHOOK_ID) && headers.contains_key(QUEUE_ATTEMPT)
 }

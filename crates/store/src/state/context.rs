@@ -246,14 +246,17 @@ impl StateContext {
             || self.queue.lock().windows.len() < self.options.queued_windows_max
     }
 
-    /// Whether the writer or the flusher is busy, and already has its next work waiting.
+    /// Whether state changes arrive faster than they are stored: a flush request is waiting, or
+    /// more than one window (batch of changes) is unwritten. The open window counts once it is a
+    /// quarter full.
     pub(super) fn has_backlog(&self) -> bool {
         let is_filling = self.dirty.lock().bytes() >= self.options.window_bytes / 4;
         let queue = self.queue.lock();
         queue.flush_requested || queue.windows.len() + usize::from(is_filling) > 1
     }
 
-    /// Blocks until `generation` has deferred copies. Returns false once `should_stop` is true.
+    /// Blocks until `generation` has job bodies to copy into history records. Returns false once
+    /// `should_stop` returns true.
     pub(super) fn wait_for_deferred_copies(
         &self,
         generation: &Generation,

@@ -32,36 +32,38 @@ use super::schema::{
 };
 use crate::{codec, rocks};
 
-/// The prefix of an incomplete record's value. No protobuf message starts with a zero byte.
+/// The value prefix of a history record that still lacks its job's body. It is unambiguous, because
+/// no protobuf message starts with a zero byte.
 pub(super) const INCOMPLETE: &[u8] = &[0];
 
-/// The limits of one step of the copier.
+/// One step of copying job bodies into history ends when it reaches this size or `STEP_TIME_MAX`.
 const STEP_BYTES_MAX: usize = 1024 * 1024;
 const STEP_TIME_MAX: Duration = Duration::from_millis(20);
 
-/// The deferred copies of one generation.
+/// Tracks the job bodies that remain to be copied into the history records of one database.
 pub(super) struct DeferredCopies {
-    /// The copier's position. The lock is held while markers change or history segments are
-    /// deleted, but never while a body is read.
+    /// How far the background copying has got. The lock is also held while pending copies are added
+    /// or removed and while history segments are deleted, but never while a job body is read.
     progress: Mutex<Progress>,
-    /// Whether any marker may exist.
+    /// Whether any job body may still have to be copied into a history record.
     is_pending: AtomicBool,
     /// Keeps the copier from running during a test.
     #[cfg(test)]
     pub(super) is_paused: AtomicBool,
 }
 
-/// The copier's position. The copier visits the markers in passes, in order of job ID, which is
-/// also the order of the bodies on disk. Each pass ends at a fixed ID, so that a stream of new
-/// markers cannot keep the copier from returning to lower IDs.
+/// The position of the thread that copies job bodies into history. The thread makes passes over the
+/// pending jobs in ID order, which is also the order of the bodies on disk. Each pass ends at a
+/// fixed ID, so that a stream of new jobs cannot keep the thread from returning to lower IDs.
 struct Progress {
     /// The IDs that the current pass has not finished.
     pass: Range<u64>,
-    /// A range of job IDs that includes every marker that has changed since the current pass began.
+    /// The job IDs for the next pass. The range covers every job whose pending copy was added or
+    /// changed during the current pass.
     next_pass: Option<Range<u64>>,
 }
 
-/// A marker whose records are ready to be written.
+/// One job's history records with the body added, ready to be written.
 struct PreparedCopy {
     job: JobId,
     records: Vec<(RecordLocation, Option<Vec<u8>>)>,
@@ -88,8 +90,9 @@ impl DeferredCopies {
         self.is_pending.load(Ordering::SeqCst)
     }
 
-    /// Writes `batch` together with the markers of the `incomplete` records, and the deletion of
-    /// the `unused_bodies` that no record needs.
+    /// Writes `batch`, and in the same write notes that the `incomplete` history records still lack
+    /// their job's body. It also deletes `unused_bodies`, except those that must first be copied
+    /// into such a record.
     pub(super) fn commit(
         &self,
         db: &DB,
@@ -134,7 +137,8 @@ impl DeferredCopies {
         Ok(())
     }
 
-    /// Completes the records of the next markers, and returns the bytes that it has written.
+    /// Copies the next few job bodies into the history records that lack them. Returns the number
+    /// of bytes written.
     pub(super) fn copy_some(&self, db: &DB) -> io::Result<usize> {
         #[cfg(test)]
         if self.is_paused.load(Ordering::SeqCst) {
@@ -161,8 +165,8 @@ impl DeferredCopies {
 
         let mut progress = self.progress.lock();
         match copies.last() {
-            // The next step starts at the last marker again, which may have more incomplete
-            // records.
+            // The next step starts at the same job, which may have more history records that lack
+            // the body.
             Some(last) => progress.pass.start = last.job.0,
             None => match progress.next_pass.take() {
                 Some(pass) => progress.pass = pass,

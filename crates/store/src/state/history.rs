@@ -35,9 +35,9 @@ const BATCH_BYTES: usize = 1024 * 1024;
 const READ_WINDOWS_MAX: usize = 8;
 
 impl Generation {
-    /// Writes history records, before their window is written. If a crash preserves only the
-    /// records, replaying the log writes the same ones again. Returns the locations of the records
-    /// that were written without their body, for the copier to complete.
+    /// Writes the history records of `window`, ahead of its state changes. If a crash preserves
+    /// only the records, replaying the log writes the same ones again. Returns the locations of
+    /// records written without their job's body, which a background thread adds later.
     pub(super) fn write_records(
         &self,
         window: &WriteWindow,
@@ -118,8 +118,9 @@ impl Generation {
         };
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(keys.end);
-        // Read from a RocksDB snapshot, so that the body of an incomplete record stays readable
-        // even if the copier deletes that body during the scan.
+        // Some history records lack their job's body, which is then read from `BODIES_CF`. A
+        // RocksDB snapshot keeps that body readable even if a background thread deletes it during
+        // the scan.
         let snapshot = self.db.snapshot();
         let complete = |key: &[u8], value: &[u8]| -> io::Result<Vec<u8>> {
             let id = RecordId::from_key(key)

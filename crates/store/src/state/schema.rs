@@ -13,8 +13,8 @@ use trellis_types::{JobId, SessionKey};
 
 use crate::{codec, options::StateOptions};
 
-/// The applied position, the membership, the digest, the state machine's meta row, and the markers
-/// of orphaned bodies and deferred copies.
+/// The column family for the applied position, the membership, the digest and the state machine's
+/// meta row. It also lists the job bodies that remain to be deleted or copied into history.
 pub(super) const META_CF: &str = "meta";
 pub(super) const TUBES_CF: &str = "tubes";
 pub(super) const JOBS_CF: &str = "jobs";
@@ -62,7 +62,7 @@ pub(super) const DIGEST_KEY: &[u8] = b"digest";
 /// The key prefix of the markers for bodies whose job is deleted, but which may still be pinned.
 pub(super) const ORPHAN_PREFIX: &[u8] = b"orphan/";
 
-/// The key prefix of the markers for bodies that history records still lack.
+/// The key prefix of the rows that list, for one job, the history records that still lack its body.
 pub(super) const COPY_PREFIX: &[u8] = b"copy/";
 
 /// A RocksDB key that needs no allocation.
@@ -150,7 +150,7 @@ pub(super) fn orphan_key(job: JobId) -> Vec<u8> {
     [ORPHAN_PREFIX, &job.0.to_be_bytes()].concat()
 }
 
-/// Decodes the job ID that follows the prefix in a marker's key.
+/// Decodes a big-endian job ID from a key whose prefix has been removed.
 pub(super) fn decode_job_key(key: &[u8]) -> io::Result<JobId> {
     Ok(JobId(u64::from_be_bytes(
         key.try_into().map_err(codec::invalid_data)?,

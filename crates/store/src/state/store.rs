@@ -49,7 +49,7 @@ const SNAPSHOT_NICE: i32 = 10;
 /// background, so `apply` normally waits for the disk only when too many windows are unwritten.
 pub struct RocksStateStore {
     pub(super) context: Arc<StateContext>,
-    /// The background threads of the current generation. Installing a snapshot replaces them.
+    /// The background threads of the current database. Installing a snapshot replaces them.
     threads: Arc<Mutex<Option<StateThreads>>>,
 }
 

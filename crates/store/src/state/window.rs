@@ -33,7 +33,8 @@ pub(crate) struct WriteWindow {
     pub(crate) deleted_orphans: Vec<JobId>,
     /// The history records, in the order in which they were emitted.
     pub(crate) records: Vec<PendingRecord>,
-    /// Whether the feature level allows a record to be written before its body.
+    /// Whether the cluster's feature level allows writing a history record first and adding the
+    /// job's body later.
     pub(crate) may_defer_copies: bool,
     /// The approximate size of the window.
     pub(crate) bytes: usize,

@@ -14,14 +14,15 @@ use std::time::{Duration, Instant};
 use super::context::StateContext;
 use super::generation::Generation;
 
-/// The nice value of the threads, so that they yield the CPU to the threads that serve clients.
-/// `apply` waits for them only when the window queue and the open window are both full.
+/// The nice value of the store's background threads, so that they yield the CPU to the threads that
+/// serve clients. `apply` waits for them only when all buffers for unwritten changes are full.
 const WRITER_NICE: i32 = 5;
 
-/// The copier's longest pause, which it takes after each step while the store has a backlog.
+/// The longest pause between two steps of copying job bodies into history. It is always used while
+/// the store has a write backlog.
 const COPIER_PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Owns the threads of one generation.
+/// Owns the background threads of one state database.
 pub(super) struct StateThreads {
     context: Arc<StateContext>,
     stop: Arc<AtomicBool>,

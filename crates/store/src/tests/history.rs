@@ -187,7 +187,8 @@ fn wait_until(condition: &str, is_reached: impl Fn() -> bool) {
     }
 }
 
-/// Waits for the copier, and returns whether the jobs 1 and 2 still have their own bodies.
+/// Waits until all bodies are copied into history. Returns whether the original bodies of jobs 1
+/// and 2 are still on disk.
 fn bodies_after_copying(node: &Replica) -> [bool; 2] {
     let state = &node.store.state;
     wait_until("the copier has finished", || !state.has_deferred_copies());
@@ -199,7 +200,8 @@ fn a_deferred_body_is_readable_and_is_copied_after_a_restart_or_an_install() {
     for (level, is_deferred) in [(5, false), (6, true)] {
         let (source, target) = (uncached_dir(), uncached_dir());
         let mut node = replica_with_stored_jobs(&source, level);
-        // The pin makes this body an orphan, which the next start would delete.
+        // Pinning keeps the body on disk after job 2 is deleted. A restart normally removes such
+        // bodies, but history still needs this one.
         let pin = node.pin_body(JobId(2), 3);
         node.apply_commands(vec![delete(JobId(1)), delete(JobId(2))]);
         assert_eq!(history_bodies(&node), both_jobs());

@@ -2,8 +2,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Every fitness that a voter of this release can have. Past verdicts and resignations affect the
-/// decision only through the fitness, so these values cover all histories.
+/// Every fitness except `LegacyUnfit`, which only older releases report. A voter's past slowness
+/// and resignations affect elections only through its fitness, so tests need not simulate them.
 const FITNESSES: [Fitness; 6] = [
     Fitness::Quarantined,
     Fitness::Resigned,

@@ -14,8 +14,9 @@ use crate::{
     router::{EventCallback, GroupEvent, GroupSessionEnd},
 };
 
-/// Wraps the callback of a new session. If the session ends before its first reply, the wrapper
-/// logs a refusal and delays the event, so that the client cannot reconnect in a busy loop.
+/// Wraps the event callback of a new session on another shard. An older release that cannot decode
+/// the client's rights ends the session before its first reply. The wrapper logs that event and
+/// delays it, so that the client cannot reconnect in a busy loop.
 ///
 /// A timeout of the session's first write looks the same, and is delayed too. That is harmless,
 /// because the client has already waited much longer than the delay.

@@ -51,7 +51,8 @@ impl SessionState {
             Need::AnyRight => {
                 self.report_refusal(KEEP_TUBE, &self.used, outbound, context.metrics);
                 match self.slots[index].request {
-                    // This is a resume. The proxy closes its client's connection, without a retry.
+                    // The only command that gets here is a proxy's request to resume a session.
+                    // `Expired` makes the proxy close its client's connection without retrying.
                     SessionRequest::Command(_) => {
                         Verdict::Refused(SessionReply::NotResumed(ResumeRefusal::Expired))
                     }
@@ -90,7 +91,7 @@ impl SessionState {
         }
     }
 
-    /// Returns whether the first request may proceed, now that its job has been found.
+    /// Returns whether the client is permitted to run its oldest unanswered request on `job`.
     pub(crate) fn authorize_job(
         &self,
         job: &JobLocation,
@@ -114,7 +115,8 @@ impl SessionState {
     /// and `delete`, so an immediate refusal would cause a busy loop. If the client lacks the
     /// `read` permission, a delay would reveal that the job exists.
     pub(crate) fn delays_refusal(&self, job: &JobLocation, outbound: &Outbound) -> bool {
-        // Such a loop waits for each reply. In a pipeline, the delays would add up.
+        // Delay the refusal only if no other request is pending. A client in a busy loop sends one
+        // request at a time, and delays of pipelined requests would add up.
         self.slots.len() == 1
             && matches!(
                 self.slots[0].request.as_beanstalk(),
@@ -123,7 +125,8 @@ impl SessionState {
             && self.may(&[Access::Read], job.tube.as_str(), outbound)
     }
 
-    /// Requeues the first request, whose check has succeeded.
+    /// Queues the oldest unanswered request to be started again, now that it has passed its
+    /// permission check.
     pub(crate) fn pass_check(&mut self, outbound: &mut Outbound) {
         self.requeue_from(0, outbound);
         self.has_passed_check = true;

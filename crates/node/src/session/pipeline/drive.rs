@@ -215,11 +215,12 @@ impl SessionState {
 
     /// Returns whether the request at `index` waits while the log is congested.
     fn may_hold(&self, index: usize, bytes: usize) -> bool {
-        // The first request is never held, because only the reply to an earlier request would start
-        // it later.
+        // Never hold back the oldest request. Held requests are restarted when an earlier request
+        // is answered, so the oldest would wait forever.
         index > 0
             && (index >= SHORT_PIPELINE || bytes > SMALL_REQUEST_BYTES)
-            // A reply to a closed socket ends the session, which would lose the held requests.
+            // Hold nothing back once the client has hung up. Writing a reply to its closed socket
+            // ends the session, and requests that were not yet submitted would be lost.
             && !self.has_hung_up
             && !self.closing
             // A request whose timeout is already running must join a batch, because held requests

@@ -114,8 +114,8 @@ pub(crate) struct SessionState {
     reserve_chunk_size: usize,
     /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
-    /// The budget charge for the queued requests that are held back, because the log was congested
-    /// when the session was last driven. `None` if no request is held back.
+    /// Accounts for the memory of requests that are held back because the Raft log is congested.
+    /// `None` if no request is held back.
     held: Option<Charge>,
     /// The replies that have left their slots and are not in the reply queue yet.
     ready_replies: Vec<SessionReply>,
@@ -126,8 +126,9 @@ pub(crate) struct SessionState {
     pub(crate) rights: Option<Arc<ClientRights>>,
     /// The first request has just passed its [`RightsCheck`](super::read::RightsCheck).
     has_passed_check: bool,
-    /// The tube references of a routed, remote or restricted session. Any other session references
-    /// exactly the tubes in [`Self::used`] and [`Self::watched`].
+    /// The tubes that this session keeps in existence, if it serves a router or has restricted
+    /// rights. Other sessions do not need this list, because they keep exactly [`Self::used`] and
+    /// [`Self::watched`].
     pub(crate) listed_tube_refs: Vec<(TubeName, TubeRefKind)>,
 }
 

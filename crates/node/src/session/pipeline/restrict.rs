@@ -27,7 +27,8 @@ impl SessionState {
                 .collect();
         }
         self.rights = Some(rights);
-        // A router interrupts its client's reserves itself, because they may need another group.
+        // Interrupt waiting reserves, so that they restart with the new rights. For a routed
+        // session, the router does this, because the reserve may have to move to another group.
         if self.kind == SessionKind::Beanstalk {
             for slot in &mut self.slots {
                 slot.is_interrupted = slot.may_block || matches!(slot.state, RequestState::Blocked);
@@ -36,8 +37,8 @@ impl SessionState {
         }
     }
 
-    /// Repeats the reserve at `index` if a change of rights has ended its wait. If a later request
-    /// has started, the client gets the early `TIMED_OUT` instead.
+    /// Restarts the reserve at `index` if it was interrupted because the client's rights changed.
+    /// If a later request has already started, the reserve is answered with `TIMED_OUT` instead.
     pub(crate) fn repeat_if_interrupted(
         &mut self,
         index: usize,
@@ -54,12 +55,14 @@ impl SessionState {
         }
     }
 
-    /// Returns whether the references are `listed_tube_refs`, and not the used and watched tubes.
+    /// Returns whether `listed_tube_refs` records the tubes that this session keeps in existence.
+    /// If not, the session keeps exactly its used and watched tubes.
     pub(crate) fn lists_tube_refs(&self) -> bool {
         self.kind != SessionKind::Beanstalk || self.rights.is_some()
     }
 
-    /// Returns whether the client's rights have left it without a reference to `tube`.
+    /// Returns whether this session has restricted rights and holds no reference that keeps `tube`
+    /// in existence.
     pub(super) fn lacks_tube_ref(&self, tube: &TubeName) -> bool {
         self.rights.is_some() && !self.listed_tube_refs.iter().any(|(name, _)| name == tube)
     }

@@ -25,7 +25,9 @@ fn deep_pipelines_put_a_bounded_number_of_commands_ahead_of_another_client() {
     let other = fixture.connect();
     fixture.send(&other, [put("x")]);
     fixture.commit_all();
-    // The last three producers each get eight commands beyond the limit of 4,096.
+    // 4,120 puts come first: 4,096 until the log is congested, and then eight from each of the
+    // three remaining producers, because a pipeline's first eight small requests are never held
+    // back.
     assert_eq!(other.take_replies(), ["inserted 4121"]);
     for producer in &producers {
         assert_eq!(producer.take_replies().len(), 1_000);
@@ -77,7 +79,8 @@ fn held_requests_of_many_clients_stop_the_node_from_reading() {
     let budget = fixture.table.outbound.budget.clone();
     let large = put_of_size(BODY_BYTES);
     congest(&mut fixture);
-    // Each client's first request is too small to use up the budget.
+    // Each client sends a tiny put and then a large one. Only the large puts, which congestion can
+    // hold back, are enough to use up the budget.
     for _ in 0..2 * budget.max() / BODY_BYTES {
         let client = fixture.connect();
         fixture.send(&client, [put("x"), large.clone()]);

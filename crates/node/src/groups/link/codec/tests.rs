@@ -81,7 +81,8 @@ fn replies_round_trip() {
     }
 }
 
-/// Released versions cannot decode arrays of other lengths, so a new value needs a named field.
+/// Released versions reject a `numbers` array of any other length, so a new statistic must get its
+/// own protobuf field.
 #[test]
 fn the_arrays_of_statistics_keep_their_released_lengths() {
     let name = encode_tube(&TubeName::default_tube());
