@@ -187,8 +187,8 @@ fn namespace_programs(server: &Path) -> Result<Programs> {
     })
 }
 
-/// Runs each lasting fault and each two-fault sequence on a new cluster. The only clients are the
-/// writers.
+/// Prints a table of how each long-lasting fault and each sequence of two faults affects writes.
+/// Each row is measured on a new cluster, whose only load is writes at a fixed rate.
 fn run_bench(nemeses: &[String], binary: &Path, keep_dir: PathBuf) -> Result<bool> {
     let settings = Settings {
         programs: namespace_programs(binary)?,

@@ -303,7 +303,8 @@ impl ScenarioRun<'_> {
         self.run_without_faults(SETTLE_TIME)
     }
 
-    /// Runs a schedule, and waits until all nodes are ready. No minimum rate applies meanwhile.
+    /// Injects the faults of `plan`, and waits until all nodes are ready. The clients' minimum
+    /// throughput is not enforced during this time.
     fn run_plan(&mut self, plan: Plan, seed: u64) -> Result<(), StepError> {
         let (start, replies_before) = (Instant::now(), self.reply_count());
         let faults = plan

@@ -49,7 +49,7 @@ pub struct Scenario {
     /// The name that `--scenario` accepts.
     pub name: String,
     pub steps: Vec<Step>,
-    /// A schedule that runs instead of steps.
+    /// If set, the scenario injects the faults of this plan instead of running its list of steps.
     pub plan: Option<Plan>,
     /// Whether some clients connect through HAProxy.
     pub load_balanced: bool,

@@ -90,7 +90,7 @@ impl Impairment {
 
     /// Stops the node's process for `pause_ms` of each second.
     pub(super) fn keep_pausing(cluster: &mut Cluster, node: usize, pause_ms: u64) -> Result<Self> {
-        // This verifies that the signal stops the process.
+        // Freeze the node once first, because `freeze` verifies that SIGSTOP stops the process.
         cluster.freeze(node)?;
         cluster.thaw(node)?;
         let pid = cluster

@@ -18,18 +18,18 @@ use crate::{cluster::Cluster, figures::LASTING_TIME, result::FaultRecord};
 /// The time after which a random schedule stops starting new faults.
 const RANDOM_TIME: Duration = Duration::from_secs(150);
 
-/// How long the first fault of a sequence (see [`Plan`]) lasts. A follower's fault ends when the
-/// follower counts as slow, and a leader's fault just after the leader has been replaced.
+/// How long the first of two consecutive faults lasts, on a follower and on the leader. The times
+/// are just long enough for the cluster to mark the follower as slow, or to replace the leader.
 const FOLLOWER_FAULT_TIME: Duration = Duration::from_secs(10);
 const LEADER_FAULT_TIME: Duration = Duration::from_secs(5);
 
-/// The time before and between the faults of a sequence.
+/// In a sequence of two faults, the fault-free time before each fault.
 const SEQUENCE_GAP: Duration = Duration::from_secs(1);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The faults to run: a random schedule, or a fixed *sequence* of two faults. The effect of a
-/// sequence's second fault is measured in the same way as that of a lasting fault.
+/// The faults to run: a random schedule, or a fixed *sequence* of two faults. For a sequence, the
+/// run also measures write pauses and latency during the second fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     Random,
@@ -65,7 +65,8 @@ impl Plan {
         }
     }
 
-    /// Returns the faults in the order in which they ended, for one group after the other.
+    /// Injects this plan's faults into every Raft group. Returns their records, ordered by group
+    /// and then by end time.
     pub(crate) fn run(
         self,
         cluster: &mut Cluster,
@@ -77,8 +78,8 @@ impl Plan {
             cluster.select_group(group);
             let group_seed = seed.wrapping_add((group as u64) << 32);
             let faults = GroupFaults::new();
-            // A sequence gets no pinned writers. It measures the paced writers, and the additional
-            // puts would be counted in those results.
+            // Only a random schedule adds a writer on each node. The other plans measure write
+            // latency, and the additional puts would distort their results.
             if self == Self::Random {
                 faults.start_pinned_writers(cluster, group)?;
             }
@@ -132,7 +133,7 @@ fn record_schedule(cluster: &Cluster, stage: FaultStage) {
     }
 }
 
-/// Where the next steps of a group come from.
+/// Determines which faults are injected next into a Raft group.
 enum Source {
     Random(Box<Schedule>),
     FirstFault { on_leader: bool },

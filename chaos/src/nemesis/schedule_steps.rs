@@ -28,7 +28,8 @@ use crate::{
     result::FaultRecord,
 };
 
-/// The number that the fault report uses for removing a member that has clients.
+/// The fault ID under which the removal of a member with connected clients appears in the fault
+/// report.
 const REMOVAL: u32 = 68;
 
 struct ActiveFault {
@@ -38,8 +39,8 @@ struct ActiveFault {
     has_exited: bool,
 }
 
-/// The faults of one group, which must be the cluster's selected group. The maps are keyed by a
-/// node's index in the whole cluster, not by its position in the group.
+/// The faults injected into one Raft group. Callers must select that group on the [`Cluster`]
+/// before they call a method. The maps are keyed by a node's index in the whole cluster.
 pub(super) struct GroupFaults {
     active: BTreeMap<usize, ActiveFault>,
     /// The current bandwidth limits of the nodes' links, in bytes per second. A link can have only
@@ -70,8 +71,8 @@ impl GroupFaults {
 
     /// Starts a writer on each member.
     pub(super) fn start_pinned_writers(&self, cluster: &mut Cluster, group: usize) -> Result<()> {
-        // Tubes are assigned to the groups in turn, and an even number of tubes precedes the pinned
-        // tubes. So group 0 owns the first pinned tube, and group 1 the second.
+        // Pick a tube that `group` owns. The workload's tubes alternate between the two groups, and
+        // an even number of them precedes `pinned_tubes()`, so its tube `n` belongs to group `n`.
         let tube = &Profile::pinned_tubes()[group];
         for node in cluster.members().to_vec() {
             let workload = cluster.workload_mut().context("no workload is attached")?;
@@ -104,7 +105,7 @@ impl GroupFaults {
         }
     }
 
-    /// Records the end of the processes that have finished their drain.
+    /// Records in the history the exit of each node that has finished shutting down for a restart.
     pub(super) fn record_exits(&mut self, cluster: &mut Cluster) {
         for (node, active) in &mut self.active {
             if active.fault == Fault::Restart && !active.has_exited && cluster.has_exited(*node) {
@@ -130,7 +131,8 @@ impl GroupFaults {
                 .removal
                 .take()
                 .unwrap_or_else(|| record_start(cluster, REMOVAL, "RemoveNode", &[node]));
-            // The added node may be the leader, and the search for the leader covers only members.
+            // Mark the added node as a member first. It may be the leader, and `remove_member`
+            // looks for the leader only among members.
             cluster.set_member(node, true);
             remove_member(cluster, node, true)?;
             // A removed node exits by itself.
@@ -145,8 +147,8 @@ impl GroupFaults {
     }
 
     fn begin(&mut self, cluster: &mut Cluster, node: usize, fault: Fault) -> Result<()> {
-        // Pauses replace a slow disk if the node has no fault-injecting file system. Running two
-        // groups on such file systems would overload a small machine.
+        // If the node has no fault-injecting file system, pause its process instead of slowing its
+        // disk. Runs with two groups omit these file systems, which would overload a small machine.
         let fault = match fault {
             Fault::SlowDisk if cluster.disk(node).is_err() => Fault::Pauses,
             other => other,
@@ -236,8 +238,8 @@ impl GroupFaults {
         if operation == Operation::RemoveNode {
             self.removal = Some(record_start(cluster, REMOVAL, &label, &[spare]));
         } else {
-            // The record names the spare host only to identify the group. If it named a member, the
-            // checker would count that member as unhealthy.
+            // A fault record must name a host to identify its group. Use the spare host, because
+            // the checker would count a named member as unhealthy.
             let record = record_start(cluster, operation.number(), &label, &[spare]);
             self.record_end(cluster, record, true);
         }
@@ -256,7 +258,7 @@ impl GroupFaults {
             "TRELLIS_ADDR",
             format!("http://{}", cluster.admin_address(via)),
         );
-        // The next fault may make the command fail.
+        // A failure of the command is only logged, because a later fault may interrupt it.
         self.commands
             .push(thread::spawn(move || match command.output() {
                 Ok(output) if output.status.success() => format!("  {label} succeeded"),
@@ -283,7 +285,8 @@ impl GroupFaults {
         self.update_link_limits(cluster)?;
         match self.overload.take() {
             Some(overload) => self.record_end(cluster, overload, true),
-            // Record other changes of the load too, because larger jobs can expose a faulty link.
+            // This load change neither starts nor ends an overload. Record it anyway, because a
+            // faulty link may only start to cause delays when the jobs become larger.
             None => self.record_end(
                 cluster,
                 record_start(cluster, OVERLOAD, &format!("{load:?}"), &[]),
@@ -298,8 +301,9 @@ impl GroupFaults {
         for node in cluster.members() {
             let wanted = match self.active.get(node).map(|active| active.fault) {
                 Some(Fault::NarrowLink) => Some(offered / 2),
-                // This limit overloads the leader, which must send `offered` to each follower, in
-                // addition to the workload's jobs.
+                // `offered` is the writers' total bytes per second. Twice that is too little for
+                // the leader, which must send it to each follower along with the other clients'
+                // jobs.
                 _ if *self.load.borrow() == Load::Overload => Some(offered * 2),
                 Some(Fault::CatchUp) => Some(offered * 5),
                 _ => None,

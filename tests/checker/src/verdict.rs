@@ -61,8 +61,8 @@ pub struct Coverage {
 pub struct Availability {
     /// The total length of the schedule, or 0 if the run had none.
     pub scheduled_ms: u64,
-    /// The total length of the periods that had a healthy majority and were long enough to show a
-    /// violation.
+    /// The total time for which availability was checked. It covers the periods that had a healthy
+    /// majority and lasted longer than the permitted pause in writes.
     pub judged_ms: u64,
     /// The longest time in which a healthy majority acknowledged no write, except in an overload.
     pub longest_pause_ms: u64,

@@ -1,5 +1,5 @@
-//! Tokens, host names, web pages and malformed requests on the API port, and webhooks that are
-//! addressed to the node's own ports.
+//! Tests access control on the API port: tokens, `Host` headers, cross-origin browser requests and
+//! malformed requests. Also tests webhooks that are addressed to the node's own ports.
 
 use std::{
     io::{Read as _, Write as _},
@@ -257,8 +257,8 @@ fn a_token_waives_the_check_of_the_host_but_not_of_the_page() {
     assert!(response.starts_with("HTTP/1.1 403"), "{response}");
 }
 
-/// No port of this node requires tokens, so the node must recognize a webhook by its headers in
-/// order to refuse it.
+/// This node accepts local requests without a token. Its own webhooks are local too, so it must
+/// recognize them by their headers and require a token for them.
 #[test]
 fn a_webhook_to_the_nodes_own_ports_has_only_the_permissions_of_its_token() {
     let adf = format!("127.0.0.1:{}", free_port().expect("a port"));

@@ -12,7 +12,7 @@ use trellis_testkit::{
 fn call(cluster: &Cluster, key: &str, action: &str, request: &Value) -> Value {
     let output = Command::new("curl")
         .args(["--silent", "--show-error", "--noproxy", "*"])
-        // This makes the request remote, so that its signature is verified.
+        // With a `Via` header, the node treats the request as remote and verifies its signature.
         .args(["--header", "Via: proxy"])
         .args(["--aws-sigv4", "aws:amz:us-east-1:sqs", "--user", key])
         .args(["--header", "Content-Type: application/x-amz-json-1.0"])

@@ -604,7 +604,7 @@ fn a_restored_cluster_sends_no_webhook_until_it_is_resumed() {
         (stats["totals"]["done"] == 1).then_some(()).ok_or(stats)
     });
 
-    // The pause keeps the next message from being delivered before the backup.
+    // Pause the queue, so that the message sent below is still in it when the backup is taken.
     let queue_path = "/v1/queues/schedule%2Fwishes";
     call(
         "POST",

@@ -235,8 +235,8 @@ fn a_broken_connection_fails_its_batch_but_a_clean_close_or_node_stop_does_not()
         json!({"max_retries": 9, "retry_delay_s": 0}),
     );
     send(&cluster, "q", 0..5);
-    // Wait for the batch to fill. Otherwise a waiting worker could get the first returned message
-    // in a batch of its own. A full batch ends the wait.
+    // The long `max_batch_wait_ms` makes each worker receive all five messages in one batch, even
+    // if they return to the queue one at a time. A full batch is sent without further waiting.
     let subscription = [json!({"queue": "q", "max_batch_size": 5, "max_batch_wait_ms": 20_000})];
     let all: Vec<u64> = (0..5).collect();
     let bodies = |worker: &mut Worker| worker.next_batch().2.into_keys().collect::<Vec<_>>();

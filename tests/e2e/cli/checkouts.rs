@@ -120,7 +120,8 @@ fn a_checkout_waits_while_another_uses_the_target_directory() {
     let mut messages = BufReader::new(build_of_b.stderr.as_mut().expect("a pipe"));
     messages.read_line(&mut message).expect("a message");
     assert!(message.starts_with("Waiting for another"), "{message}");
-    // Checkout `a` is the one that holds the cache, so its other commands do not wait.
+    // Checkout `a` holds the lock on the shared build cache, so another build in `a` does not
+    // block.
     a.build();
 
     assert_eq!(finish(test_of_a).0, "a");

@@ -52,7 +52,8 @@ fn siblings_accept_the_same_jobs_patterns_and_addresses() {
     ] {
         shell.ok(&format!("queues {command} *"));
     }
-    // Neither a tenant's UUID nor a part of a name deletes anything.
+    // `purge` deletes nothing if it is given a UUID that several jobs contain (their tenant's), or
+    // only part of a job name.
     shell
         .run(&format!("queues purge mail {}", uuid(0)), "")
         .expect_exit(1, "several jobs");

@@ -165,7 +165,8 @@ fn a_node_that_lost_its_data_directory_rejoins_as_a_new_member() {
         .collect();
     let before = member(&cluster, survivor, victim);
 
-    // `trellis local` restarts a node three seconds after it exits, so the data must be gone first.
+    // Delete the node's data before killing it. `trellis local` restarts a node three seconds after
+    // it exits, which could race with the deletion.
     let pid = cluster.pid(victim).expect("a process");
     cluster.freeze(victim).expect("the node was running");
     fs::remove_dir_all(cluster.data_dir().join(format!("node-{victim}")))

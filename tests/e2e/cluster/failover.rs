@@ -71,9 +71,9 @@ fn the_leader_dies_and_clients_of_other_nodes_only_see_a_pause() {
         );
     }
     let (_, longest) = print_summary("gap after kill -9 of the leader", &mut gaps);
-    // The target is one second. The bound is looser because it applies to the slowest round. The
-    // tests of `trellis-node` check the pause in simulated time, independent of the machine's
-    // speed.
+    // A failover should pause writes for at most one second. This bound is looser because it
+    // applies to the slowest round. The tests of `trellis-node` check the pause in simulated time,
+    // independent of the machine's speed.
     assert_latency_below(longest, Duration::from_secs(5));
 }
 

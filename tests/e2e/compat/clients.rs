@@ -107,7 +107,8 @@ fn every_client_library_reports_a_refusal_directly_and_through_the_proxy() {
         assert_eq!(counts.sum::<usize>(), refusals);
     }
 
-    // In each run, every program but the exporter has put one job that was allowed.
+    // Each client program except the metrics exporter has put two jobs into the permitted tube: one
+    // directly and one through the proxy. The test's setup put one more job.
     let stats = client(address, "own")
         .statistics(&Request::Stats)
         .expect("statistics");
@@ -135,8 +136,8 @@ fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
     );
 }
 
-/// Runs each library's program with this `prefix`, [`CONCURRENCY`] at a time, and returns the
-/// output by library. Panics with the output of those that failed.
+/// Runs the test program whose name starts with `prefix` for each client library, [`CONCURRENCY`]
+/// at a time. Returns the output by library, or panics with the output of the programs that failed.
 fn run_programs(prefix: &str, variables: &[(&str, String)]) -> BTreeMap<&'static str, String> {
     let mut outputs = BTreeMap::new();
     let mut waiting = CLIENTS.iter();

@@ -49,7 +49,8 @@ fn the_leader_is_partitioned_and_clients_of_other_nodes_only_see_a_pause() {
         assert_eq!(Roles::discover_among(&all).leader, new_roles.leader);
     }
     let (_, longest) = print_summary("gap after the leader was partitioned", &mut gaps);
-    // The target is a median of 2.5 s. The bound is looser because it applies to the slowest round.
-    // The tests of `trellis-node` check the pause in simulated time, independent of the machine.
+    // The target for the pause in writes after a partition is a median of 2.5 s. This bound is
+    // looser because it applies to the slowest round. The tests of `trellis-node` check the pause
+    // in simulated time, independent of the machine's speed.
     assert_latency_below(longest, Duration::from_secs(8));
 }

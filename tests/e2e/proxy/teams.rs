@@ -178,7 +178,7 @@ fn proxies_keep_the_rights_of_their_certificates_through_a_failover_on_two_shard
             )
         });
 
-    // Every session loses its node at least once.
+    // Kill each node in turn, so that every proxied session has to fail over at least once.
     for node in 0..3 {
         near.kill(node);
         for ((worker, job), far_job, outsider) in &mut teams {

@@ -69,8 +69,8 @@ pub fn member(id: u64) -> Member {
 }
 
 impl Cluster {
-    /// Starts a cluster of the nodes 1 to `count`, and waits until all of them serve clients. It
-    /// has the production timers, so the test must pause tokio's clock.
+    /// Starts a cluster of the nodes 1 to `count`, and waits until all of them serve clients. The
+    /// test must pause tokio's clock, because a busy machine could exceed the default timeouts.
     pub async fn new(count: u64) -> Self {
         Self::with_settings(count, NodeSettings::default()).await
     }
@@ -85,7 +85,7 @@ impl Cluster {
     }
 
     /// Like [`Self::new`], for a test that looks for races between threads. Such a test runs on the
-    /// real clock, so the cluster has tolerant timers.
+    /// real clock, so the nodes get long timeouts that tolerate a busy machine.
     pub async fn on_threads(count: u64) -> Self {
         Self::start(count, Timers::Tolerant, node_settings(Timers::Tolerant)).await
     }

@@ -41,7 +41,8 @@ pub struct Cluster {
     hosts: BTreeMap<String, Host>,
     next_id: u64,
     timers: Timers,
-    /// Whether the test has chosen `timers`, and may therefore kill nodes.
+    /// Whether the test may kill nodes. It must have chosen its [`Timers`] explicitly, so that it
+    /// does not test failover with lengthened timeouts by accident.
     allows_kills: bool,
     /// The node lease of nodes that are started from now on. It is determined by `timers`, unless a
     /// test sets it to [`SHORT_LEASE`].
@@ -93,14 +94,15 @@ impl DataDir {
 
 impl Cluster {
     /// Creates hosts that will bootstrap one cluster together, without starting them. They have
-    /// tolerant timers, and the test cannot kill them.
+    /// long timeouts that tolerate a busy machine. A test that kills nodes must use
+    /// [`Self::with_timers`].
     pub fn new(names: &[&str]) -> Self {
         let mut cluster = Self::with_timers(names, Timers::Tolerant);
         cluster.allows_kills = false;
         cluster
     }
 
-    /// Like [`Self::new`], for a test that injects a fault.
+    /// Like [`Self::new`], but uses the timeouts of `timers` and allows the test to kill nodes.
     pub fn with_timers(names: &[&str], timers: Timers) -> Self {
         // Set RUST_LOG=trellis_cluster=info,trellis_node=info to see the nodes' logs.
         let _ = tracing_subscriber::fmt()
@@ -436,7 +438,8 @@ impl Cluster {
         })
     }
 
-    /// Returns the members that `stats` on the named node omits.
+    /// Sends `stats` to the node `name`, and returns the members whose statistics are missing from
+    /// the reply.
     pub fn silent_nodes(&self, name: &str) -> Vec<String> {
         self.request_reply(name, Request::Stats, |reply| match reply {
             SessionReply::ServerStats(stats) => stats.silent.clone(),

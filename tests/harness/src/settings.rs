@@ -1,4 +1,4 @@
-//! The settings that give a node in this process its [`Timers`].
+//! Converts a choice of [`Timers`] into timeout settings for nodes that run in the test's process.
 
 use trellis_consensus::ConsensusSettings;
 use trellis_node::NodeSettings;

@@ -92,8 +92,9 @@ impl ActorContext<'_> {
         }
     }
 
-    /// Whether the measured period is running. In a closed loop, the period is extended until the
-    /// thread has completed an operation, so that a short run on a slow machine still has a result.
+    /// Whether the measurement period is in progress. Without a fixed request rate (`open_loop`),
+    /// the period is extended until this thread has completed an operation, so that a short run on
+    /// a slow machine still has a result.
     fn is_in_period(&self) -> bool {
         let is_extended = !self.open_loop && self.tally.operations == 0;
         self.now >= self.measure_start && (self.now < self.measure_end || is_extended)

@@ -15,8 +15,8 @@ use crate::servers::read_metric;
 
 /// The pause between a client's cycles. It keeps the load light, and limits the resolution.
 const CYCLE_INTERVAL: Duration = Duration::from_millis(10);
-/// The default time for which the clients keep running after the operation. Followers may apply the
-/// operation later than the leader.
+/// How long, by default, other clients' latency is still measured after the operation under test
+/// ends. Followers may apply the operation later than the leader.
 pub(super) const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// What other clients experienced during an operation.

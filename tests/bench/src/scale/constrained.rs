@@ -23,8 +23,8 @@ const SETTINGS: &[&str] = &["push_allow=127.0.0.1/32"];
 const SYNC: Duration = Duration::from_millis(2);
 const READ: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// This timeout is long, because an expensive request may be slow if it does not delay other
-/// clients.
+/// The timeout for the requests under test. It is generous, because an expensive request is allowed
+/// to be slow as long as it does not delay other clients.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
@@ -34,7 +34,7 @@ pub(super) struct ConstrainedCluster {
     iops: Option<u64>,
 }
 
-/// The verdict on one operation, with the measurement by which the verdicts are sorted.
+/// The result of one operation under test, and the longest wait that it caused for other clients.
 pub(super) struct Observation {
     pub(super) verdict: Verdict,
     /// The longest wait of another client, or `Duration::MAX` if the cluster stopped responding.
@@ -142,7 +142,8 @@ impl ConstrainedCluster {
 
 impl Drop for ConstrainedCluster {
     fn drop(&mut self) {
-        // A graceful shutdown would wait for writes that nobody needs.
+        // Kill the nodes, because a graceful shutdown would spend time flushing data that is about
+        // to be deleted.
         self.cluster.kill();
     }
 }

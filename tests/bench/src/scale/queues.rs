@@ -1,4 +1,4 @@
-//! Requests on whole queues that several experiments share.
+//! Helpers, used by several experiments, that configure a queue or delete its jobs in bulk.
 
 use anyhow::Context;
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ pub(super) fn converted_settings() -> Value {
     json!({"max_retries": null, "retry_delay_s": 0, "exhausted": "bury", "history_s": 86_400})
 }
 
-/// Returns the token of a selection of all waiting jobs.
+/// Selects all waiting jobs of `queue` for a bulk action, and returns the token that identifies the
+/// selection.
 pub(super) fn select_all(api: &Api, queue: &str) -> anyhow::Result<String> {
     let response = api.call(
         "POST",

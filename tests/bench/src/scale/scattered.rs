@@ -30,7 +30,8 @@ pub(super) fn estimate_seconds(args: &ScaleArgs) -> f64 {
     (10 + args.scattered / 4_000 + args.watch_seconds.min(args.scattered / IOPS)) as f64
 }
 
-/// Clears the tube through the API, because the CLI could not be stopped at the deadline.
+/// Measures a bulk deletion of all jobs. It uses the HTTP API instead of the CLI, so that it can
+/// stop between requests when the experiment's time is up.
 pub(super) fn clear(context: &ExperimentContext) -> anyhow::Result<Vec<Verdict>> {
     measure(context, "cleared", |nodes, _, deadline| {
         let api = nodes.api()?;
@@ -119,7 +120,8 @@ fn ready_jobs(client: &mut Client, tube: &TubeName) -> anyhow::Result<u64> {
     client.stat(Some(tube), "current-jobs-ready")
 }
 
-/// Bodies are stored by ID, so random priorities make the order of delivery jump across the disk.
+/// Puts `jobs` jobs with random priorities into `tube`. Bodies are stored in ID order, so
+/// delivering them in priority order causes random disk reads.
 fn fill(nodes: &ConstrainedCluster, tube: &TubeName, jobs: u64) -> anyhow::Result<()> {
     const PRODUCERS: usize = 4;
 

@@ -71,9 +71,9 @@ impl Drop for Cgroup {
     }
 }
 
-/// Returns the nearest cgroup around this process whose children can have a memory limit. Using it
-/// as the parent keeps the nodes within its limits. In v2, it is usually an ancestor of the
-/// process's own cgroup, because a cgroup that contains processes can rarely limit its children.
+/// Returns the cgroup under which to create the nodes' cgroups, so that its limits apply to them
+/// too. This is the innermost cgroup that contains this process and lets its children have memory
+/// limits. In cgroup v2, that is usually an ancestor of the process's own cgroup.
 fn find_parent(is_v1: bool) -> anyhow::Result<PathBuf> {
     let (mount, controller) = if is_v1 {
         (V1_MOUNT, ":memory:/")

@@ -82,7 +82,8 @@ impl Launcher {
 }
 
 impl Server {
-    /// Fails unless every process has loaded the library. A static binary would ignore it.
+    /// Fails unless every server process has loaded `slow_disk.so`, which delays its syncs. A
+    /// statically linked binary would ignore `LD_PRELOAD`.
     pub(crate) fn check_slow_syncs(&self) -> anyhow::Result<()> {
         for pid in self.pids() {
             let maps = std::fs::read_to_string(format!("/proc/{pid}/maps"))?;

@@ -24,11 +24,12 @@ use super::Launcher;
 /// value. It avoids the prefix `TRELLIS_`, which a node would read as a setting.
 pub(super) const MARKER_VARIABLE: &str = "BENCH_SITE";
 
-/// The cleaner's script. Its arguments are the marker variable's name and the directory.
+/// A shell script that cleans up after the benchmark when its stdin closes. `$1` is the name of an
+/// environment variable, and `$2` is the work directory.
 ///
-/// After its input ends, it kills the marked processes and deletes the directory. It repeats both,
-/// up to 200 times, until nothing is left, because a server may have been about to start a process
-/// or create a file. It also removes the cgroups to which the servers' directories link.
+/// It kills the processes that have `$1=$2` in their environment and deletes the directory. It
+/// repeats both up to 200 times, until nothing is left, because a server may have been about to
+/// start a process or create a file. It also removes the servers' cgroups.
 const CLEANUP_SCRIPT: &str = r#"
 trap '' HUP INT TERM
 cat >/dev/null

@@ -105,9 +105,9 @@ pub(crate) fn check_tubes(
             .iter()
             .filter(|step| step.to != Nanos::MAX || took_effect(step));
         let likely_steps: Vec<Step> = likely.cloned().collect();
-        // A release with an unknown outcome may be visible only in the order of later deliveries,
-        // so the per-job searches did not use it. By the time of those deliveries, the reservation
-        // may have expired. The last quick search therefore tries such steps as early as possible.
+        // Prepare one more search, which applies operations with an unknown outcome as early as
+        // possible. For example, an unanswered `release` may be needed to explain the order of
+        // later deliveries, but can only be applied before its reservation expires.
         let mut early_steps = steps.clone();
         for step in &mut early_steps {
             step.try_first = step.to == Nanos::MAX && step.model_op.has_lasting_effect();

@@ -22,11 +22,11 @@ const SHARED_PAUSE_MAX: Nanos = 10 * SECOND;
 const SETTLE_TIME: Nanos = 12 * SECOND;
 
 /// The minimum time for which the latency and readiness checks are suspended after most nodes were
-/// faulty at once. The check of pauses is never suspended.
+/// faulty at once. Writes must still be acknowledged during this time.
 ///
-/// After such a fault, a slow leader that still commits may be elected. It may lead for 16 s, or
-/// for [`BACKOFF_FACTOR`] times the length of the fault. For example, the checks resume 20 s after
-/// a fault of 2 s, and 30 s after a fault of 10 s.
+/// After such a fault, the cluster may keep a slow leader for 16 s, or for [`BACKOFF_FACTOR`] times
+/// the length of the fault if that is longer. For example, the checks resume 20 s after a fault of
+/// 2 s, and 30 s after a fault of 10 s.
 const BACKOFF_TIME: Nanos = 20 * SECOND;
 const BACKOFF_FACTOR: u64 = 3;
 
@@ -51,8 +51,9 @@ pub(super) fn check(run: &Run, coverage: &mut Coverage) -> Vec<Finding> {
         }
         let (mut previous_end, mut backoff_end) = (None, 0);
         for period in run.periods(*group, progress) {
-            // Find the time in which most nodes were faulty: this period if all nodes are slow, or
-            // else the gap before it. In a schedule, a gap means that no majority was healthy.
+            // Find when most nodes were last faulty at once. That is `period` itself if all nodes
+            // are slow in it. Otherwise it is the gap after the previous period, because the
+            // periods of a fault schedule cover all times with a healthy majority.
             let shared_fault = if period.has_shared_slowness {
                 period.from..period.to
             } else {
@@ -153,8 +154,9 @@ fn pause_finding(
     )
 }
 
-/// Checks the time between acknowledgements in a schedule. Unlike [`check_pauses`], this also finds
-/// an outage in which the nodes refuse connections, so that no write begins.
+/// Checks that the time between consecutive acknowledged writes in `period` is never too long.
+/// Unlike [`check_pauses`], this also finds an outage in which the nodes refuse connections, so
+/// that no write begins. It requires clients that write continuously, as in a fault schedule.
 fn check_gaps(
     run: &Run,
     period: &Period<'_>,

@@ -46,8 +46,9 @@ impl Effect {
     /// any session.
     pub(super) fn of(number: u32) -> Option<Self> {
         match number {
-            // A clock step, a slow disk, frequent snapshots, a copied data directory, low memory,
-            // a transfer of leadership, and the markers for the start and the end of a schedule.
+            // In order, these fault IDs stand for a clock step, a slow disk, frequent snapshots, a
+            // copied data directory, low memory, a leadership transfer, and the record that spans a
+            // whole fault schedule.
             23 | 29 | 45 | 53 | 58 | 67 | 71 => None,
             16 | 19 => Some(Self::Disconnection),
             8 | 43 | 44 | 68 => Some(Self::Drain),

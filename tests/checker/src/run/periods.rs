@@ -1,7 +1,8 @@
-//! Finds the periods in which a group has a fault, but also a healthy, connected majority.
+//! Finds the *periods* in which a Raft group must make progress despite a fault, because it has a
+//! healthy, connected majority.
 //!
-//! In a [schedule](crate::workload::schedule), a node's health is derived only from the recorded
-//! faults, not from the readiness that it reports. The times without any fault are periods too.
+//! During a [fault schedule](crate::workload::schedule), fault-free times also count as periods,
+//! and a node's health is derived from the recorded faults, not from the readiness it reports.
 
 use std::ops::Range;
 
@@ -34,9 +35,9 @@ const VERDICT_TIME: Nanos = 15 * SECOND;
 const RELAPSE_WITHIN: Nanos = 60 * SECOND;
 const RELAPSES_MAX: usize = 3;
 
-/// The time by which a fault of another node extends a verdict. A faulty leader makes all nodes lag
-/// until it is replaced. The checker does not know which node leads, so it allows this time for a
-/// fault of any node.
+/// How much longer a node may stay marked as slow if another node has a fault in the meantime. A
+/// faulty leader makes all nodes lag until it is replaced. The checker does not know which node
+/// leads, so it allows this time for a fault of any node.
 const LEADER_FAULT_EXTENSION: Nanos = 5 * SECOND;
 
 /// The faults that make their node clearly slower than its peers. A slow disk (29) does not,
@@ -55,7 +56,8 @@ pub(crate) struct Period<'a> {
     pub(crate) slow: Vec<&'a str>,
     pub(crate) has_faulty_node: bool,
     pub(crate) has_shared_slowness: bool,
-    /// Whether the period is part of a schedule, in which every node always has a writer.
+    /// Whether this period lies within a schedule of overlapping faults, during which a client
+    /// writes continuously through every node.
     pub(crate) is_scheduled: bool,
 }
 
@@ -66,14 +68,15 @@ impl Run {
         Some(schedule.from..schedule.to)
     }
 
-    /// Returns the periods of `group`.
+    /// Returns the time spans in which `group` has a healthy majority and is checked for progress.
     pub(crate) fn periods<'a>(&self, group: GroupId, progress: &'a Progress) -> Vec<Period<'a>> {
         let schedule = self.schedule().unwrap_or_default();
         let members = progress.members.iter().map(String::as_str);
         let members: Vec<_> = members
             .filter(|node| self.groups.group_of(node) == Some(group))
             .collect();
-        // Outside a schedule, the test does not know how long a repair takes.
+        // Computes when a node counts as healthy after a fault. Faults in the schedule have a known
+        // recovery time. For other faults, use the time at which the node next reports being ready.
         let healthy_at = |node, fault: &Fault| {
             if schedule.contains(&fault.from) {
                 fault.to.saturating_add(progress.recovery_ms * MILLI)
@@ -121,7 +124,8 @@ impl Run {
                 if !still_votes {
                     voters.retain(|other| other != node);
                 }
-                // A schedule's load may be too light for a fault of the link to cause any delay.
+                // During a fault schedule, only process pauses are certain to slow a node down. The
+                // load may be too light for a network fault to cause any delay.
                 let is_slowing = if is_scheduled {
                     fault.number == schedule::Fault::Pauses.number()
                 } else {
@@ -159,8 +163,8 @@ impl Run {
 
     /// Returns the time until which `node` may stay unready because of faults that began by `time`.
     pub(crate) fn verdict_end(&self, node: &str, time: Nanos) -> Nanos {
-        // These faults can also make a node count as slow. A partition is among them because it may
-        // cut only one direction.
+        // Besides `SLOWING_FAULTS`, these faults can make the cluster mark a node as slow. A
+        // partition can do so if it blocks traffic in only one direction.
         let others = [
             schedule::Fault::ShortPauses,
             schedule::Fault::CatchUp,

@@ -123,7 +123,8 @@ impl Profile {
         [Self::paced_tube(), second]
     }
 
-    /// Returns the shared tubes, the probe tubes and the tubes of the paced and pinned writers.
+    /// Returns every tube that the workload uses, including those reserved for probes and for the
+    /// clients that write at a fixed rate.
     pub fn all_tubes(&self) -> Vec<TubeName> {
         let numbered = (0..self.tubes.max(1)).map(|n| self.tube(n));
         let probe_tubes = self.probe_tubes.iter().flat_map(ProbeTubes::tubes);

@@ -12,8 +12,8 @@ use rand::{
     seq::{IndexedRandom, IteratorRandom},
 };
 
-/// The ranges of the time between two changes, in seconds. Only a long gap gives the checker enough
-/// time to judge whether the cluster makes progress.
+/// The ranges, in seconds, of the random wait between two events of a fault schedule. Only a long
+/// wait gives the checker enough time to judge whether the cluster makes progress.
 const SHORT_GAP: (f64, f64) = (0.1, 4.0);
 const LONG_GAP: (f64, f64) = (5.5, 20.0);
 
@@ -24,7 +24,7 @@ pub const REPLACEMENT_TIME: Duration = Duration::from_secs(20);
 /// The fault number under which a history records the start and the end of a whole schedule.
 pub const SCHEDULE: u32 = 71;
 
-/// Something that affects one node until the schedule ends it.
+/// A fault that affects one node, from its [`Step::Begin`] until its [`Step::End`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The node's link has less bandwidth than [`Load::Paced`] needs.
@@ -43,8 +43,8 @@ pub enum Fault {
     Restart,
     /// The node loses its disk, and starts again at once.
     Replacement,
-    /// The node has returned from an absence. Its bandwidth is limited to a few times what
-    /// [`Load::Paced`] needs, so that catching up takes seconds.
+    /// The node is catching up on log entries that it missed. Its bandwidth is limited to a few
+    /// times what [`Load::Paced`] needs, so that this takes seconds.
     CatchUp,
 }
 
@@ -140,7 +140,8 @@ pub enum Step {
     Wait(Duration),
 }
 
-/// The schedule of one group. It begins with healthy nodes and [`Load::Paced`].
+/// Generates random faults, operator commands and load changes for one Raft group. The group starts
+/// with healthy nodes and [`Load::Paced`].
 #[derive(Debug)]
 pub struct Schedule {
     random: StdRng,
@@ -164,8 +165,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the steps of the next change, and the wait that follows it. A new fault is more
-    /// likely to affect `leader` than another node.
+    /// Picks the next random event, such as the start or end of a fault, and returns its steps
+    /// followed by a wait. A new fault is more likely to affect `leader` than another node.
     pub fn next_steps(&mut self, leader: Option<usize>) -> Vec<Step> {
         let minority = (self.nodes - 1) / 2;
         let roll = self.random.random_range(0..100);
@@ -181,7 +182,7 @@ impl Schedule {
             self.begin_random_fault(leader);
         } else {
             self.end_random_fault();
-            // The fault moves to another node.
+            // Sometimes start a new fault immediately after ending one.
             if roll < 75 {
                 self.begin_random_fault(leader);
             }
@@ -222,7 +223,8 @@ impl Schedule {
         let leader =
             leader.filter(|leader| healthy.contains(leader) && self.random.random_bool(0.4));
         let node = leader.or_else(|| healthy.choose(&mut self.random).copied());
-        // Two lost disks could lose jobs.
+        // Replace at most one node's disk at a time, because losing two could lose acknowledged
+        // jobs.
         let may_replace = !self
             .active
             .values()

@@ -42,8 +42,8 @@ fn an_import_between_clusters_needs_the_right_to_tell_them_apart() {
         );
     }
 
-    // The import needs that permission only to check that its source and target differ. A
-    // beanstalkd always differs from a Trellis cluster.
+    // An import needs `produce:trellis-import-*` only to check that its source and target are
+    // different clusters. If one side is beanstalkd (`old`), it works without that permission.
     client(old, "mails").put("job", 0).expect("a job");
     for (from, to) in [(old, restricted), (restricted, old)] {
         let outcome = import(from, to);
@@ -66,7 +66,7 @@ fn recovery_does_not_take_an_unreadable_copy_for_a_missing_one() {
     let [original, copy] = clients
         .each_mut()
         .map(|client| client.put("job", 0).expect("a job"));
-    // An earlier run crashed after it had copied the job.
+    // Write the progress file of an import that crashed just after it had copied the job.
     let records =
         format!("import from {from} to {to}\ntry {original}@mails\nput {original}={copy}\n");
     let directory = temporary_dir().expect("a directory");
@@ -134,8 +134,9 @@ fn a_refused_burial_leaves_at_most_one_copy() {
         assert_refused(&args, "consume:mails");
         assert_eq!(counts(to), [0, 0, 0]);
 
-        // With a ready job in the tube, the import cannot test its `consume` permission in advance,
-        // so the first run leaves a copy. The second run lacks the permission to look up that copy.
+        // If the target tube has a ready job, the import cannot test its `consume` permission in
+        // advance. The first run therefore copies a job and then fails to bury the copy. The second
+        // run fails because it needs `read` to look up that copy.
         client(to, "mails").put("job", 0).expect("a job");
         for permission in ["consume:mails", "read:mails"] {
             assert_refused(&args, permission);

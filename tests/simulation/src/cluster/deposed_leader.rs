@@ -1,8 +1,10 @@
-//! A leader that has been replaced without noticing, and a follower that asks it for a read index.
+//! Tests for stale reads when a follower requests a read index from a leader that has been replaced
+//! without noticing.
 //!
-//! A follower's request confirms the leader only if the follower's vote is current (ADR 0027).
-//! Random faults hardly ever test that, because such a leader gives up within a second. This
-//! script creates the case, in a cluster that has no other load yet. The checker judges the reads.
+//! A leader may count such a request as confirmation that it still leads, but only if the follower
+//! has not voted in a later term (ADR 0027). Random faults rarely test this, because a replaced
+//! leader steps down within a second. This script creates the case before other load starts, and
+//! the history checker verifies the reads.
 
 use tokio::task::JoinHandle;
 use trellis_checker::{
@@ -31,11 +33,11 @@ pub(super) fn run(world: &mut World) {
     let count = world.hosts.len();
     let (new, follower) = ((old + 1) % count, (old + 2) % count);
     let [old_id, new_id, follower_id] = [old, new, follower].map(|index| world.hosts[index].id);
-    // The old leader does not hear of the election.
+    // List the links to cut, so that the old leader does not learn of the new leader's election.
     let mut cuts = vec![(new_id, old_id)];
     if count == 5 {
-        // Of the two additional nodes, one votes for the new leader and one stays with the old
-        // leader. As with three nodes, each leader then needs the follower for a majority.
+        // With five nodes, `voter_id` votes for the new leader and `loyal_id` stays with the old
+        // one. Each leader then needs the fifth node, which serves the reads, for a majority.
         let [voter_id, loyal_id] = [3, 4].map(|offset| world.hosts[(old + offset) % count].id);
         cuts.extend([(voter_id, old_id), (new_id, loyal_id)]);
     }
@@ -70,7 +72,8 @@ pub(super) fn run(world: &mut World) {
     delay(world, follower_id, old_id, 1);
     run_to(world, TRANSFER_AT_MS);
 
-    // The old leader sends no heartbeats during a transfer.
+    // Change the leader with a transfer, during which the old leader sends no heartbeats. Replies
+    // to heartbeats would tell it that it has been replaced.
     let name = world.hosts[new].name.clone();
     world.hosts[old].spawn(|node| async move {
         drop(node.cluster().transfer_leader(Some(&name)).await);

@@ -207,8 +207,8 @@ impl NetState {
         self.in_flight.insert((arrival_ms, self.seq), packet);
     }
 
-    /// Queues a packet between peers at the first bottleneck in the rest of its `path`. If there is
-    /// none, the packet arrives.
+    /// Queues `packet` at the first bandwidth-limited link in `path`. If there is no such link, or
+    /// the packet is not data between cluster nodes, it is delivered at once.
     fn forward(&mut self, packet: Packet, path: &[Direction], notifications: &mut Notifications) {
         let connection = self.connections.get(&packet.connection);
         let is_peer_data = matches!(packet.kind, PacketKind::Data(..) | PacketKind::Fin(_))

@@ -68,8 +68,8 @@ const NODE_LEASE: Duration = Duration::from_secs(4);
 /// its planned duration.
 const FAULT_PHASE_FACTOR_MAX: u64 = 3;
 
-/// A schedule lasts this many times as long as random faults do, because its events are further
-/// apart.
+/// The factor by which the fault phase is lengthened if it runs a schedule of overlapping faults. A
+/// schedule's events are further apart than the faults of other runs.
 const SCHEDULE_TIME_FACTOR: u64 = 3;
 
 /// In some seeds, the managed load continues for up to this long after recovery. A consumer's
@@ -161,8 +161,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     let mut profile = workload_profile(variant.profile)?;
     let (mut node_lease, mut scenarios) = (NODE_LEASE, 6);
     if config.has_schedule() {
-        // A schedule adds its own writers, so the workload is reduced. The time limits that the
-        // checker applies to a schedule assume the default settings.
+        // A fault schedule adds a writer on each node, so reduce the other load. Use the default
+        // node lease, because the checker's time limits for a schedule assume it.
         (profile.clients, profile.think_time_ms, scenarios) = (6, 400, 2);
         node_lease = NodeSettings::default().node_lease;
     }
@@ -347,7 +347,8 @@ fn run_phases(
     record_final_states(world)
 }
 
-/// Runs the seed's lasting fault and its random faults, and repairs them.
+/// Injects the long-lasting fault that the seed selects, if any, and then random faults. Repairs
+/// all faults before it returns.
 fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
     let (variant, clients) = (Variant::of(config.seed), world.clients.clone());
     let lasting = LastingFault::for_seed(config.seed).and_then(|fault| fault.run(world));
@@ -356,7 +357,8 @@ fn run_nemesis(config: &RunConfig, world: &mut World, load: &Load) -> Injected {
         .fault_counts
         .extend(lasting.map(|number| (number, 1)));
     if variant.has_single_faults {
-        // These writers ensure that a put is in flight whenever the proxy leaves a paused node.
+        // Keep writing, so that a put is in flight whenever the proxy fails over from a paused
+        // node.
         let writers = 2 * clients.nodes.len() as u32;
         let time = Duration::from_secs(config.seconds);
         world.spawn_client(recording::run_paced_writers(clients.clone(), writers, time));

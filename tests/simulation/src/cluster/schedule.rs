@@ -207,7 +207,8 @@ impl Runner<'_> {
         match (self.load.send_replace(load), load) {
             (_, Load::Overload) => self.record(OVERLOAD, "overload", &members, FaultStage::Begin),
             (Load::Overload, _) => self.record(OVERLOAD, "overload", &members, FaultStage::End),
-            // Record other changes of the load too, because larger jobs can expose a faulty link.
+            // This load change neither starts nor ends an overload. Record it anyway, because a
+            // faulty link may only start to cause delays when the jobs become larger.
             _ => self.record(OVERLOAD, &format!("{load:?}"), &[], FaultStage::Once),
         }
     }

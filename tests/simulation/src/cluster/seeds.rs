@@ -29,7 +29,8 @@ const SEED_ELAPSED_MAX: Duration = Duration::from_secs(30 * 60);
 /// a series without any means that the workload no longer tests batches.
 const SEEDS_TO_EXPECT_A_BATCH: u64 = 30;
 
-/// A series of this many seeds must reach every election state.
+/// If at least this many seeds are run, every state in `ELECTION_STATES` must occur in some run.
+/// This detects a loss of test coverage.
 const SEEDS_TO_EXPECT_ALL_STATES: u64 = 50;
 
 /// The parameters for running a range of seeds.
@@ -48,7 +49,8 @@ pub struct SeedSeries {
     pub results: Option<PathBuf>,
     /// Whether to start further seeds after one has not passed.
     pub keep_going: bool,
-    /// See [`RunConfig::forces_schedule`](super::RunConfig::forces_schedule).
+    /// Whether every run uses a schedule of overlapping faults, even if its seed selects other
+    /// faults.
     pub forces_schedule: bool,
 }
 
@@ -58,7 +60,8 @@ struct Totals {
     passed: u64,
     inconclusive: Vec<u64>,
     failed: Vec<u64>,
-    /// The counts of operations and the availability. The other fields are unused.
+    /// The operation counts and availability figures of all runs combined. The other fields of
+    /// [`Coverage`] are not filled in.
     coverage: Coverage,
     simulated_ms: u64,
     /// The sum over all runs of the simulated time multiplied by the number of hosts.

@@ -8,21 +8,23 @@ use trellis_queue::FEATURE_LEVEL;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Variant {
     pub(super) nodes: usize,
-    /// The name of the workload of plain tubes.
+    /// The name of the workload profile for the clients of ordinary beanstalkd tubes.
     pub(super) profile: &'static str,
     /// If set, the cluster starts at this feature level and is upgraded during the faults.
     pub(super) earlier_level: Option<u32>,
-    /// Whether the run also uses managed queues. If not, the clients of plain tubes may guess job
-    /// IDs.
+    /// Whether the run also uses managed queues. If it does not, the beanstalkd clients may send
+    /// commands with guessed job IDs, because these cannot hit a managed queue's message.
     pub(super) has_managed_load: bool,
-    /// Whether the managed load continues after the cluster has recovered.
+    /// Whether the clients of managed queues keep running after the cluster has recovered from all
+    /// faults.
     pub(super) has_healthy_phase: bool,
     /// Whether the run begins with [a deposed leader](super::deposed_leader).
     pub(super) has_deposed_leader: bool,
     /// Whether only one node at a time has a fault. The checker is then stricter, because it can
     /// attribute fewer anomalies to faults.
     pub(super) has_single_faults: bool,
-    /// Whether a [schedule](super::schedule) replaces the lasting and the random faults.
+    /// Whether the run uses a [schedule of overlapping faults](super::schedule) instead of the
+    /// usual long-lasting fault followed by random faults.
     pub(super) has_schedule: bool,
     pub(super) duplicates_messages: bool,
 }

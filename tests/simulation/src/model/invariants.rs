@@ -60,9 +60,9 @@ struct SessionRecord {
     /// The reserves that lost their job before the client received the reply. The node may submit
     /// them again.
     revoked: BTreeSet<usize>,
-    /// The reserves in `revoked` that the node cannot have submitted again, each with the job that
-    /// it lost. Either the node has not applied the revocation yet, or it has closed the
-    /// connection.
+    /// The reserve commands whose job was revoked and that the node cannot have resubmitted,
+    /// because it has not applied the revocation yet or has closed the connection. Maps the
+    /// command's index in the client's script to the job's ID.
     unrepeatable: BTreeMap<usize, u64>,
     /// The replies whose job was taken over before the client received them. The node may already
     /// have been sending them.
@@ -133,7 +133,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Records that a session is still connected after its node has applied the loss of `job`.
+    /// Records that `session` is still connected after its node revoked its reservation of `job`.
+    /// From now on, the node may resubmit the reserve command that had obtained the job.
     pub(crate) fn on_revocation_survived(&mut self, session: SessionId, job: JobId) {
         if let Some(record) = self.sessions.get_mut(&session) {
             record.unrepeatable.retain(|_, lost| *lost != job.0);

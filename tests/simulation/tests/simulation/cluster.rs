@@ -166,7 +166,7 @@ fn seed_8_pauses_a_follower() {
     Run::passing(8).assert_had(PAUSES);
 }
 
-/// This seed also has no managed load.
+/// This seed also covers a run that uses no managed queues.
 #[test]
 fn seed_10_slows_all_disks() {
     Run::passing(10).assert_had(ALL_DISKS_SLOW);

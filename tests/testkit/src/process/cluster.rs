@@ -63,8 +63,8 @@ impl ClusterBuilder {
         self
     }
 
-    /// Chooses the timers. A test must do so before it can kill or freeze a node, so that it does
-    /// not test failover with the tolerant ones by accident.
+    /// Chooses the nodes' timeouts. A test must call this before it can kill or freeze a node, so
+    /// that it does not test failover with the long timeouts of [`Timers::Tolerant`] by accident.
     pub fn timers(mut self, timers: Timers) -> Self {
         self.timers = Some(timers);
         self

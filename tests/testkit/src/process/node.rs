@@ -40,7 +40,7 @@ pub struct LaunchConfig {
     /// `NAME=HOST:PORT` of each node, for `--initial-members`. The flag is omitted if this is
     /// empty.
     pub initial_members: Vec<String>,
-    /// The timers, unless `flags` or `variables` override them.
+    /// The node's failure detection timeouts. Settings in `flags` or `variables` override them.
     pub timers: Timers,
     /// Additional arguments for `trellis serve`.
     pub flags: Vec<String>,

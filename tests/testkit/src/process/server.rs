@@ -170,7 +170,8 @@ fn spawn(command: &ServerCommand, port: u16, dir: &TempDir) -> io::Result<Child>
         .open(dir.path().join("log"))?;
     let data = dir.path().join("data");
     let mut process = super::clean_command(&command.program);
-    // A single server has no peer whose failure it must detect.
+    // Use long timeouts that tolerate a busy machine. A single server does not need short ones,
+    // because it has no peer whose failure it must detect.
     process.envs(Timers::Tolerant.variables(&command.program));
     process.args(&command.leading_args);
     process.args(["-l", "127.0.0.1", "-p", &port.to_string()]);

@@ -5,9 +5,10 @@ use std::{env, path::Path, time::Duration};
 use super::trellis_binary;
 use crate::Release;
 
-/// How quickly the nodes of a cluster give up on each other.
+/// The timeouts after which the nodes of a test cluster treat a peer as failed.
 ///
-/// A node cannot tell a peer that has failed from one that a busy machine does not schedule.
+/// With short timeouts, a healthy node that gets no CPU time on a busy machine can appear to have
+/// failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timers {
     /// The server's defaults, for tests that inject a fault or test failover. A leader that pauses
@@ -26,8 +27,8 @@ impl Timers {
     /// The commit timeout of [`Self::Tolerant`]. It is below the 30 s for which tests wait, so that
     /// a failed test shows the server's error.
     pub const TOLERANT_COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
-    /// The node lease of [`Self::Tolerant`]. It exceeds the commit timeout, so that a node does not
-    /// fence itself before a command times out.
+    /// The node lease of [`Self::Tolerant`]. It exceeds the commit timeout, so that a stalled
+    /// command times out before its node loses the lease and disconnects its clients.
     pub const TOLERANT_NODE_LEASE: Duration = Duration::from_secs(30);
 
     /// Returns how far a follower may lag before it counts as slow. With the server's default,

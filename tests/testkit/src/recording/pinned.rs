@@ -27,8 +27,8 @@ pub const PINNED_BYTES_PER_SECOND: u32 = PUTS_PER_SECOND * PACED_BODY_BYTES;
 /// connections may lead to a process that no longer exists.
 const NEW_CONNECTION_AFTER: Duration = Duration::from_secs(1);
 
-/// The size of each node's range of client numbers. The workload's clients are numbered from 0, the
-/// pinned clients of node 0 from 1,000, those of node 1 from 2,000, and so on.
+/// The number of client IDs set aside for the writers that stay on one node. Node 0's writers start
+/// at 1,000, node 1's at 2,000, and so on. The workload's other clients start at 0.
 const CLIENT_NUMBERS_PER_NODE: u32 = 1_000;
 
 /// Puts jobs into `tube` through `node` and deletes them, until the sender of `load` is dropped.

@@ -44,10 +44,11 @@ pub enum ExpectedValue {
 pub enum Bound {
     /// A constant.
     Number(u64),
-    /// `elapsed`: the time since the latest `from here`, or else since the start of the script. It
-    /// is rounded up to whole seconds.
+    /// Written as `elapsed` in a script: the time since the latest `from here` line, or since the
+    /// script's start if there is none. It is rounded up to whole seconds.
     Elapsed,
-    /// `60-elapsed`: what remains of a timer of this many seconds.
+    /// Written as `N-elapsed` in a script: N seconds minus [`Self::Elapsed`], which is the time
+    /// left on a timer of N seconds.
     Remaining(u64),
 }
 

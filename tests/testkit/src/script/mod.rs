@@ -73,7 +73,8 @@ pub struct Difference {
 pub enum DifferenceKind {
     /// `@differs`: Trellis deliberately deviates from beanstalkd.
     Deliberate,
-    /// `@age`: Trellis follows beanstalkd 1.13, which differs from 1.12.
+    /// The script tag `@age`: beanstalkd 1.12 and 1.13 behave differently, and Trellis follows
+    /// 1.13.
     Version,
 }
 
@@ -131,9 +132,9 @@ pub enum Event {
         /// timeout applies.
         after: Option<Duration>,
     },
-    /// `from here`: the lower bound of the next `(after …)` is measured from this moment. This is
-    /// for a timer that the server starts at some point between this line and the client's last
-    /// command. It also restarts [`Bound::Elapsed`].
+    /// The script line `from here`. The minimum delay of the next reply marked `(after …)` is
+    /// measured from this line instead of from the client's last command. Use it if the server
+    /// starts a timer before that command. It also resets [`Bound::Elapsed`] to zero.
     MarkTime,
     /// The clients must receive nothing for a period.
     ExpectSilence {

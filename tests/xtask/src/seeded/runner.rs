@@ -1,4 +1,4 @@
-//! Builds and runs a test or a suite in the scratch copy.
+//! Builds and runs a test or a suite in the copy of the sources to which bug patches are applied.
 
 use std::{
     fmt,

@@ -1,7 +1,7 @@
-//! Decides from a run's exit code and output whether it has caught a bug.
+//! Decides from a test run's exit code and output whether it has caught a deliberately added bug.
 //!
-//! Only a failed assertion or a violation counts. A run can also time out, crash or do too little
-//! work because of the machine, and would then seem to catch a bug that no test notices.
+//! Only a failed assertion or a reported invariant violation counts. A timeout, a crash or a run
+//! that did too little work may be caused by the machine instead of the bug.
 
 use anyhow::bail;
 
@@ -23,7 +23,7 @@ const MACHINE_ERRORS: [&str; 4] = [
 pub(super) enum Verdict {
     Passed,
     Failed(Failure),
-    /// The run or one of its waits reached a time limit.
+    /// The test run exceeded its time limit, or a test timed out while it waited for a condition.
     TimedOut(Failure),
     /// The run failed for the given reason, which does not show whether the test detects the bug.
     Inconclusive(&'static str),
@@ -74,8 +74,8 @@ pub(super) fn of_tests(code: Option<i32>, output: &str) -> anyhow::Result<Verdic
     })
 }
 
-/// Like [`of_tests`], for a test that runs the simulation. Such a test also fails if its run is
-/// inconclusive.
+/// Like [`of_tests`], for a test that runs the simulation. A failure counts only if the output
+/// reports a violation, because such a test also fails if the simulation was inconclusive.
 pub(super) fn of_simulation_test(code: Option<i32>, output: &str) -> anyhow::Result<Verdict> {
     let lines: Vec<&str> = output.lines().map(str::trim).collect();
     Ok(match (of_tests(code, output)?, violation(&lines)) {
@@ -134,7 +134,8 @@ fn failed_assertion(lines: &[&str]) -> Option<Failure> {
 
 fn violation(lines: &[&str]) -> Option<String> {
     let start = |prefix| lines.iter().position(|line| line.starts_with(prefix));
-    // The disk scenarios print `reason:` for a run that is inconclusive too.
+    // The disk fault tests print `reason:` both for a violation and for an inconclusive run, so
+    // ignore that line if the run was inconclusive.
     let reason =
         start("reason: ").filter(|_| !lines.iter().any(|line| line.starts_with("INCONCLUSIVE: ")));
     // The model checker prints its violation after the replay command.

@@ -83,9 +83,9 @@ pub(crate) fn run(root: &Path, args: &[String]) -> Result<bool> {
     Ok(summarize(&mut report, &skipped) && succeeded)
 }
 
-/// Returns the number of cores for which there is also enough memory, as estimated by
-/// `tests/scripts/cache.sh`. The result is at least two, because some tests reserve most of the
-/// nextest slots that two cores provide.
+/// Returns how many cores the tests may use. The count is capped by `CARGO_BUILD_JOBS`, which
+/// `tests/scripts/cache.sh` derives from the machine's memory. It is at least two, because some
+/// tests reserve most of the nextest threads that are allotted to two cores.
 fn usable_cores() -> Result<usize> {
     let cores = std::thread::available_parallelism()?.get();
     let jobs = std::env::var("CARGO_BUILD_JOBS").ok();

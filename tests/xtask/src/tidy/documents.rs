@@ -42,8 +42,9 @@ pub(super) fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Checks that the pages and headings to which the product's messages refer exist. Also rejects a
-/// page's path inside the text of a message, because such a path is not turned into a link.
+/// Checks that the documentation pages and headings named in user-facing messages exist. Also
+/// rejects a `docs/` path written directly in a message's text, because users would see the bare
+/// path instead of a URL.
 fn check_messages(tree: &Tree, findings: &mut Vec<Finding>) {
     let sources = tree
         .with_suffix(".rs")

@@ -16,7 +16,8 @@ use crate::scale::payload;
 /// The number of commands that a client sends without waiting for a reply.
 const PIPELINE_DEPTH: usize = 16;
 
-/// Lists an entry for each variant of [`Request`]. The list does not compile if one is missing.
+/// Builds a list with a named benchmark case for each variant of [`Request`]. It fails to compile
+/// if a variant is missing.
 macro_rules! for_each_request {
     ($($($variant:ident)|+ => $entry:expr,)+) => {{
         let _is_exhaustive = |request: Request| match request {
@@ -106,7 +107,8 @@ fn pipeline(caller: &mut Caller, request: Request) -> anyhow::Result<()> {
     run(caller, repeat_n(request, PIPELINE_DEPTH))
 }
 
-/// Returns the caller's large jobs for one pipeline.
+/// Returns the IDs of the next [`PIPELINE_DEPTH`] large jobs assigned to `caller`, wrapping around
+/// after the last one.
 fn next_jobs(caller: &Caller) -> impl Iterator<Item = JobId> + use<> {
     let jobs = caller
         .own_jobs()
@@ -148,7 +150,8 @@ fn reserve(caller: &mut Caller, request: Request) -> anyhow::Result<JobId> {
     }
 }
 
-/// Releases the job behind the other large jobs, so that the next reserve must read another body.
+/// Releases `job` with a priority that puts it behind the other large jobs, so that the next
+/// reserve must read a different body.
 fn release(caller: &mut Caller, job: JobId) -> anyhow::Result<()> {
     let (priority, delay) = (Priority(u32::try_from(caller.round + 1)?), Seconds(0));
     run(

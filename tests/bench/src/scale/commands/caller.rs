@@ -18,7 +18,7 @@ pub(super) struct Caller {
     pub(super) beanstalk: Client,
     /// The caller's number, which is less than [`CLIENTS`].
     pub(super) index: usize,
-    /// The number of steps that the caller has already run.
+    /// How many times this client has already run the command under test.
     pub(super) round: usize,
     subject: Subject,
 }

@@ -13,23 +13,23 @@ use crate::scale::constrained::{ConstrainedCluster, REQUEST_TIMEOUT};
 use crate::scale::{payload, queues};
 use crate::servers::api_address;
 
-/// The number of clients that repeat an entry.
+/// The number of clients that concurrently repeat the command under test.
 pub(super) const CLIENTS: usize = 32;
-/// The number of empty queues, which exist to make lists long. They all use the shared queue as
-/// their dead-letter queue.
+/// The number of empty queues that are created to make queue listings long. They all use
+/// [`SHARED_QUEUE`] as their dead-letter queue.
 pub(super) const IDLE_QUEUES: usize = 1_000;
-/// The number of schedules, and also of tokens. This many fill one page of a list.
+/// How many schedules and how many API tokens are created: enough to fill one page of each listing.
 const DOCUMENTS: usize = 100;
 const SHARED_QUEUE: &str = "shared";
-/// The name prefix of the queues that are created for one entry and deleted after it.
+/// The name prefix of the temporary queues that are created to test one command and then deleted.
 const SCRATCH_PREFIX: &str = "scratch-";
 
 const READY_JOBS: u64 = 40_000;
 const DONE_JOBS: u64 = 30_000;
 const FAILED_JOBS: u64 = 1_000;
 const IN_FLIGHT_JOBS: u64 = 1_000;
-/// The number of small jobs in a scratch queue. Adding the large jobs gives the most jobs that one
-/// bulk action changes atomically.
+/// The number of small jobs in a temporary queue. With the large jobs, the queue holds 10,000,
+/// which is the most that one bulk action changes atomically.
 const SCRATCH_JOBS: u64 = 10_000 - LARGE_JOBS;
 /// The number of large jobs in a queue. Their total size exceeds a node's body cache.
 const LARGE_JOBS: u64 = 400;
@@ -37,13 +37,13 @@ const SMALL_BYTES: usize = 256;
 /// A duration that outlasts any run, for timers that must not expire.
 const HOLD_SECONDS: u32 = 43_200;
 
-/// The data on which an entry runs. An entry that changes jobs or history must not use the shared
-/// queue.
+/// The queues and jobs on which a command is tested. `Shared` and `SharedHistory` reuse one queue
+/// across tests, so a command that changes jobs or history must not use them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Data {
-    /// The shared queue and its ready jobs.
+    /// The ready jobs of the queue that is reused across tests.
     Shared,
-    /// The shared queue and its failed jobs.
+    /// The failed jobs of the queue that is reused across tests.
     SharedHistory,
     /// An empty queue for each client.
     Empty,
@@ -53,11 +53,13 @@ pub(super) enum Data {
     Delayed,
     /// One new queue with failed jobs.
     Failed,
-    /// A queue for each client with a part of a backlog, for commands that run once per queue.
+    /// A new queue for each client, with the ready jobs divided among the queues. This is for
+    /// commands that can run only once per queue.
     SplitBacklog,
 }
 
-/// A queue, and the jobs in it that commands can name.
+/// The queue on which a command is tested, and the IDs of its large jobs, for commands that take a
+/// job ID.
 #[derive(Clone)]
 pub(super) struct Subject {
     pub(super) queue: TubeName,
@@ -71,7 +73,8 @@ pub(super) struct DataSet {
 }
 
 impl DataSet {
-    /// Creates the data that entries share. `factor` multiplies all numbers of jobs.
+    /// Creates the queues and jobs that are reused across the tests of all commands. `factor`
+    /// multiplies every job count.
     pub(super) fn create(nodes: &ConstrainedCluster, factor: f64) -> anyhow::Result<Self> {
         let shared = Filler::create(&nodes.cluster.leader()?, SHARED_QUEUE, factor, 1)?;
         shared.consume(&shared.put_small(DONE_JOBS, 0)?, Request::Delete)?;
@@ -94,7 +97,8 @@ impl DataSet {
         })
     }
 
-    /// Returns one subject for all clients, or one for each.
+    /// Sets up the queues and jobs that `data` describes. Returns either one queue for all clients
+    /// or one queue per client.
     pub(super) fn prepare(
         &self,
         nodes: &ConstrainedCluster,
@@ -121,8 +125,8 @@ impl DataSet {
     }
 }
 
-/// Deletes the queues of an entry. Waits until they are gone, so that the deletion does not slow
-/// down the next entry.
+/// Deletes the temporary queues of one command's test. Waits until they are gone, so that the
+/// deletion does not slow down the next test.
 pub(super) fn clean_up(nodes: &ConstrainedCluster, data: Data) -> anyhow::Result<()> {
     if matches!(data, Data::Shared | Data::SharedHistory) {
         return Ok(());
@@ -134,8 +138,8 @@ pub(super) fn clean_up(nodes: &ConstrainedCluster, data: Data) -> anyhow::Result
         if queues.is_empty() {
             return Ok(Ok(()));
         }
-        // These requests fail for a queue that is already being deleted. Their errors therefore do
-        // not end the wait, which lasts until the list is empty.
+        // These requests fail for a queue that is already being deleted, so keep polling despite
+        // errors until no temporary queue is left.
         let result = parallel::map(queues, |queue| {
             let name = queue["name"].as_str().context("a queue has no name")?;
             api.call("PUT", &format!("queues/{name}"), r#"{"history_s":null}"#)?;
@@ -143,11 +147,13 @@ pub(super) fn clean_up(nodes: &ConstrainedCluster, data: Data) -> anyhow::Result
         });
         Ok(Err(format!("{} queues; {:?}", queues.len(), result.err())))
     })?;
-    // A snapshot releases the log and the files of the deleted jobs.
+    // Take a snapshot on each node, so that it can free the log entries and files of the deleted
+    // jobs.
     nodes.flush()
 }
 
-/// Returns the settings of a converted tube that gives each job its own key.
+/// Returns queue settings like those of `trellis tubes convert`. In addition, each job's key is
+/// taken from the `uuid` in its body, so every job has a different key.
 pub(super) fn queue_settings() -> Value {
     let mut settings = queues::converted_settings();
     settings["from_body"] = json!({"key": ["/uuid"]});
@@ -233,7 +239,8 @@ impl Filler {
         Ok(self.subject(large_jobs))
     }
 
-    /// The large jobs fail last, because scans of history begin with the latest record.
+    /// Adds small and large failed jobs. The large jobs fail last, so that a history scan, which
+    /// begins with the newest record, reads them first.
     fn add_failed_jobs(&self) -> anyhow::Result<Subject> {
         self.fail(&self.put_small(FAILED_JOBS, 0)?)?;
         let large_jobs = self.put_large(LARGE_JOBS, 0)?;
@@ -269,7 +276,7 @@ impl Filler {
     }
 
     fn put(&self, count: u64, next_put: impl Fn() -> Request + Sync) -> anyhow::Result<Vec<JobId>> {
-        // Even with a small factor, each client needs its own job.
+        // Create at least one job per client, however small the scale factor is.
         let count = ((count as f64 * self.factor) as usize).max(CLIENTS) / self.parts;
         Ok(put_many(&self.targets, &self.queue, count as u64, next_put)?.concat())
     }

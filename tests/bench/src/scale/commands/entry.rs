@@ -9,13 +9,15 @@ use super::data::Data;
 use crate::api::is_overload;
 use crate::parallel;
 
-/// The pause after a repetition that had no effect. It leaves the CPU to the nodes.
+/// How long a client sleeps after its command had no effect, so that a busy loop does not take CPU
+/// time from the nodes.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// One repetition: the command and the requests that it depends on.
+/// A function that sends the command under test once, along with any requests that set it up.
 pub(super) type Step = fn(&mut Caller) -> anyhow::Result<()>;
 
-/// The error of a step that was accepted but found no jobs, usually because they are used up.
+/// The error for a command that the server accepted but that found no jobs, usually because earlier
+/// repetitions consumed them all.
 #[derive(Debug)]
 pub(super) struct NoJobs;
 
@@ -30,7 +32,8 @@ pub(super) struct Entry {
     step: Step,
 }
 
-/// Creates an entry that repeats `step` on `data`.
+/// Creates a benchmark case that repeatedly calls `step` on the queues and jobs that `data`
+/// describes.
 pub(super) fn on(data: Data, step: Step) -> Entry {
     Entry { data, step }
 }

@@ -22,8 +22,8 @@ use super::verdict::Verdict;
 use crate::parallel;
 
 const WORST_ROWS: usize = 5;
-/// How long other clients are still observed after an entry ends. This is shorter than in other
-/// experiments, because there are about a hundred entries.
+/// How long other clients' latency is still measured after the test of one command ends. It is
+/// short, because about a hundred commands are tested.
 const AFTERMATH: Duration = Duration::from_millis(250);
 
 pub(super) fn estimate_seconds(args: &ScaleArgs) -> f64 {
@@ -68,8 +68,8 @@ pub(super) fn every_command(context: &ExperimentContext) -> anyhow::Result<Vec<V
     Ok(verdicts)
 }
 
-/// Returns the entries called `names`, or all entries if `names` is empty. Fails if the server has
-/// a command without an entry.
+/// Returns the benchmark cases called `names`, or all cases if `names` is empty. Fails if the
+/// server has a command that no case tests.
 fn select(names: &[String]) -> anyhow::Result<Vec<(String, Entry)>> {
     let mut entries = routes::entries();
     entries.extend(sqs::entries()?);
@@ -101,7 +101,7 @@ fn measure(
     duration: Duration,
 ) -> anyhow::Result<Observation> {
     let subjects = data.prepare(nodes, entry.data)?;
-    // Work that blocks the leader does the most harm.
+    // Send the commands to the leader, because blocking it delays other clients the most.
     let leader = nodes.cluster.leader()?;
     let callers = parallel::map(0..CLIENTS, |index| {
         Caller::connect(&leader, index, subjects[index % subjects.len()].clone())

@@ -155,8 +155,8 @@ fn scan(caller: &Caller, path: &str) -> anyhow::Result<()> {
     caller.get(&format!("{path}?{}", scan_query(caller)))
 }
 
-/// Changes the queue's delivery order, which affects every key. The request may fail because it
-/// conflicts with another caller's change.
+/// Toggles fair and ordered delivery, which makes the server reindex every message key in the
+/// queue. The request may fail if another client changes the settings at the same time.
 fn reindex(caller: &Caller, method: &str) -> anyhow::Result<()> {
     let mut settings = queue_settings();
     settings["per_key"] = json!({"fair": caller.toggle(), "ordered": caller.toggle()});
@@ -173,8 +173,8 @@ fn delete_queue(caller: &mut Caller) -> anyhow::Result<()> {
     )
 }
 
-/// Recreates the caller's queue with some jobs. The first round skips this, because it still has
-/// the prepared queue to delete.
+/// Recreates the caller's queue with some jobs, so that it can be deleted again. In the first
+/// round, the queue from the test's setup still exists, so this does nothing.
 pub(super) fn refill(caller: &Caller) -> anyhow::Result<()> {
     if caller.round > 0 {
         caller.send("PUT", "queues/{queue}", queue_settings())?;

@@ -130,7 +130,8 @@ fn is_refusal(error: &anyhow::Error, reason: &str) -> bool {
         .is_some_and(|refusal| refusal.text.contains(reason))
 }
 
-/// Trellis has no policies, so parsing and refusing the request is all of the action's work.
+/// Sends `action`, an SQS action on access policies, and expects `UnsupportedOperation`. Trellis
+/// has no such policies, so the only cost to measure is that of parsing a large request.
 fn expect_unsupported(caller: &Caller, action: &str) -> anyhow::Result<()> {
     match caller.sqs(action, json!({"Label": payload::large()})) {
         Err(error) if is_refusal(&error, "UnsupportedOperation") => Ok(()),
@@ -196,7 +197,7 @@ fn start_move(caller: &Caller, per_second: Option<u32>) -> anyhow::Result<Value>
         format!("{}-target", caller.queue()),
     );
     if caller.round == 0 {
-        // Only a dead-letter queue can be moved.
+        // SQS moves messages only out of a dead-letter queue, so make `source` one.
         caller.send(
             "PUT",
             &format!("queues/{target}"),

@@ -61,8 +61,8 @@ fn tenants() {
     in_namespace("recipes::laravel::tenants", || (), share_workers);
 }
 
-/// Follows the recipe, but stops before it starts the worker, so one job stays in the queue.
-/// Returns the cluster and the proxy.
+/// Runs the setup steps of the Laravel documentation in `page`, but does not start the worker, so
+/// one job stays in the queue. Returns the cluster and proxy processes.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
     link_program(shell, "php", CURRENT_PHP);
@@ -206,7 +206,8 @@ fn assert_postponed_jobs_run(shell: &Shell, worker: &Process) {
         let has_run = output.contains("finished overlapping");
         has_run.then_some(()).ok_or(output)
     });
-    // A job prints its last line before it is deleted, so the workers must not be killed yet.
+    // Wait until the workers have deleted their jobs before killing them. A job's output appears
+    // before its deletion, so the output alone does not show that.
     wait_until("an empty queue", || {
         let queue = shell.queue("emails");
         let is_empty = queue["ready"] == 0 && queue["in_flight"] == 0;

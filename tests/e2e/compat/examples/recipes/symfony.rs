@@ -19,8 +19,8 @@ fn follow_recipe(shell: &Shell) {
     assert_retries_survive_deduplication(shell);
 }
 
-/// Follows the recipe, but stops before it starts the worker, so one job stays in the queue.
-/// Returns the cluster and the proxy.
+/// Runs the setup steps of the Symfony documentation in `page`, but does not start the worker, so
+/// one job stays in the queue. Returns the cluster and proxy processes.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
     let nodes = "127.0.0.1:11300,127.0.0.1:11310,127.0.0.1:11320";
@@ -40,7 +40,7 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     page.save(shell, "src/MessageHandler/SendMailHandler.php");
     page.save(shell, "src/EventListener/ReportFailure.php");
     page.save(shell, ".env");
-    // Symfony would notice the new handler by itself only in debug mode.
+    // Clear Symfony's cache, because outside debug mode it does not detect a newly added handler.
     shell.run("rm -r var/cache");
     [cluster, proxy]
 }

@@ -1,7 +1,7 @@
 //! Tests of recovery from stale disks and restores, with scripted faults.
 //!
-//! They panic if they fail. Integration tests call them, because as unit tests they would make the
-//! compiler optimize the whole simulated node a second time.
+//! Each test is a public function that panics on failure and is called by an integration test. Unit
+//! tests would require a second optimized build of the whole simulated node.
 
 use std::time::Duration;
 

@@ -103,16 +103,16 @@ async fn check_dead_letter_in_flight<P: Environment>(
             "{lease} of {dead_letter_queue} was deleted through {queue}"
         ));
     }
-    // Skip this check if the deletion was retried. The check ends the lease, and a late duplicate
-    // of the deletion could then remove the message.
+    // Skip `check_report` if the delete request was retried. `check_report` ends the message's
+    // lease, and a late duplicate of the delete request could then remove the message.
     if context.level >= 6 && !deleted.retried && deleted.body["done"] == 0 {
         check_report(context, queue, dead_letter_queue, &message).await?;
     }
     Ok(())
 }
 
-/// Checks that a report sent to the source queue cannot replace the error of an attempt that failed
-/// in the dead-letter queue.
+/// Fails a delivery of `message` in `dead_letter_queue`, and checks that a failure report sent to
+/// its original queue, `queue`, cannot overwrite the recorded error.
 async fn check_report<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,

@@ -22,7 +22,8 @@ use super::{
 const KEY_MESSAGES_MAX: usize = 3;
 /// A delay that outlasts every run.
 const NEVER_S: u32 = 30 * 86_400;
-/// The key, the deduplication ID and the delay of each job. A job's index is its version number.
+/// The key, deduplication ID and delay in seconds of each job to submit. Jobs with the same ID are
+/// versions of one job, and the array index serves as the version number.
 const JOBS: [(&str, u32, u32); 10] = [
     ("ordered", 0, 3),
     ("ordered", 1, NEVER_S),
@@ -36,7 +37,7 @@ const JOBS: [(&str, u32, u32); 10] = [
     ("capped", 6, NEVER_S),
 ];
 
-/// A map from deduplication ID to version number.
+/// Maps a deduplication ID to the index in [`JOBS`] of one job that has this ID.
 type Versions = BTreeMap<u32, u32>;
 
 pub(super) fn settings() -> Value {
@@ -49,7 +50,9 @@ pub(super) fn settings() -> Value {
     })
 }
 
-/// Runs the check. `queue` must be empty, have these [`settings`], and have no other clients.
+/// Submits [`JOBS`], and checks that deduplication neither delivers a delayed job early nor loses
+/// its latest version. `queue` must be empty, be configured with [`settings`], and have no other
+/// clients.
 pub(super) async fn run<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,
@@ -66,8 +69,8 @@ pub(super) async fn run<P: Environment>(
     tokio::try_join!(biased; producing, consume(context, queue, &expected)).map(drop)
 }
 
-/// Submits [`JOBS`], and returns the versions that must be delivered. A later version with the same
-/// ID may be delivered instead.
+/// Submits [`JOBS`], and returns the index of each job that must be delivered, by deduplication ID.
+/// A later job with the same ID may be delivered instead.
 async fn produce<P: Environment>(
     context: &ScenarioContext<P>,
     queue: &str,
@@ -78,8 +81,8 @@ async fn produce<P: Environment>(
         let earliest = earliest_by_id.entry(id).or_insert(Nanos::MAX);
         *earliest = (context.shared.now() + u64::from(delay_s) * SECOND).min(*earliest);
         let body = json!({"key": key, "id": id, "version": version, "earliest": earliest});
-        // A put without a reply may take effect at any later time, and replace a later version.
-        // Only the last version of an ID can therefore be a put.
+        // Use a beanstalkd `put` only for the last job with each deduplication ID. A put that gets
+        // no reply may take effect at any later time, and could otherwise replace a newer job.
         let is_last = JOBS[version as usize + 1..].iter().all(|job| job.1 != id);
         let is_accepted = if is_last {
             let reply = put_once(context, queue, 0, delay_s, body.to_string()).await;

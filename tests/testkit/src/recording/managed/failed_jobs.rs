@@ -16,7 +16,8 @@ use super::{
     http::{Request, messages},
 };
 
-/// The framework IDs of the jobs that fail, and of those that must be in the queue at the end.
+/// The IDs that a framework such as Laravel would store in job bodies. `FAILING` lists the jobs
+/// that the test fails, and `EXPECTED` those that must be in the queue after it retries them.
 const FAILING: [&str; 6] = ["dismissed", "repaired", "waiting", "twice", "twice", "once"];
 const EXPECTED: [&str; 3] = ["once", "twice", "waiting"];
 /// Spreads the steps over time, so that faults fall between them.
@@ -27,7 +28,8 @@ struct Tube<'a, P> {
     name: String,
 }
 
-/// Runs in every fourth scenario, from feature level 6.
+/// Checks that retrying failed jobs through two nodes at once requeues each job at most once. The
+/// check runs in every fourth scenario, and requires feature level 6.
 pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<(), String> {
     if context.level < 6 || context.number % 4 != 2 {
         return Ok(());

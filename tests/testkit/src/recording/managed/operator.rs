@@ -151,7 +151,8 @@ impl<P: Environment> Operator<'_, P> {
     }
 
     async fn check_delays(&self) -> Result<(), String> {
-        // Below feature level 6, `max_wait_s` shortens delays, so the check would fail.
+        // Below feature level 6, the deduplication setting `max_wait_s` can shorten a job's delay,
+        // which `delays::run` would report as an early delivery.
         if self.context.level < 6 {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! Drives a recipe's application, and reads what its framework has recorded about the jobs.
+//! Drives a Laravel or Symfony test application, and reads what the framework has recorded about
+//! its jobs.
 
 use super::{
     super::Shell,
@@ -11,7 +12,8 @@ pub(super) struct Application<'a> {
 }
 
 impl<'a> Application<'a> {
-    /// Adds the job classes of `FATES` to an application that follows the recipe.
+    /// Adds a job class for each tested job outcome to the PHP application in `shell`. The
+    /// application must already be set up as the documentation for `framework` describes.
     pub(super) fn new(shell: &'a Shell, framework: &'static str) -> Self {
         shell.run(r#"ln -s "$TESTS"/clients/php/recipes/fates fates"#);
         let app = Self { shell, framework };

@@ -13,8 +13,9 @@ use self::{
 };
 use super::{Page, in_namespace};
 
-/// The job class and the steps of each fate. A framework retries all failed jobs at once, so
-/// `RetriedByFramework` must precede the fates that leave a failed job.
+/// For each job outcome under test, the job class and the shell commands that produce the outcome.
+/// A framework retries all failed jobs at once, so `RetriedByFramework` must precede the entries
+/// that leave a failed job.
 const FATES: [(&str, &str); 8] = [
     ("Success", "send $job; work succeed 1"),
     (
@@ -78,11 +79,11 @@ fn symfony() {
     );
 }
 
-/// Runs and checks every fate. `failed` lists the fates that end as a failed job, with their
-/// errors. `gap` names a fate whose job the framework still lists as failed after it has succeeded,
-/// a mismatch that the recipe warns about.
+/// Produces each job outcome in [`FATES`], and checks that Trellis and the framework agree on it.
+/// `failed` lists the job classes that must end as failed, with their errors. `gap` names a class
+/// with a documented mismatch: the framework still lists its job as failed after it has succeeded.
 fn check_fates(app: &Application<'_>, failed: &[(&str, &str)], gap: Option<&str>) {
-    // The recipe has left one job.
+    // Process the one job that the application's setup left in the queue.
     app.run("work succeed 1");
     let mut expected = Tallies::new();
     for (job, steps) in FATES {

@@ -1,4 +1,5 @@
-//! Checks what the recipes' failure reports contain, and what happens when they do not arrive.
+//! Checks the job failure reports that the documented Laravel and Symfony setups send to Trellis:
+//! what they contain, and what happens when they do not arrive.
 
 use std::net::TcpListener;
 

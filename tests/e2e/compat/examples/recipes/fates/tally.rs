@@ -16,7 +16,8 @@ pub(super) struct Tally {
 pub(super) type Tallies = BTreeMap<String, Tally>;
 
 impl Tally {
-    /// Applies the formulas of `docs/guides/concepts.md`.
+    /// Computes the counts by outcome from a queue's event counters, which `counter` looks up by
+    /// name. `docs/guides/concepts.md` explains the formulas.
     pub(super) fn from_counters(counter: impl Fn(&str) -> u64, failed_jobs: u64) -> Self {
         let deleted_with_error = counter("given_up") + counter("retried_as_copy");
         Self {
