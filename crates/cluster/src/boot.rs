@@ -18,7 +18,9 @@ use crate::{
     bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
     election::task::control_campaigns,
-    health::{member_table::MemberTable, reports::report_periodically},
+    health::{
+        member_table::MemberTable, reports::report_periodically, wall_clocks::poll_wall_clocks,
+    },
     lifecycle::Stage,
     maintenance::task::run_maintenance,
     membership::{probe::probe_unreachable_members, reconcile::reconcile_membership},
@@ -172,6 +174,7 @@ pub fn start_tasks(
                 watch_duplicates(context.clone()),
                 contact_missing_members(context.clone()),
                 await_initial_members(context.clone()),
+                poll_wall_clocks(context.clone()),
                 member_task,
                 watch_for_removal(context, consensus),
             );

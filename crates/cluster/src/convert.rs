@@ -88,6 +88,7 @@ pub(crate) fn encode_member_report(
         jobs_max: report.jobs_max,
         peer_tls: report.peer_tls,
         tls_error: report.tls_error,
+        wall_ms: report.wall_ms,
     }
 }
 
@@ -113,6 +114,7 @@ pub(crate) fn decode_member_report(message: pb::MemberReport) -> (NodeId, Member
         jobs_max: message.jobs_max,
         peer_tls: message.peer_tls,
         tls_error: message.tls_error,
+        wall_ms: message.wall_ms,
     };
     (
         NodeId(message.node),

@@ -35,6 +35,9 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// Records another node's estimate of cluster time.
     fn on_clock_report(&self, node: NodeId, clock: pb::Clock);
 
+    /// Records that the wall clock of `node` showed `wall_ms` at a time that is `age` ago.
+    fn on_wall_clock(&self, node: NodeId, wall_ms: u64, age: Duration);
+
     /// Returns this node's incarnation while its client listeners are open.
     fn incarnation(&self) -> Option<IncarnationId>;
 

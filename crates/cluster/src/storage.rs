@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use trellis_consensus::Membership;
-use trellis_rpc::ClusterId;
+use trellis_rpc::{ClusterId, pb::ClockCheckpoint};
 use trellis_types::{Epoch, NodeId};
 
 use crate::DiskSpace;
@@ -84,6 +84,11 @@ pub trait Disk: Send + Sync + 'static {
     fn quarantine(&self, reason: &str) -> io::Result<()>;
     /// The reason for a quarantine that was recorded before this start, if any.
     fn quarantine_reason(&self) -> Option<String>;
+    /// Reads the stored clock checkpoint, from which the node measures its downtime. It may block
+    /// briefly.
+    fn clock_checkpoint(&self) -> Option<ClockCheckpoint>;
+    /// Durably replaces the clock checkpoint.
+    fn write_clock_checkpoint(&self, checkpoint: ClockCheckpoint) -> io::Result<()>;
     /// Writes the member list to the data directory, for operators and tools that are about to
     /// clear it. Correctness does not depend on the list, so the default implementation does
     /// nothing.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use trellis_rpc::pb::ClockCheckpoint;
 use trellis_types::NodeId;
 
 use crate::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
@@ -77,6 +78,7 @@ pub struct MemoryDisk {
     total: u64,
     compactions: AtomicU64,
     quarantine_reason: Mutex<Option<String>>,
+    clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
 }
 
 impl MemoryDisk {
@@ -87,6 +89,7 @@ impl MemoryDisk {
             total,
             compactions: AtomicU64::new(0),
             quarantine_reason: Mutex::new(None),
+            clock_checkpoint: Mutex::new(None),
         }
     }
 
@@ -132,6 +135,15 @@ impl Disk for MemoryDisk {
 
     fn quarantine(&self, reason: &str) -> io::Result<()> {
         *self.quarantine_reason.lock() = Some(reason.to_owned());
+        Ok(())
+    }
+
+    fn clock_checkpoint(&self) -> Option<ClockCheckpoint> {
+        *self.clock_checkpoint.lock()
+    }
+
+    fn write_clock_checkpoint(&self, checkpoint: ClockCheckpoint) -> io::Result<()> {
+        *self.clock_checkpoint.lock() = Some(checkpoint);
         Ok(())
     }
 

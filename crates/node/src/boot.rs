@@ -28,6 +28,7 @@ use crate::{
     },
     peer_calls::GrpcPeers,
     peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
+    tasks::clock::maintain_clock,
 };
 
 /// The storage and settings that a node starts with. Storage is passed as traits, so that tests can
@@ -76,10 +77,18 @@ where
         version,
     } = parts;
     let network = environment.network.clone();
-    let context = create_context(identity.clone(), disk, &membership, version, network).await?;
+    let context = create_context(
+        identity.clone(),
+        disk.clone(),
+        &membership,
+        version,
+        network,
+    )
+    .await?;
     let incoming = open_peer_port(&*environment.network, membership.listen).await?;
     let wall_clock = environment.wall_clock.clone();
     let data_plane = DataPlane::with_wall_clock(wall_clock, context.id(), settings, state.bodies());
+    data_plane.0.clock.set_checkpoint(disk.clock_checkpoint());
     let observer = Box::new(data_plane.apply_observer());
     let transport = (environment.wrap_transport)(raft_transport(&context));
     let consensus = build_consensus(&context, consensus, log, state, transport, observer).await?;
@@ -108,6 +117,11 @@ where
     let groups = Groups::new(context.clone(), data_plane.clone());
     tokio::spawn(probe_other_groups(groups.clone()));
     tokio::spawn(check_other_groups(groups.clone()));
+    tokio::spawn(maintain_clock(
+        data_plane.0.clone(),
+        consensus.clone(),
+        disk,
+    ));
     let peer_server = serve_peers(groups.clone(), consensus.clone(), incoming);
     let rollout = run_rollout(context.clone());
     let control = Arc::new(data_plane.clone());

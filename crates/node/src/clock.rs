@@ -21,8 +21,11 @@
 //!    a [`ClockReading`]. A new leader continues from the estimate that is based on the most recent
 //!    ping, whether its own or a peer's. This is a *warm start*.
 //! 4. If none of those nodes has an estimate, the cluster is new or was down entirely. In this
-//!    *cold start*, time jumps to the lower median of their wall clocks, so that delays elapse
-//!    during downtime. In an existing cluster, the jump is limited to `max_downtime`.
+//!    *cold start*, time advances by the measured [`downtime`], so that delays elapse meanwhile.
+//!    A new cluster starts at the time of the [`calendar`].
+//!
+//! Cluster time is never aligned with the calendar again. After a clock was corrected by an hour,
+//! the two differ by that hour for good, because catching up would shorten the timers of jobs.
 //!
 //! Invariants:
 //! - A leader's clock starts at or after the last timestamp in the log, so timestamps never
@@ -31,22 +34,36 @@
 //! - `apply` uses only the timestamps in the log. An estimate differs between nodes, and can step
 //!   back when an offset expires.
 //!
-//! The two mutexes of [`ClusterClock`] are never held together. See design 4.
+//! The mutexes of [`ClusterClock`] are never held together. See design 4.
+
+mod calendar;
+mod downtime;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use trellis_consensus::time;
-use trellis_rpc::pb;
+use trellis_rpc::pb::{self, ClockCheckpoint};
 use trellis_types::{NodeId, Timestamp};
 
+use self::{
+    calendar::{WallClocks, WallReading},
+    downtime::Measurement,
+};
 use crate::WallClock;
 
 /// The number of offsets that are kept. This is about ten seconds of pings.
 const SAMPLES_MAX: usize = 50;
+
+/// If the leader's wall clock moves by more than this against cluster time between two pings, the
+/// earlier offsets are discarded.
+const LEADER_STEP_MAX_MS: u64 = 250;
 
 /// A node's clocks, as it reports them in responses to hellos and vote requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +76,8 @@ pub struct ClockReading {
     pub last_ping: Timestamp,
     /// The node's wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
+    /// The checkpoint on the node's disk, from which it measures a downtime.
+    pub checkpoint: Option<ClockCheckpoint>,
 }
 
 /// This node's estimate of cluster time, and the latest clock readings of its peers.
@@ -70,6 +89,11 @@ pub struct ClusterClock {
     samples: Mutex<PingSamples>,
     /// The latest reading of each peer, and when it arrived.
     peer_readings: Mutex<BTreeMap<NodeId, (ClockReading, Instant)>>,
+    wall_clocks: Mutex<WallClocks>,
+    /// The checkpoint on this node's disk.
+    checkpoint: Mutex<Option<ClockCheckpoint>>,
+    /// Notified when the estimate starts over, so that a checkpoint is stored at once.
+    pub(crate) estimate_reset: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +102,8 @@ struct PingSamples {
     /// its arrival. The oldest is first.
     offsets: VecDeque<i64>,
     last_ping: Timestamp,
+    /// The leader's wall clock minus cluster time in the latest ping, in milliseconds.
+    leader_wall_offset: Option<i64>,
 }
 
 /// How a new leader chose the start time of its clock.
@@ -85,10 +111,12 @@ struct PingSamples {
 pub(crate) enum ClockStart {
     /// It continued from the freshest estimate of cluster time.
     Warm,
-    /// It knew no estimate, so it used wall clocks.
+    /// The cluster is new, and starts at calendar time.
+    New,
+    /// All nodes were down.
     Cold {
-        /// How far cluster time jumped past the last timestamp in the log.
-        step_ms: u64,
+        /// How far cluster time advanced, or `None` if the downtime could not be measured.
+        downtime_ms: Option<u64>,
     },
 }
 
@@ -120,14 +148,29 @@ impl ClusterClock {
             wall_clock,
             samples: Mutex::default(),
             peer_readings: Mutex::default(),
+            wall_clocks: Mutex::default(),
+            checkpoint: Mutex::default(),
+            estimate_reset: Notify::new(),
         }
     }
 
     /// Records a ping that was stamped `ping_time` and arrived at `now`. The caller has checked
     /// that its leader has a quorum.
-    pub(crate) fn on_ping(&self, ping_time: Timestamp, now: Instant) {
+    pub(crate) fn on_ping(&self, ping_time: Timestamp, leader_wall_ms: Option<u64>, now: Instant) {
         let offset = to_signed(ping_time.0) - to_signed(self.elapsed_ms(now));
         let mut samples = self.samples.lock();
+        // Cluster time stands still while the leader's host is suspended. The earlier offsets are
+        // then too large, and would make time jump at the next election.
+        let wall_offset = leader_wall_ms.map(|wall_ms| to_signed(wall_ms) - to_signed(ping_time.0));
+        if let (Some(before), Some(after)) = (samples.leader_wall_offset, wall_offset)
+            && before.abs_diff(after) > LEADER_STEP_MAX_MS
+        {
+            samples.offsets.clear();
+        }
+        samples.leader_wall_offset = wall_offset;
+        if samples.offsets.is_empty() {
+            self.estimate_reset.notify_one();
+        }
         if samples.offsets.len() == SAMPLES_MAX {
             samples.offsets.pop_front();
         }
@@ -152,32 +195,55 @@ impl ClusterClock {
     }
 
     fn reading_at(&self, now: Instant, wall_ms: u64) -> ClockReading {
+        let last_ping = self.samples.lock().last_ping;
+        let checkpoint = *self.checkpoint.lock();
         ClockReading {
             cluster_time: self.estimate_at(now),
-            last_ping: self.samples.lock().last_ping,
+            last_ping,
             wall_ms,
+            checkpoint,
         }
     }
 
-    /// Returns the lower median of this node's wall clock and those that its peers have reported,
-    /// in milliseconds since 1970. Among three or more clocks, one that is wrong does not affect
-    /// the result much.
-    pub fn median_wall_ms(&self) -> u64 {
-        let now = time::now();
-        let mut wall_times = vec![self.wall_clock.now_ms()];
-        wall_times.extend(
-            self.peer_readings
-                .lock()
-                .values()
-                .map(|(reading, received_at)| {
-                    reading
-                        .wall_ms
-                        .saturating_add(to_ms(now.saturating_duration_since(*received_at)))
-                }),
-        );
-        wall_times.sort_unstable();
-        let middle = wall_times.len().saturating_sub(1) / 2;
-        wall_times.get(middle).copied().unwrap_or_default()
+    /// Reads this node's own wall clock, in milliseconds since 1970.
+    pub(crate) fn own_wall_ms(&self) -> u64 {
+        self.wall_clock.now_ms()
+    }
+
+    /// Returns [calendar time](calendar), in milliseconds since 1970.
+    pub fn calendar_ms(&self) -> u64 {
+        let own = WallReading {
+            wall_ms: self.own_wall_ms(),
+            at: time::now(),
+        };
+        let cluster_time = self.estimate_at(own.at).unwrap_or_default();
+        self.wall_clocks.lock().median(own, cluster_time.0)
+    }
+
+    /// Records that the wall clock of `node` showed `wall_ms` at the instant `at`.
+    pub(crate) fn record_wall_clock(&self, node: NodeId, wall_ms: u64, at: Instant) {
+        self.wall_clocks
+            .lock()
+            .record(node, WallReading { wall_ms, at });
+    }
+
+    /// Returns the checkpoint that must replace the stored one, if any.
+    pub(crate) fn due_checkpoint(&self, max_downtime: Duration) -> Option<ClockCheckpoint> {
+        let reading = self.reading();
+        // The checkpoint is dated at the last ping. The estimate of an isolated node runs on, but
+        // the cluster may never reach that time.
+        let since_ping_ms = reading.cluster_time?.ms_since(reading.last_ping);
+        let current = ClockCheckpoint {
+            cluster_time: reading.last_ping.0,
+            wall_ms: reading.wall_ms.saturating_sub(since_ping_ms),
+        };
+        let is_due = |stored| downtime::is_due(stored, current, max_downtime);
+        reading.checkpoint.is_none_or(is_due).then_some(current)
+    }
+
+    /// Records which checkpoint is on this node's disk.
+    pub(crate) fn set_checkpoint(&self, checkpoint: Option<ClockCheckpoint>) {
+        *self.checkpoint.lock() = checkpoint;
     }
 
     /// Records a reading that has just arrived from `node`.
@@ -193,6 +259,7 @@ impl ClusterClock {
         reading: ClockReading,
         received_at: Instant,
     ) {
+        self.record_wall_clock(node, reading.wall_ms, received_at);
         let mut readings = self.peer_readings.lock();
         if readings
             .get(&node)
@@ -202,63 +269,72 @@ impl ClusterClock {
         }
     }
 
-    /// Drops the readings of the peers for which `keep` returns false.
-    pub fn retain_peers(&self, keep: impl Fn(NodeId) -> bool) {
-        self.peer_readings.lock().retain(|node, _| keep(*node));
+    /// Sets the other voters, and drops the readings of all remaining nodes.
+    pub(crate) fn set_peers(&self, peers: BTreeSet<NodeId>) {
+        self.peer_readings
+            .lock()
+            .retain(|node, _| peers.contains(node));
+        self.wall_clocks.lock().set_peers(peers, time::now());
     }
 
     /// Creates the clock of a new leader. `last_timestamp` is the last timestamp in the log, or 0
-    /// in a new cluster.
-    ///
-    /// The clock continues from the freshest estimate among this node's and its peers'. If there is
-    /// none, it starts from the wall clocks. In both cases it starts no earlier than
-    /// `last_timestamp`.
+    /// in a new cluster. `majority` is the number of voters that form a majority.
     pub(crate) fn start_leader_clock(
         &self,
         last_timestamp: Timestamp,
+        majority: usize,
         max_downtime: Duration,
         now: Instant,
     ) -> (LeaderClock, ClockStart) {
-        let mut readings = vec![self.reading_at(now, self.wall_clock.now_ms())];
-        // Advance each reading by the time that has passed since it arrived.
-        readings.extend(
-            self.peer_readings
-                .lock()
-                .values()
-                .map(|(reading, received_at)| {
-                    let age_ms = to_ms(now.saturating_duration_since(*received_at));
-                    ClockReading {
-                        cluster_time: reading
-                            .cluster_time
-                            .map(|estimate| estimate.after_ms(age_ms)),
-                        last_ping: reading.last_ping,
-                        wall_ms: reading.wall_ms.saturating_add(age_ms),
-                    }
-                }),
-        );
-        let freshest = readings
-            .iter()
-            .filter_map(|reading| Some((reading.last_ping, reading.cluster_time?)))
-            .max();
-        let (start_time, start) = match freshest {
-            Some((_, estimate)) => (estimate.max(last_timestamp), ClockStart::Warm),
+        let readings = self.readings_at(now);
+        let (start_time, start) = match warm_start_time(&readings, last_timestamp) {
+            Some(start_time) => (start_time, ClockStart::Warm),
+            None if last_timestamp == Timestamp(0) => {
+                (Timestamp(self.calendar_ms()), ClockStart::New)
+            }
             None => {
-                let start_time = cold_start_time(&mut readings, last_timestamp, max_downtime);
-                let step_ms = start_time.ms_since(last_timestamp);
-                (start_time, ClockStart::Cold { step_ms })
+                let measurements = readings
+                    .iter()
+                    .filter_map(ClockReading::measurement)
+                    .collect();
+                let downtime =
+                    downtime::measure(measurements, majority, last_timestamp, max_downtime);
+                let downtime_ms = downtime.counted_ms;
+                let start_time = downtime.since.after_ms(downtime_ms.unwrap_or(0));
+                (start_time, ClockStart::Cold { downtime_ms })
             }
         };
-        (
-            LeaderClock {
-                start_time,
-                started_at: now,
-            },
-            start,
-        )
+        let clock = LeaderClock {
+            start_time,
+            started_at: now,
+        };
+        (clock, start)
+    }
+
+    /// Returns this node's reading and those of its peers, each advanced to `now`.
+    fn readings_at(&self, now: Instant) -> Vec<ClockReading> {
+        let mut readings = vec![self.reading_at(now, self.own_wall_ms())];
+        for (reading, received_at) in self.peer_readings.lock().values() {
+            let age_ms = to_ms(now.saturating_duration_since(*received_at));
+            readings.push(ClockReading {
+                cluster_time: reading
+                    .cluster_time
+                    .map(|estimate| estimate.after_ms(age_ms)),
+                wall_ms: reading.wall_ms.saturating_add(age_ms),
+                ..*reading
+            });
+        }
+        readings
     }
 
     fn elapsed_ms(&self, now: Instant) -> u64 {
         to_ms(now.saturating_duration_since(self.base))
+    }
+}
+
+impl ClockReading {
+    fn measurement(&self) -> Option<Measurement> {
+        Some(Measurement::new(self.checkpoint?, self.wall_ms))
     }
 }
 
@@ -268,6 +344,7 @@ impl From<ClockReading> for pb::Clock {
             cluster_time: reading.cluster_time.map(|now| now.0),
             last_ping: reading.last_ping.0,
             wall_ms: reading.wall_ms,
+            checkpoint: reading.checkpoint,
         }
     }
 }
@@ -278,26 +355,28 @@ impl From<pb::Clock> for ClockReading {
             cluster_time: clock.cluster_time.map(Timestamp),
             last_ping: Timestamp(clock.last_ping),
             wall_ms: clock.wall_ms,
+            checkpoint: clock.checkpoint,
         }
     }
 }
 
-/// Returns the lower median of the wall clocks, but no less than `last_timestamp` and at most
-/// `max_downtime` more. A new cluster has no timestamp yet, and thus no upper limit.
-fn cold_start_time(
-    readings: &mut [ClockReading],
-    last_timestamp: Timestamp,
-    max_downtime: Duration,
-) -> Timestamp {
-    readings.sort_unstable_by_key(|reading| reading.wall_ms);
-    let median = readings
-        .get(readings.len().saturating_sub(1) / 2)
-        .map_or(last_timestamp, |reading| Timestamp(reading.wall_ms));
-    let ceiling = match last_timestamp {
-        Timestamp(0) => median,
-        last_timestamp => last_timestamp.after_ms(to_ms(max_downtime)),
-    };
-    median.min(ceiling).max(last_timestamp)
+/// Returns the estimate that is based on the latest ping, but no less than `last_timestamp`.
+/// Returns `None` if no node has an estimate.
+fn warm_start_time(readings: &[ClockReading], last_timestamp: Timestamp) -> Option<Timestamp> {
+    let (last_ping, estimate) = readings
+        .iter()
+        .filter_map(|reading| Some((reading.last_ping, reading.cluster_time?)))
+        .max()?;
+    // The estimate may come from a node that was cut off while the others were suspended, and then
+    // went on and restarted. Their later checkpoints show that cluster time has fallen behind it.
+    let later_knowledge = readings
+        .iter()
+        .filter_map(ClockReading::measurement)
+        .filter(|measurement| measurement.from > last_ping)
+        .map(|measurement| measurement.until.max(measurement.from))
+        .max();
+    let start_time = later_knowledge.map_or(estimate, |measured| measured.min(estimate));
+    Some(start_time.max(last_timestamp))
 }
 
 fn to_ms(duration: Duration) -> u64 {
@@ -306,150 +385,4 @@ fn to_ms(duration: Duration) -> u64 {
 
 fn to_signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const DAY: Duration = Duration::from_secs(24 * 3600);
-
-    fn after_base(clock: &ClusterClock, ms: u64) -> Instant {
-        clock.base + Duration::from_millis(ms)
-    }
-
-    #[test]
-    fn a_delayed_ping_is_ignored_and_old_samples_expire() {
-        let clock = ClusterClock::default();
-        assert_eq!(
-            clock.estimate_at(after_base(&clock, 0)),
-            None,
-            "there is no estimate before the first ping"
-        );
-        clock.on_ping(Timestamp(10_000), after_base(&clock, 100));
-        // This ping was delayed by 70 ms more than the first.
-        clock.on_ping(Timestamp(10_200), after_base(&clock, 370));
-        assert_eq!(
-            clock.estimate_at(after_base(&clock, 500)),
-            Some(Timestamp(10_400))
-        );
-        // The leader's clock now runs 70 ms behind the first offset. After 50 more pings, that
-        // offset has expired.
-        for step in 1..=50 {
-            clock.on_ping(
-                Timestamp(10_200 + step * 100),
-                after_base(&clock, 370 + step * 100),
-            );
-        }
-        assert_eq!(
-            clock.estimate_at(after_base(&clock, 5_370)),
-            Some(Timestamp(15_200))
-        );
-    }
-
-    #[test]
-    fn a_new_leader_continues_from_the_freshest_estimate() {
-        let clock = ClusterClock::default();
-        clock.on_ping(Timestamp(50_000), after_base(&clock, 0));
-        clock.peer_readings.lock().insert(
-            NodeId(2),
-            (
-                ClockReading {
-                    cluster_time: Some(Timestamp(52_100)),
-                    last_ping: Timestamp(52_000),
-                    wall_ms: 9,
-                },
-                after_base(&clock, 1_000),
-            ),
-        );
-        let (leader_clock, start) =
-            clock.start_leader_clock(Timestamp(51_000), DAY, after_base(&clock, 1_500));
-        assert_eq!(start, ClockStart::Warm);
-        assert_eq!(
-            leader_clock.now(after_base(&clock, 1_500)),
-            Timestamp(52_600)
-        );
-        assert_eq!(
-            leader_clock.now(after_base(&clock, 2_500)),
-            Timestamp(53_600)
-        );
-    }
-
-    #[test]
-    fn a_new_leader_with_an_estimate_ignores_its_wall_clock() {
-        let hour = 3_600_000;
-        for wall_ms in [0, 50_000, 1_000 * hour] {
-            let clock = ClusterClock::new(WallClock::new(move || wall_ms));
-            clock.on_ping(Timestamp(50_000), after_base(&clock, 0));
-            let (leader_clock, start) =
-                clock.start_leader_clock(Timestamp(50_000), DAY, after_base(&clock, 10));
-            assert_eq!(start, ClockStart::Warm);
-            assert_eq!(leader_clock.now(after_base(&clock, 10)), Timestamp(50_010));
-        }
-    }
-
-    #[test]
-    fn one_wrong_wall_clock_among_three_does_not_matter() {
-        for (own_wall_ms, others) in [(7, [5, 900_000]), (900_000, [5, 7]), (0, [7, 9])] {
-            let clock = ClusterClock::new(WallClock::new(move || own_wall_ms));
-            for (node, wall_ms) in others.into_iter().enumerate() {
-                let reading = ClockReading {
-                    wall_ms,
-                    ..ClockReading::default()
-                };
-                clock.record_reading(NodeId(node as u64), reading);
-            }
-            let median = clock.median_wall_ms();
-            assert!((7..1_000).contains(&median), "{median} ms");
-        }
-    }
-
-    #[test]
-    fn a_new_leader_never_starts_before_the_last_entry() {
-        let clock = ClusterClock::default();
-        clock.on_ping(Timestamp(50_000), after_base(&clock, 0));
-        let (leader_clock, _) =
-            clock.start_leader_clock(Timestamp(70_000), DAY, after_base(&clock, 10));
-        assert_eq!(leader_clock.now(after_base(&clock, 10)), Timestamp(70_000));
-    }
-
-    fn cold_start(
-        wall_times: &[u64],
-        last_timestamp: u64,
-        downtime: Duration,
-    ) -> (u64, ClockStart) {
-        let own_wall_ms = wall_times[0];
-        let clock = ClusterClock::new(WallClock::new(move || own_wall_ms));
-        let now = after_base(&clock, 0);
-        for (node, wall_ms) in wall_times.iter().enumerate().skip(1) {
-            let reading = ClockReading {
-                wall_ms: *wall_ms,
-                ..ClockReading::default()
-            };
-            clock
-                .peer_readings
-                .lock()
-                .insert(NodeId(node as u64), (reading, now));
-        }
-        let (leader_clock, start) =
-            clock.start_leader_clock(Timestamp(last_timestamp), downtime, now);
-        (leader_clock.now(now).0, start)
-    }
-
-    #[test]
-    fn a_cold_start_takes_the_lower_median_of_the_wall_clocks_within_bounds() {
-        let hour = 3_600_000;
-        // The downtime counts toward delays, and the outlier is ignored.
-        assert_eq!(
-            cold_start(&[9 * hour, 5 * hour, 400 * hour], hour, DAY),
-            (9 * hour, ClockStart::Cold { step_ms: 8 * hour })
-        );
-        assert_eq!(cold_start(&[9 * hour, 5 * hour], hour, DAY).0, 5 * hour);
-        // The jump is limited to a day after the last entry.
-        assert_eq!(cold_start(&[100 * hour], hour, DAY).0, 25 * hour);
-        // Time does not go back before the last entry.
-        assert_eq!(cold_start(&[hour], 2 * hour, DAY).0, 2 * hour);
-        // A new cluster has no upper limit.
-        assert_eq!(cold_start(&[100 * hour], 0, DAY).0, 100 * hour);
-    }
 }

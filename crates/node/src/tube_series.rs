@@ -42,6 +42,8 @@ struct Series {
     /// An empty tube is removed, and gets a new ID and new counters when it is used again.
     id: TubeId,
     counters: [u64; 2],
+    /// Whether the current round of samples has met the tube.
+    is_sampled: bool,
     /// For each of [`RESOLUTIONS`], the steps in which anything happened, oldest first.
     steps: [VecDeque<TubeStep>; 2],
 }
@@ -68,6 +70,7 @@ impl TubeSeries {
             let series = Series {
                 id: sample.id,
                 counters: if is_new { [0; 2] } else { sample.counters },
+                is_sampled: true,
                 steps: Default::default(),
             };
             self.tubes.insert(name.clone(), series);
@@ -75,6 +78,7 @@ impl TubeSeries {
         let Some(series) = self.tubes.get_mut(name) else {
             return;
         };
+        series.is_sampled = true;
         if std::mem::replace(&mut series.id, sample.id) != sample.id {
             series.counters = [0; 2];
         }
@@ -110,18 +114,41 @@ impl TubeSeries {
     /// Ends a round of samples, whose highest tube ID was `last`, and applies the limits.
     pub(crate) fn end_round(&mut self, last: TubeId, now: Timestamp) {
         self.first_new = self.first_new.max(Some(TubeId(last.0 + 1)));
-        let length_max = STEPS_MAX / (RESOLUTIONS.len() * self.tubes.len()).max(1);
         let is_full = self.tubes.len() >= TUBES_MAX;
         self.was_full |= is_full;
         self.tubes.retain(|_, series| {
             for (steps, resolution) in series.steps.iter_mut().zip(RESOLUTIONS) {
                 let oldest = (resolution.bucket_at(now)).saturating_sub(resolution.buckets_kept());
                 let expired = steps.partition_point(|step| u64::from(step.number) < oldest);
-                steps.drain(..expired.max(steps.len().saturating_sub(length_max)));
-                steps.shrink_to(steps.len() + 1);
+                steps.drain(..expired);
             }
-            !(is_full && series.steps[0].is_empty())
+            let tube_exists = std::mem::take(&mut series.is_sampled);
+            let is_obsolete = !tube_exists && series.steps.iter().all(VecDeque::is_empty);
+            let must_make_room = is_full && series.steps[0].is_empty();
+            !is_obsolete && !must_make_room
         });
+        let length_max = self.length_max();
+        for steps in self.tubes.values_mut().flat_map(|series| &mut series.steps) {
+            steps.drain(..steps.len().saturating_sub(length_max));
+            steps.shrink_to(steps.len() + 1);
+        }
+    }
+
+    /// Returns how many steps one list may keep, so that all lists together have at most
+    /// [`STEPS_MAX`]. A short list leaves the rest of its share to the longer ones.
+    fn length_max(&self) -> usize {
+        let lists = self.tubes.values().flat_map(|series| &series.steps);
+        let mut lengths: Vec<usize> = lists.map(VecDeque::len).collect();
+        lengths.sort_unstable();
+        let mut remaining = STEPS_MAX;
+        for (index, length) in lengths.iter().enumerate() {
+            let share = remaining / (lengths.len() - index);
+            if *length > share {
+                return share;
+            }
+            remaining -= length;
+        }
+        STEPS_MAX
     }
 
     /// Returns the steps in which a tube did anything, oldest first.
@@ -201,5 +228,23 @@ mod tests {
         assert_eq!(series.names().count(), TUBES_MAX);
         series.end_round(TubeId(1), minute(90));
         assert_eq!(series.names().count(), 0);
+    }
+
+    #[test]
+    fn tubes_that_are_gone_shorten_no_other_series() {
+        let mut series = TubeSeries::default();
+        for number in 1..9_000 {
+            series.record(&name(number), sample(number as u64, [1, 0], 1), minute(0));
+        }
+        for number in 0..30 {
+            series.record(&name(0), sample(0, [1, 0], 1), minute(number));
+            series.end_round(TubeId(9_000), minute(number));
+        }
+        assert_eq!(series.steps(&name(0), Resolution::Minute).count(), 30);
+
+        let months_later = minute(100_000);
+        series.record(&name(0), sample(0, [1, 1], 0), months_later);
+        series.end_round(TubeId(9_000), months_later);
+        assert_eq!(series.names().count(), 1);
     }
 }

@@ -1,32 +1,42 @@
 //! Formatting of timestamps.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
+use trellis_node::DataPlane;
 use trellis_types::Timestamp;
 
-/// Converts cluster time to wall-clock time.
+const DAY_MS: u64 = 86_400_000;
+
+/// Converts cluster time to calendar time, by adding the current offset between them.
 ///
-/// The cluster clock is set from wall clocks only in a cold start, so the current offset between
-/// them is added. The offset is truncated to whole seconds, so that small differences between
-/// readings rarely change how a timestamp is formatted.
+/// The offset is rounded to whole seconds, so that small differences between readings and between
+/// nodes rarely change how a timestamp is formatted.
 #[derive(Clone, Copy, Debug)]
 pub struct Calendar {
+    /// The cluster time of the state that is being rendered.
+    pub(crate) now: Timestamp,
     offset_ms: i128,
 }
 
 impl Calendar {
-    /// Measures the offset from `now`, the current cluster time, to this node's wall clock.
-    pub fn at(now: Timestamp) -> Self {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH);
-        let wall = wall.map_or(0, |since| i128::try_from(since.as_millis()).unwrap_or(0));
-        Self::from_clocks(now, wall)
+    /// Measures the offset, for rendering a state that was read at the cluster time `now`.
+    pub(crate) fn at(data_plane: &DataPlane, now: Timestamp) -> Self {
+        let cluster_time = data_plane.cluster_time().unwrap_or_default().max(now);
+        Self {
+            now,
+            ..Self::from_clocks(cluster_time, data_plane.wall_ms().into())
+        }
     }
 
     fn from_clocks(now: Timestamp, wall_ms: i128) -> Self {
         let offset = wall_ms - i128::from(now.0);
         Self {
-            offset_ms: offset / 1_000 * 1_000,
+            now,
+            offset_ms: (offset + 500).div_euclid(1_000) * 1_000,
         }
+    }
+
+    /// Returns the calendar day that covers most of a day of cluster time. Both count from 1970.
+    pub(crate) fn day(self, cluster_day: u64) -> u64 {
+        self.unix_ms(Timestamp(cluster_day * DAY_MS + DAY_MS / 2)) / DAY_MS
     }
 
     /// Converts a cluster timestamp to milliseconds since 1970.
@@ -77,6 +87,8 @@ mod tests {
         );
         let off = Calendar::from_clocks(Timestamp(1_798_797_700_000), wall + 3_600_007);
         assert_eq!(off.format(sent), "2027-01-01T11:00:00.120Z");
+        let lagging = Calendar::from_clocks(sent, wall + i128::from(90 * DAY_MS));
+        assert_eq!(lagging.day(20_819), 20_909);
         assert_eq!(format_day(20_819), "2027-01-01");
     }
 }

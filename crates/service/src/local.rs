@@ -29,6 +29,7 @@ use trellis_types::{GroupId, JobId, Seconds, Timestamp, TubeName, limits};
 use crate::{
     auth::access::Caller,
     budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES},
+    calendar::Calendar,
     error::command_problem,
     history::cache::ScanCache,
     overload::Overload,
@@ -83,6 +84,10 @@ pub struct StateView<'a> {
 }
 
 impl StateView<'_> {
+    pub(crate) fn calendar(&self) -> Calendar {
+        Calendar::at(self.data_plane, self.now)
+    }
+
     /// Returns a message as the caller [may see it](Visibility::redact).
     pub(crate) fn message(&self, job: JobId) -> Option<MessageView> {
         let view = self.machine.message(job)?;
@@ -193,6 +198,11 @@ impl LocalQueues {
     pub fn node(&self) -> Result<&Node, Problem> {
         let starting = || Problem::new(Code::NotServing, "the node is starting or quarantined");
         self.shared.node.get().ok_or_else(starting)
+    }
+
+    /// Returns the calendar for a state that was read at the cluster time `now`.
+    pub fn calendar(&self, now: Timestamp) -> Result<Calendar, Problem> {
+        Ok(Calendar::at(self.node()?.data_plane(), now))
     }
 
     /// Returns this node's group and the routing table, or `None` if there is only one group.

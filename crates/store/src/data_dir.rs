@@ -66,7 +66,7 @@ fn write_format(dir: &Path, number: u32) -> io::Result<()> {
 
 /// The names that may appear in a data directory: Trellis's own, and the file system's
 /// `lost+found`.
-pub(crate) const EXPECTED_NAMES: [&str; 12] = [
+pub(crate) const EXPECTED_NAMES: &[&str] = &[
     "FORMAT",
     RESTORE_MARKER,
     "LOCK",
@@ -74,6 +74,7 @@ pub(crate) const EXPECTED_NAMES: [&str; 12] = [
     "state",
     "snapshots",
     "members",
+    "clock",
     "name",
     "pid",
     "quarantine",

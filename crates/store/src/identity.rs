@@ -59,6 +59,10 @@ struct IdentityRecord {
     /// Encoded like `cluster`.
     #[prost(bytes = "vec", tag = "8")]
     replaced_cluster: Vec<u8>,
+    /// Always set by this release. Releases before 0.6.0 drop the field when they rewrite the
+    /// record, which they do at every start.
+    #[prost(bool, tag = "9")]
+    maintains_clock_file: bool,
 }
 
 const VALUE_NAME: &str = "identity";
@@ -126,6 +130,13 @@ impl IdentityStore {
     /// Whether the log has no identity yet.
     pub(crate) fn is_new(engine: &dyn LogEngine) -> io::Result<bool> {
         Ok(engine.named_value(VALUE_NAME)?.is_none())
+    }
+
+    /// Whether the release that last ran this node keeps the file `clock` up to date.
+    pub(crate) fn maintains_clock_file(engine: &dyn LogEngine) -> io::Result<bool> {
+        let raw = engine.named_value(VALUE_NAME)?.unwrap_or_default();
+        let record = IdentityRecord::decode(&raw[..]).map_err(codec::invalid_data)?;
+        Ok(record.maintains_clock_file)
     }
 
     pub fn get(&self) -> StoredIdentity {
@@ -248,6 +259,7 @@ fn encode(identity: &StoredIdentity) -> Vec<u8> {
         former_address: identity.former_address.clone(),
         admits_initial_members: identity.admits_initial_members,
         replaced_cluster: bytes(identity.replaced_cluster),
+        maintains_clock_file: true,
     }
     .encode_to_vec()
 }

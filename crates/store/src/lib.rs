@@ -2,7 +2,7 @@
 //!
 //! [`Store::open`] opens a data directory, which contains:
 //!
-//! - `LOCK`, `FORMAT`, `members` and `pid`
+//! - `LOCK`, `FORMAT`, `members`, `clock` and `pid`
 //! - `log/`: the Raft log and the node's identity, in segment files that are synced on every write
 //!   ([`LogStore`])
 //! - `state/CURRENT` and `state/<generation>/`: a copy of the state machine in RocksDB, written
@@ -20,6 +20,7 @@
 //! `docs/internals/fault-report.md`.
 
 mod backup;
+mod clock_file;
 mod codec;
 mod data_dir;
 mod error;
@@ -47,6 +48,7 @@ pub use backup::{
     BackupError, BackupLineage, BackupReader, NewNode, RestoreError, RestoreSummary,
     compose_backup, contains_node, find_trailer, load_backup, restore,
 };
+pub use clock_file::{read_clock_checkpoint, write_clock_checkpoint};
 pub use error::{IdentityError, OpenError};
 pub use free_space::free_space;
 pub use identity::{IdentityStore, StoredIdentity};

@@ -17,6 +17,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use trellis_types::manual_link;
 
 use crate::OpenError;
+use crate::clock_file::CLOCK_FILE;
 use crate::data_dir::{self, replace_file, sync_dir};
 use crate::member_list::MEMBERS_FILE;
 
@@ -47,7 +48,14 @@ pub enum QuarantineKind {
 /// The subdirectory to which a rebuild moves the node's files.
 const EVIDENCE_DIR: &str = "evidence";
 /// The files and directories that a rebuild moves, apart from the quarantine file.
-const NODE_FILES: [&str; 5] = ["FORMAT", "log", "state", "snapshots", MEMBERS_FILE];
+const NODE_FILES: [&str; 6] = [
+    "FORMAT",
+    "log",
+    "state",
+    "snapshots",
+    MEMBERS_FILE,
+    CLOCK_FILE,
+];
 
 impl Quarantine {
     pub(crate) const FILE_NAME: &str = "quarantine";

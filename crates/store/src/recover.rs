@@ -78,6 +78,17 @@ impl OfflineReplica {
         self.last_position
     }
 
+    /// Returns when the last entry was written, in milliseconds since 1970. Without a clock
+    /// checkpoint, this is the entry's cluster time, which may differ from the calendar.
+    pub fn last_written_ms(&self) -> u64 {
+        let checkpoint = crate::clock_file::read_clock_checkpoint(&self.dir).unwrap_or_default();
+        let timestamp = self.loaded.machine.now();
+        timestamp
+            .after_ms(checkpoint.wall_ms)
+            .before_ms(checkpoint.cluster_time)
+            .0
+    }
+
     /// Returns the latest membership in the log or the state, whether committed or not.
     pub fn membership(&self) -> &Membership {
         &self.loaded.membership

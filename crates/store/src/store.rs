@@ -110,6 +110,11 @@ impl Store {
                 detail: "it is empty although a state exists".to_owned(),
             });
         }
+        // After a rollback, the checkpoint misses the clock steps since then, which would count as
+        // downtime.
+        if !IdentityStore::maintains_clock_file(&engine).map_err(log_error)? {
+            crate::clock_file::remove(dir).map_err(log_error)?;
+        }
         let engine = wrap(Arc::new(engine));
         let log = LogStore::open(
             engine.clone(),

@@ -67,6 +67,7 @@ impl DataPlaneControl for BlockRecorder {
         pb::Clock::default()
     }
     fn on_clock_report(&self, _: NodeId, _: pb::Clock) {}
+    fn on_wall_clock(&self, _: NodeId, _: u64, _: Duration) {}
     fn incarnation(&self) -> Option<IncarnationId> {
         None
     }

@@ -43,6 +43,9 @@ pub(crate) struct MemberReport {
     pub peer_tls: String,
     /// Why the member has fallen back to plaintext with a peer. Empty if it has not.
     pub tls_error: String,
+    /// The member's wall clock at the time of the report, in milliseconds since 1970. `None` if the
+    /// member or the leader runs a release before 0.6.0.
+    pub wall_ms: Option<u64>,
 }
 
 /// The latest report of each member, with the time at which it was made.

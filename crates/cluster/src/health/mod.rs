@@ -16,3 +16,4 @@ pub(crate) mod reports;
 pub(crate) mod stall;
 pub(crate) mod status;
 mod tls;
+pub(crate) mod wall_clocks;

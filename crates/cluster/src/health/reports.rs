@@ -107,6 +107,10 @@ fn build_report(
         jobs_max: context.jobs_max,
         peer_tls: context.peers.tls_status().mode.as_str().to_owned(),
         tls_error: tls::tls_error(context).unwrap_or_default(),
+        wall_ms: context
+            .data_plane
+            .get()
+            .map(|data_plane| data_plane.clock_report().wall_ms),
     }
 }
 
@@ -134,8 +138,16 @@ fn to_row(report: &pb::NodeReport) -> (NodeId, MemberReport, Duration) {
         jobs_max: report.jobs_max,
         peer_tls: report.peer_tls.clone(),
         tls_error: report.tls_error.clone(),
+        wall_ms: report.wall_ms,
     };
     (NodeId(report.node), row, Duration::ZERO)
+}
+
+fn store_peer_report(context: &ClusterContext, node: NodeId, row: MemberReport, age: Duration) {
+    if let (Some(wall_ms), Some(data_plane)) = (row.wall_ms, context.data_plane.get()) {
+        data_plane.on_wall_clock(node, wall_ms, age);
+    }
+    context.member_table.update(node, row, age);
 }
 
 /// On the leader, adds what followers have acknowledged through Raft to their rows, even if they
@@ -184,7 +196,7 @@ async fn send_report(context: &Arc<ClusterContext>, leader: NodeId, report: pb::
     for message in reply.table {
         let (node, row, age) = convert::decode_member_report(message);
         if node != context.id() {
-            context.member_table.update(node, row, age);
+            store_peer_report(context, node, row, age);
         }
     }
     let failures = reply.catch_up_failures.into_iter();
@@ -253,7 +265,7 @@ pub(crate) fn on_report(
     if !membership.members.contains_key(&node) {
         return Err(Status::not_found(format!("node {node} is not a member")));
     }
-    context.member_table.update(node, row, age);
+    store_peer_report(context, node, row, age);
     let digests = report.digests.into_iter().take(SAMPLES_MAX);
     let samples: Vec<DigestSample> = digests.map(convert::decode_sample).collect();
     compare_digests(context, node, samples.clone());

@@ -259,9 +259,9 @@ impl NodeContext {
 
     /// Records a ping from a leader with a quorum. It updates the estimate of cluster time and
     /// postpones fencing.
-    pub(crate) fn on_valid_ping(&self, ping_time: Timestamp) {
+    pub(crate) fn on_valid_ping(&self, ping_time: Timestamp, leader_wall_ms: Option<u64>) {
         let now = time::now();
-        self.clock.on_ping(ping_time, now);
+        self.clock.on_ping(ping_time, leader_wall_ms, now);
         *self.last_leader_contact.lock() = Some(now);
     }
 

@@ -45,6 +45,12 @@ impl DataPlaneControl for DataPlane {
         self.clock_report()
     }
 
+    fn on_wall_clock(&self, node: NodeId, wall_ms: u64, age: Duration) {
+        if let Some(at) = trellis_consensus::time::now().checked_sub(age) {
+            self.0.clock.record_wall_clock(node, wall_ms, at);
+        }
+    }
+
     fn on_clock_report(&self, node: NodeId, clock: pb::Clock) {
         self.on_clock_report(node, clock);
     }

@@ -364,10 +364,10 @@ impl DataPlane {
         self.0.clock.now()
     }
 
-    /// Returns the lower median of the wall clocks of this node and its peers, in milliseconds
+    /// Returns calendar time, which is the median of the voters' wall clocks, in milliseconds
     /// since 1970. Unlike cluster time, it can jump in either direction.
     pub fn wall_ms(&self) -> u64 {
-        self.0.clock.median_wall_ms()
+        self.0.clock.calendar_ms()
     }
 
     /// Whether the leader task is running on this node.

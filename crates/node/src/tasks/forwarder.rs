@@ -286,7 +286,8 @@ impl ForwardStream<'_> {
             .leader_commit
             .store(ping.commit_index, Ordering::Relaxed);
         if ping.quorum_age_ms <= QUORUM_AGE_MAX_MS {
-            self.context.on_valid_ping(Timestamp(ping.cluster_time_ms));
+            self.context
+                .on_valid_ping(Timestamp(ping.cluster_time_ms), ping.wall_ms);
         }
         if ping.incarnation_ended {
             self.context.on_incarnation_ended(self.incarnation);

@@ -9,6 +9,7 @@
 
 pub(crate) mod apply;
 mod claims;
+pub(crate) mod clock;
 pub(crate) mod dismissal;
 pub(crate) mod fencing;
 pub(crate) mod forwarder;

@@ -65,6 +65,7 @@ pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver
     let data_plane = node.data_plane().clone();
     let mut cached: BTreeMap<String, CachedSchedule> = BTreeMap::new();
     let mut last_maintenance = Instant::now();
+    let mut previous_now = 0;
     let mut unused = UnusedQueues::default();
     while !*stop.borrow_and_update() {
         let mut next_check = time::next_tick(POLL_INTERVAL);
@@ -81,7 +82,9 @@ pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver
                     .collect();
                 unused.delete_unused(&data_plane, &used).await;
             }
-            let updates = pending_updates(&cached, now, is_maintenance_due);
+            let was_set_back = now < previous_now;
+            previous_now = now;
+            let updates = pending_updates(&cached, now, is_maintenance_due || was_set_back);
             if updates.is_empty() {
                 let next = cached
                     .values()
@@ -196,6 +199,23 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     let mut next = after(due)?;
     let (mut last_due, mut missed) = (due, 0_u32);
     let is_missed = due < now - LATE_MAX_S;
+    // The clocks were set back by days, and have been corrected. The runs up to the last one were
+    // not missed, and must not be repeated.
+    if is_missed
+        && matches!(schedule.timing, Timing::Cron { .. })
+        && let Some(last) = schedule
+            .last
+            .as_ref()
+            .filter(|last| (due..=now).contains(&last.due))
+    {
+        return Some(ScheduleUpdate {
+            schedule: Schedule {
+                next: after(last.due)?,
+                ..schedule.clone()
+            },
+            sends_message: false,
+        });
+    }
     // Missed runs are merged up to this time. `Skip` stops before the runs that are only slightly
     // late, so that each of those still sends its message.
     let until = match schedule.missed {
@@ -360,8 +380,10 @@ pub(crate) async fn send_now(
         idempotency_key,
         ..send
     });
+    // A manual run does not stand in for a regular one that is overdue.
+    let before_next = schedule.next.map_or(now, |next| now.min(next - 1));
     let last = LastRun {
-        due: schedule.last.as_ref().map_or(now, |last| last.due),
+        due: schedule.last.as_ref().map_or(before_next, |last| last.due),
         at: now,
         sent: true,
         missed: 0,
@@ -471,5 +493,18 @@ mod tests {
         let schedule = with_corrected_next(&schedule, earlier).unwrap_or(schedule);
         let (sent, _) = simulate(schedule, earlier, 60 * MINUTE);
         assert_eq!(sent, 0);
+    }
+
+    #[test]
+    fn a_step_back_and_its_correction_repeat_no_run() {
+        let start = 30_000_000 * MINUTE;
+        let ran_at = start + MINUTE;
+        let (_, schedule) = simulate(every_minute(MissedRunPolicy::Once, start), start, ran_at);
+        for step in [10 * MINUTE, 90 * 24 * 60 * MINUTE] {
+            let set_back =
+                with_corrected_next(&schedule, ran_at - step).unwrap_or_else(|| schedule.clone());
+            let (sent, corrected) = simulate(set_back, ran_at + 10, ran_at + 20);
+            assert_eq!((sent, corrected.next), (0, Some(ran_at + MINUTE)));
+        }
     }
 }

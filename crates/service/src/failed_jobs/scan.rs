@@ -99,22 +99,22 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
             machine.history_segments(&name),
             counts,
             since,
-            replica.now,
+            replica.calendar(),
             name,
         ))
     };
     let found = local.read_history(read_state, move |state, reader| {
-        let Some((segments, counts, complete_since, now, queue)) = state else {
+        let Some((segments, counts, complete_since, calendar, queue)) = state else {
             return Ok(None);
         };
         read(&QueueHistory {
             queue: &queue,
-            calendar: Calendar::at(now),
+            calendar,
             counts,
             reader,
             segments,
             complete_since,
-            now,
+            now: calendar.now,
         })
         .map(Some)
     });

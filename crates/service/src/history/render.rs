@@ -77,13 +77,13 @@ pub(super) fn message(
     stored: &StoredRecord,
     resolution: Option<FailureResolution>,
     set_body: impl FnOnce(&mut Message, &[u8], &[u8]),
-    now: Timestamp,
+    calendar: Calendar,
 ) -> Option<Message> {
     let (record, stored_exit) = (&stored.record, stored.record.exit.as_ref()?);
     let mut message = Message {
         state: None,
-        finished: exit(queue, record, resolution, now),
-        ..render::message(&message_view(queue, record, stored_exit), None, now)
+        finished: exit(queue, record, resolution, calendar),
+        ..render::message(&message_view(queue, record, stored_exit), None, calendar)
     };
     if stored_exit.keeps_body {
         set_body(&mut message, &stored.body, &stored.trailer);
@@ -106,7 +106,7 @@ pub(super) fn exit(
     queue: &TubeName,
     record: &HistoryRecord,
     resolution: Option<FailureResolution>,
-    now: Timestamp,
+    calendar: Calendar,
 ) -> Option<exit::Exit> {
     let exit = record.exit.as_ref()?;
     let moved_to = match &exit.reason {
@@ -115,7 +115,7 @@ pub(super) fn exit(
     };
     Some(exit::Exit {
         queue: queue.to_string(),
-        at: Calendar::at(now).format(record.at),
+        at: calendar.format(record.at),
         outcome: outcome(&exit.reason),
         failed: record.is_failed_job(),
         resolution: resolution
@@ -138,12 +138,12 @@ pub(super) fn attempt(
     queue: &TubeName,
     attempt: &Attempt,
     ended: Timestamp,
-    now: Timestamp,
+    calendar: Calendar,
 ) -> history::Attempt {
     history::Attempt {
         number: attempt.number,
         queue: queue.to_string(),
-        started_at: Calendar::at(now).format(attempt.started),
+        started_at: calendar.format(attempt.started),
         duration_ms: ended.ms_since(attempt.started),
         outcome: match attempt.outcome {
             Done if !attempt.error.is_empty() => history::AttemptOutcome::Failed,
@@ -160,12 +160,12 @@ pub(super) fn attempt(
 pub(super) fn event(
     queue: &TubeName,
     record: &HistoryRecord,
-    now: Timestamp,
+    calendar: Calendar,
 ) -> Option<history::Event> {
     let attempt = record.attempt.as_ref()?;
     Some(history::Event {
         queue: queue.to_string(),
-        at: Calendar::at(now).format(record.at),
+        at: calendar.format(record.at),
         kind: match attempt.outcome {
             Died => history::EventKind::Dead,
             Retried => history::EventKind::Retried,
@@ -176,8 +176,12 @@ pub(super) fn event(
 }
 
 /// Describes which period a queue's history covers.
-pub(super) fn coverage(queue: &TubeName, history: Option<HistoryView>, now: Timestamp) -> Coverage {
-    let since = history.map(|history| Calendar::at(now).format(history.complete_since));
+pub(super) fn coverage(
+    queue: &TubeName,
+    history: Option<HistoryView>,
+    calendar: Calendar,
+) -> Coverage {
+    let since = history.map(|history| calendar.format(history.complete_since));
     let suspended = history.is_some_and(|history| history.is_suspended);
     let summary = match &since {
         None => format!(

@@ -74,7 +74,7 @@ pub(crate) async fn report(
     // `apply` cannot read the history, so this node looks for the finished message.
     let name = queue.clone();
     let read_state = move |replica: &StateView<'_>| {
-        let coverage = coverage(&name, replica.machine.history(&name), replica.now);
+        let coverage = coverage(&name, replica.machine.history(&name), replica.calendar());
         (
             replica.machine.history_segments(&name),
             coverage.summary,

@@ -46,7 +46,7 @@ pub(crate) async fn resend(
             return Err(never_assigned(&id));
         }
         let live_in = machine.message(job).map(|message| message.queue);
-        let coverage = coverage(&name, machine.history(&name), replica.now);
+        let coverage = coverage(&name, machine.history(&name), replica.calendar());
         Ok((machine.history_segments(&name), coverage.summary, live_in))
     };
     let read = move |state: Result<(Vec<_>, String, Option<TubeName>), Problem>,

@@ -132,7 +132,7 @@ pub(crate) async fn search(
         has_reports,
         started,
         period,
-        calendar: Calendar::at(started),
+        calendar: local.calendar(started)?,
         local,
         queue,
         query,
@@ -166,7 +166,7 @@ pub(crate) async fn search(
         Some(render::coverage(
             queue,
             replica.machine.history(queue),
-            replica.now,
+            search.calendar,
         ))
     })?;
     Ok(SearchResults {
@@ -281,10 +281,11 @@ impl Search {
                 }
             }
         }
+        let calendar = replica.calendar();
         let messages = views.iter().map(|view| {
             let message = Message {
                 state: Some(state_of(view)),
-                ..messages::render::message(view, max_retries, now)
+                ..messages::render::message(view, max_retries, calendar)
             };
             (message, replica.body(view))
         });
@@ -419,7 +420,9 @@ impl Search {
         let set_body = |message: &mut Message, body: &[u8], trailer: &[u8]| {
             message.set_summary(body, trailer, list.encoding)
         };
-        if let Some(message) = render::message(&self.queue, &stored, resolution, set_body, now) {
+        if let Some(message) =
+            render::message(&self.queue, &stored, resolution, set_body, self.calendar)
+        {
             page.add(message);
         }
         Ok(())

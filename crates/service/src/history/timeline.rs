@@ -58,7 +58,7 @@ pub(crate) async fn show(
     if !state.was_assigned {
         return Err(never_assigned(&id));
     }
-    let now = state.now;
+    let calendar = cx.local.calendar(state.now)?;
     let resolution = records
         .iter()
         .find_map(|(_, entry)| entry.record.resolution());
@@ -74,7 +74,7 @@ pub(crate) async fn show(
     let queue = Some(queue.to_owned());
     let message = match state.live {
         Some((view, body)) => {
-            let message = messages::render::message(&view, state.max_retries, now);
+            let message = messages::render::message(&view, state.max_retries, calendar);
             Some(with_details(cx.local, message, body, encoding).await?)
         }
         None => {
@@ -85,7 +85,7 @@ pub(crate) async fn show(
                     message.set_details(body, trailer, encoding)
                 };
                 Ok(last_exit.and_then(|(queue, entry)| {
-                    render::message(&queue, &entry, resolution, set_body, now)
+                    render::message(&queue, &entry, resolution, set_body, calendar)
                 }))
             })
             .await?
@@ -102,14 +102,14 @@ pub(crate) async fn show(
                     .as_ref()
                     .filter(|attempt| !attempt.outcome.is_event())?,
                 record.at,
-                now,
+                calendar,
             ))
         })
         .collect();
     attempts.sort_by_key(|attempt| attempt.number);
     let exits = records.iter();
     let exits =
-        exits.filter_map(|(queue, entry)| render::exit(queue, &entry.record, resolution, now));
+        exits.filter_map(|(queue, entry)| render::exit(queue, &entry.record, resolution, calendar));
     let ended_attempts = message.as_ref().map_or(0, |message| {
         let is_running = message.state == Some(MessageState::InFlight);
         message.attempt.saturating_sub(is_running.into())
@@ -125,7 +125,7 @@ pub(crate) async fn show(
         attempts,
         exits: exits.collect(),
         events: (records.iter())
-            .filter_map(|(queue, entry)| render::event(queue, &entry.record, now))
+            .filter_map(|(queue, entry)| render::event(queue, &entry.record, calendar))
             .collect(),
     };
     Ok(Reply::from(timeline).with_permit(permit))

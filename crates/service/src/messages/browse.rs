@@ -78,8 +78,9 @@ pub(super) fn render_listed(
 ) -> Result<Vec<(Message, PinnedBody)>, Problem> {
     let max_retries =
         local.read_local(|replica| replica.machine.settings(queue)?.0.policy.max_retries)?;
+    let calendar = local.calendar(now)?;
     let messages = page.into_iter().map(|(view, body)| {
-        let mut message = render::message(&view, max_retries, now);
+        let mut message = render::message(&view, max_retries, calendar);
         if state == Some(MessageState::Dead) {
             message.state = state;
         }
@@ -106,9 +107,9 @@ pub(crate) async fn show(
             .filter(|message| message.belongs_to(&name));
         let body = message.as_ref().map(|message| replica.body(message));
         let max_retries = queue.managed.and_then(|managed| managed.policy.max_retries);
-        Some((message.zip(body), max_retries, replica.now))
+        Some((message.zip(body), max_retries, replica.calendar()))
     });
-    let (found, max_retries, now) = result.await?;
+    let (found, max_retries, calendar) = result.await?;
     let missing = || {
         let detail = format!("message {id:?} does not exist in {queue}");
         Problem::new(Code::MessageNotFound, detail)
@@ -118,7 +119,7 @@ pub(crate) async fn show(
         .local
         .reserve_memory(queue.as_str(), view.body_bytes as usize)
         .await?;
-    let mut message = render::message(&view, max_retries, now);
+    let mut message = render::message(&view, max_retries, calendar);
     if view.queue != queue {
         message.state = Some(MessageState::Dead);
     }

@@ -65,8 +65,9 @@ pub(crate) async fn pull(
         .queue
         .managed
         .and_then(|item| item.policy.max_retries);
+    let calendar = cx.local.calendar(leased.now)?;
     let messages = leased.messages.iter().map(|item| {
-        let mut message = render::delivery(&item.view, max_retries, leased.now);
+        let mut message = render::delivery(&item.view, max_retries, calendar);
         message.set_content(&item.body, &item.trailer, query.encoding);
         message
     });

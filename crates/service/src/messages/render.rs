@@ -9,7 +9,7 @@ use trellis_api::{
 };
 use trellis_node::{PinnedBody, load_body};
 use trellis_queue::managed::{MessageView, Phase};
-use trellis_types::{SessionId, Timestamp};
+use trellis_types::SessionId;
 
 use super::scan::{examine_bodies, loaded_bytes_max};
 use crate::{calendar::Calendar, local::LocalQueues};
@@ -61,9 +61,8 @@ pub(crate) async fn with_details(
 }
 
 /// Renders a message without its body.
-pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timestamp) -> Message {
-    let calendar = Calendar::at(now);
-    let remaining_ms = view.until.map(|until| until.ms_since(now));
+pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, calendar: Calendar) -> Message {
+    let remaining_ms = view.until.map(|until| until.ms_since(calendar.now));
     let is_in_flight = view.phase == Phase::InFlight;
     Message {
         id: message_id(view.job),
@@ -99,14 +98,18 @@ pub(crate) fn message(view: &MessageView, max_retries: Option<u32>, now: Timesta
 }
 
 /// As [`message`], for the worker that receives it.
-pub(crate) fn delivery(view: &MessageView, max_retries: Option<u32>, now: Timestamp) -> Message {
+pub(crate) fn delivery(
+    view: &MessageView,
+    max_retries: Option<u32>,
+    calendar: Calendar,
+) -> Message {
     Message {
         lease_id: Some(lease_id(view).to_string()),
         state: None,
         held_by: None,
         held_since: None,
         worker: None,
-        ..message(view, max_retries, now)
+        ..message(view, max_retries, calendar)
     }
 }
 

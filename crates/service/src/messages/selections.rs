@@ -31,7 +31,6 @@ use super::{
     search::{EXAMINED_MAX, SearchPage, SearchPosition, search, search_keyed},
 };
 use crate::{
-    calendar::Calendar,
     context::Context,
     local::{LocalQueues, StateView},
 };
@@ -88,7 +87,7 @@ pub(crate) async fn select(
         count: selection.count,
         at_least: (!is_complete).then_some(true),
         sample: summarize(cx.local, sample, &Filter::default(), Encoding::Auto).await?,
-        expires_at: Calendar::at(now).format(selection.expires_at()),
+        expires_at: cx.local.calendar(now)?.format(selection.expires_at()),
     })
 }
 

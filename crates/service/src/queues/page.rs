@@ -9,6 +9,7 @@ use trellis_queue::{Machine, TubeCursor, TubeView};
 use trellis_types::{Timestamp, TubeName, limits};
 
 use super::status::last_failure;
+use crate::calendar::Calendar;
 
 /// The order in which tubes are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,13 +150,15 @@ pub fn list_page(
 ) -> QueuePage {
     let cluster = node.cluster();
     let now = node.data_plane().cluster_time().unwrap_or_default();
+    let calendar = Calendar::at(node.data_plane(), now);
     let mut queues: Vec<QueueSummary> = Vec::new();
     let mut has_more = false;
     let mut scanned = ScanTotals::default();
     let mut next = Some(TubeCursor::default());
     while let Some(start) = next {
         let mut found;
-        (found, next) = scan(cluster, start, filter, order, now, &mut scanned).unwrap_or_default();
+        (found, next) =
+            scan(cluster, start, filter, order, calendar, &mut scanned).unwrap_or_default();
         if let Some(retain) = filter.retain {
             retain(&mut found);
         }
@@ -167,7 +170,7 @@ pub fn list_page(
     if !order.needs_failures() {
         let add_failures = |machine: &Machine| {
             let page = queues.drain(..);
-            page.map(|queue| with_failures(machine, queue, now))
+            page.map(|queue| with_failures(machine, queue, calendar))
                 .collect()
         };
         queues = cluster.with_machine(add_failures).unwrap_or_default();
@@ -208,11 +211,11 @@ fn scan(
     start: TubeCursor,
     filter: QueueFilter<'_>,
     order: QueueOrder,
-    now: Timestamp,
+    calendar: Calendar,
     scanned: &mut ScanTotals,
 ) -> Option<(Vec<QueueSummary>, Option<TubeCursor>)> {
     cluster.with_machine(|machine| {
-        let now = now.max(machine.now());
+        let now = calendar.now.max(machine.now());
         let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);
         let mut summaries = Vec::new();
         for tube in tubes {
@@ -229,7 +232,7 @@ fn scan(
             let queue = filter.matches(tube).then(|| summarize(machine, tube, now));
             let queue = queue.flatten().map(|queue| {
                 if order.needs_failures() {
-                    with_failures(machine, queue, now)
+                    with_failures(machine, queue, calendar)
                 } else {
                     queue
                 }
@@ -283,8 +286,8 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
 
 /// Fills in the failures of the last hour. That sums up to 60 time buckets, so it is done only for
 /// tubes that are returned, or when sorting by failures.
-fn with_failures(machine: &Machine, mut queue: QueueSummary, now: Timestamp) -> QueueSummary {
-    let now = now.max(machine.now());
+fn with_failures(machine: &Machine, mut queue: QueueSummary, calendar: Calendar) -> QueueSummary {
+    let now = calendar.now.max(machine.now());
     if let Ok(name) = TubeName::parse(queue.name.as_bytes()) {
         let totals = machine.totals_last_hour(&name, now);
         queue.failures_last_hour = totals.map(|totals| totals.failed);
@@ -292,7 +295,7 @@ fn with_failures(machine: &Machine, mut queue: QueueSummary, now: Timestamp) -> 
         queue.dropped_last_hour = totals.map(|totals| totals.dropped);
         queue.last_failure = machine
             .last_failure(&name)
-            .map(|failure| last_failure(failure, now));
+            .map(|failure| last_failure(failure, calendar));
     }
     queue
 }

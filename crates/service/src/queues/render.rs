@@ -78,7 +78,7 @@ pub(crate) fn queue(
         ready_dead_letters: dead_letters.ready,
         last_failure: managed
             .and_then(|managed| managed.last_failure.as_ref())
-            .map(|failure| last_failure(failure, now)),
+            .and_then(|failure| Some(last_failure(failure, local.calendar(now).ok()?))),
         status,
     }
 }

@@ -98,11 +98,11 @@ pub fn add_statuses(node: &Node, push: Option<&Push>, queues: &mut [QueueSummary
     }
 }
 
-pub(super) fn last_failure(failure: &FailureRecord, now: Timestamp) -> LastFailure {
+pub(super) fn last_failure(failure: &FailureRecord, calendar: Calendar) -> LastFailure {
     LastFailure {
         message_id: message_id(failure.job),
-        at: Calendar::at(now).format(failure.at),
-        age_s: now.seconds_since(failure.at),
+        at: calendar.format(failure.at),
+        age_s: calendar.now.seconds_since(failure.at),
         error: error_line(&failure.error),
     }
 }

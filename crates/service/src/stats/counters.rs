@@ -130,7 +130,7 @@ pub(crate) async fn series(
     });
     let (steps, now) = result.await?;
     let steps = steps.unwrap_or_else(|| series::empty_steps(resolution, count, now));
-    let mut series = series::render(steps, resolution, now);
+    let mut series = series::render(steps, resolution, cx.local.calendar(now)?);
     series::add_samples(&mut series, cx.local.node()?, &[queue], resolution, now);
     Ok(series)
 }

@@ -91,14 +91,17 @@ async fn list_local(
             let may_read = || caller.may(Permission::Queue(Access::Read, view.queue.as_str()));
             view.phase == Phase::InFlight && (may_read_all || may_read())
         });
-        (replica.with_bodies(still_in_flight.collect()), replica.now)
+        (
+            replica.with_bodies(still_in_flight.collect()),
+            replica.calendar(),
+        )
     });
-    let (found, now) = messages.await?;
+    let (found, calendar) = messages.await?;
     let messages = examine_bodies(local, found, job::BODY_BYTES_MAX, move |view, content| {
         Some(Message {
             name: content.and_then(|content| job::name_of(content.body)),
             queue: Some(view.queue.to_string()),
-            ..render::message(&view, None, now)
+            ..render::message(&view, None, calendar)
         })
     })
     .await?;

@@ -23,9 +23,8 @@ pub(super) fn steps_in(range: Range) -> (Resolution, u64) {
 pub(super) fn render(
     steps: impl IntoIterator<Item = (u64, Totals)>,
     resolution: Resolution,
-    now: Timestamp,
+    calendar: Calendar,
 ) -> Series {
-    let calendar = Calendar::at(now);
     let steps = steps.into_iter().map(|(number, totals)| {
         let start_ms = calendar.unix_ms(Timestamp(number * resolution.ms()));
         Step {
@@ -101,7 +100,7 @@ pub(crate) fn of_all_queues(node: &Node, range: Range, visible: impl Fn(&str) ->
             }
         });
     }
-    let mut series = render(sums, resolution, now);
+    let mut series = render(sums, resolution, Calendar::at(node.data_plane(), now));
     let mut names: Vec<_> =
         (node.data_plane()).tube_series(|samples| samples.names().cloned().collect());
     names.retain(|name: &TubeName| visible(name.as_str()));

@@ -85,13 +85,14 @@ async fn local_usage(
             let may_read =
                 |name: &&TubeName| caller.may(Permission::Queue(Access::Read, name.as_str()));
             let (mut days, mut used) = (BTreeMap::<u64, u64>::new(), Vec::new());
+            let calendar = replica.calendar();
             for name in tubes.filter(may_read) {
                 let mut operations = 0;
                 for (number, totals) in
                     queue_steps(replica, name, Resolution::Day, count).unwrap_or_default()
                 {
                     operations += totals.operations;
-                    *days.entry(number).or_default() += totals.operations;
+                    *days.entry(calendar.day(number)).or_default() += totals.operations;
                 }
                 if operations > 0 {
                     used.push((name.clone(), operations));

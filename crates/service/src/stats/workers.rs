@@ -200,18 +200,23 @@ async fn list_local(
             .first()
             .map_or(u64::MAX, |(since, ..)| since.0)
     });
+    let calendar = cx.local.calendar(now)?;
     let workers = activities.into_iter().take(limit);
     Ok(Workers {
         workers: workers
-            .map(|(info, entry)| render(info.as_deref(), entry, now))
+            .map(|(info, entry)| render(info.as_deref(), entry, calendar))
             .collect(),
         more,
         silent_groups: Vec::new(),
     })
 }
 
-fn render(worker: Option<&WorkerInfo>, activity: WorkerActivity, now: Timestamp) -> ActiveWorker {
-    let calendar = Calendar::at(now);
+fn render(
+    worker: Option<&WorkerInfo>,
+    activity: WorkerActivity,
+    calendar: Calendar,
+) -> ActiveWorker {
+    let now = calendar.now;
     let messages = activity
         .longest_running
         .into_iter()

@@ -353,7 +353,7 @@ impl WorkerSession {
                     .queue(&subscription.queue, replica.now)?
                     .managed;
                 let max_retries = queue.and_then(|managed| managed.policy.max_retries);
-                is_in_flight.then(|| render::delivery(&view, max_retries, replica.now))
+                is_in_flight.then(|| render::delivery(&view, max_retries, replica.calendar()))
             };
             let Ok(Some(mut delivery)) = self.local.read_local(read) else {
                 continue;

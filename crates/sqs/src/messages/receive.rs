@@ -147,7 +147,7 @@ pub(crate) async fn receive(cx: &Context<'_>, request: ReceiveMessage) -> Result
         cx,
         queue: &queue,
         ids,
-        calendar: Calendar::at(leased.now),
+        calendar: cx.local.calendar(leased.now)?,
         system_names,
         attribute_names: request.message_attribute_names,
     };

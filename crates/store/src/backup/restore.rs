@@ -111,7 +111,7 @@ pub fn restore<R: Read>(
 /// Removes what an earlier attempt wrote. `FORMAT` goes first, so that a crash cannot leave a valid
 /// but partial node.
 fn remove_restored_files(dir: &Path) -> io::Result<()> {
-    for name in ["FORMAT", "FORMAT.new"] {
+    for name in ["FORMAT", "FORMAT.new", crate::clock_file::CLOCK_FILE] {
         match fs::remove_file(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -168,6 +168,12 @@ fn unpack<R: Read>(
         let mut ops = vec![identity.to_log_op()];
         ops.extend(empty_log_ops(position, id));
         log.write(&ops)?;
+        // The time since the backup counts as downtime.
+        let checkpoint = pb::ClockCheckpoint {
+            cluster_time: header.cluster_time_ms,
+            wall_ms: header.written_at_ms,
+        };
+        crate::clock_file::write_clock_checkpoint(dir, checkpoint)?;
         data_dir::sync_dir(dir)?;
         data_dir::mark_complete(dir, FEATURE_LEVEL)?;
         crate::write_local_name(dir, &node.name)
@@ -255,7 +261,7 @@ impl StateImport {
     /// This discards the message history, raises the feature level, skips job IDs, pauses
     /// retention, and records the cluster that wrote the backup as replaced.
     fn finish(&mut self, machine: &mut Machine, header: &pb::BackupHeader) -> io::Result<()> {
-        let backup_time = Timestamp(header.written_at_ms);
+        let backup_time = Timestamp(header.cluster_time_ms);
         self.write_window()?;
         for key in machine.discard_history() {
             let buffer = &mut self.window.encoded_rows;
@@ -276,7 +282,7 @@ impl StateImport {
                 cluster_id: cluster.halves(),
             });
         }
-        // Retention periods ran until the backup was taken. The wall clock may be ahead of cluster
+        // Retention periods ran until the backup was taken. A timer may have been overdue at that
         // time, so the pause starts no later than just before the next timer.
         let next_timer = machine.next_due().map(|next_timer| next_timer.before_ms(1));
         new_meta.pause_retention(

@@ -3,13 +3,12 @@
 //! The backup reads from a RocksDB snapshot, so it neither blocks `apply` nor copies any files.
 
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use trellis_consensus::Position;
 use trellis_queue::{JobRow, Machine, Row};
 use trellis_rpc::{ClusterId, codec::decode_row, pb};
-use trellis_types::NodeId;
+use trellis_types::{NodeId, Timestamp};
 
 use super::RocksStateStore;
 use super::read_view::ReadView;
@@ -37,6 +36,10 @@ pub struct BackupMetadata {
     pub name: String,
     /// That node's version of Trellis.
     pub version: String,
+    /// The current cluster time, if that node knows it.
+    pub cluster_time: Option<Timestamp>,
+    /// The current time, in milliseconds since 1970.
+    pub wall_ms: u64,
 }
 
 /// The number of rows between two calls of `may_continue`.
@@ -152,7 +155,6 @@ fn build_header(
             "the counters row has an unexpected type",
         ));
     };
-    let written_at = SystemTime::now().duration_since(UNIX_EPOCH);
     let header = pb::BackupHeader {
         layout_version: crate::backup::LAYOUT_VERSION,
         feature_level: meta.feature_level,
@@ -162,8 +164,8 @@ fn build_header(
         node_name: metadata.name.clone(),
         position: Some(view.position()?.into()),
         digest,
-        cluster_time_ms: meta.now.0,
-        written_at_ms: written_at.map_or(0, |elapsed| elapsed.as_millis() as u64),
+        cluster_time_ms: meta.now.max(metadata.cluster_time.unwrap_or_default()).0,
+        written_at_ms: metadata.wall_ms,
         jobs: point.jobs,
         body_bytes: point.body_bytes,
     };

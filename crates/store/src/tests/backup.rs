@@ -51,6 +51,8 @@ pub(super) fn write_backup(node: &Replica) -> Vec<u8> {
         node: NodeId(7),
         name: "trellis-0".to_owned(),
         version: "0.1.0".to_owned(),
+        cluster_time: None,
+        wall_ms: 1_800_000_000_000,
     };
     let mut backup = Vec::new();
     let mut out = |chunk: Vec<u8>| {

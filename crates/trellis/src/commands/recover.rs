@@ -264,7 +264,8 @@ fn build_report(
 ) -> SurvivorReport {
     let identity = survivor.identity();
     let machine = survivor.machine();
-    let (server, last_ms) = (machine.server(), machine.now().0);
+    let server = machine.server();
+    let last_ms = survivor.last_written_ms();
     let others = responses.iter().map(|(member, result)| {
         let present =
             responding_members(survivor, responses).any(|(responder, _)| responder.id == member.id);

@@ -104,6 +104,8 @@ impl BackupSource {
             node: parse_node_id(&status.node),
             name: status.name.clone(),
             version: status.version,
+            cluster_time: node.data_plane().cluster_time(),
+            wall_ms: node.data_plane().wall_ms(),
         };
         let store = Arc::clone(&state);
         let begin = move |machine: &_| store.begin_backup(machine);

@@ -5,9 +5,10 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use trellis_consensus::Membership;
 use trellis_node::cluster::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
+use trellis_rpc::pb::ClockCheckpoint;
 use trellis_store::{
     IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, RocksStateStore,
-    free_space, write_member_list,
+    free_space, read_clock_checkpoint, write_clock_checkpoint, write_member_list,
 };
 use trellis_types::{NodeId, manual_link};
 
@@ -107,6 +108,14 @@ impl Disk for Volume {
 
     fn quarantine_reason(&self) -> Option<String> {
         self.quarantine_reason.clone()
+    }
+
+    fn clock_checkpoint(&self) -> Option<ClockCheckpoint> {
+        read_clock_checkpoint(&self.dir)
+    }
+
+    fn write_clock_checkpoint(&self, checkpoint: ClockCheckpoint) -> io::Result<()> {
+        write_clock_checkpoint(&self.dir, checkpoint)
     }
 
     fn write_member_list(&self, membership: &Membership, local_id: NodeId) -> io::Result<()> {

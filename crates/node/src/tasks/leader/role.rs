@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 use trellis_consensus::{Consensus, Role, time};
-use trellis_types::Timestamp;
+use trellis_types::manual_link;
 
 use super::task::LeaderTask;
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
         LeaderHandle,
         handle::{EVENTS_MAX, LeaderState},
     },
+    tasks::clock::update_peers,
 };
 
 /// Runs the leader task in every term that this node leads. Returns when consensus stops.
@@ -65,28 +66,32 @@ async fn run_term(context: &Arc<NodeContext>, consensus: &Consensus, term: u64) 
             .clock
             .record_reading_at(report.node, report.clock.into(), report.received_at);
     }
-    let members = consensus.membership().members;
-    context
-        .clock
-        .retain_peers(|node| members.contains_key(&node));
+    update_peers(context, consensus);
+    let majority = consensus.membership().all_voters().len() / 2 + 1;
     let last_timestamp = consensus.with_machine(|machine| machine.now());
     let now = time::now();
-    let (clock, start) =
-        context
-            .clock
-            .start_leader_clock(last_timestamp, context.settings.max_downtime, now);
+    let (clock, start) = context.clock.start_leader_clock(
+        last_timestamp,
+        majority,
+        context.settings.max_downtime,
+        now,
+    );
     match start {
         ClockStart::Warm => info!(term, at = clock.now(now).0, "leading"),
-        // The log has no timestamp yet, so the clock has not jumped and a warning would be
-        // misleading.
-        ClockStart::Cold { .. } if last_timestamp == Timestamp::default() => {
-            info!(term, "became leader of a new cluster");
-        }
-        ClockStart::Cold { step_ms } => warn!(
+        ClockStart::New => info!(term, "became leader of a new cluster"),
+        ClockStart::Cold {
+            downtime_ms: Some(step_ms),
+        } => info!(
             term,
             at = clock.now(now).0,
             step_ms,
-            "became leader after a cold start; cluster time was set from wall clocks"
+            "became leader after a cold start; timers have advanced by the downtime"
+        ),
+        ClockStart::Cold { downtime_ms: None } => warn!(
+            term,
+            at = clock.now(now).0,
+            "became leader after a cold start of unknown length; timers continue where they stopped ({})",
+            manual_link("docs/operations/clocks.md")
         ),
     }
     let (sender, events) = mpsc::channel(EVENTS_MAX);

@@ -148,6 +148,7 @@ impl LeaderTask {
             lease_expiry_ms: lease_expiry.0,
             lease_min_applied_index: min_applied_index,
             wants_padding,
+            wall_ms: Some(self.context.clock.own_wall_ms()),
         };
         if stream.downstream.try_send(FromLeader::Ping(ping)).is_err() {
             // The node has disconnected or is not reading.
