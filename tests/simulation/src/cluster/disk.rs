@@ -6,9 +6,11 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use trellis_cluster::Disk;
 use trellis_cluster::DiskSpace;
 use trellis_consensus::testing::MemoryLog;
+use trellis_rpc::pb::ClockCheckpoint;
 
 /// The reported size of the volume.
 const TOTAL_BYTES: u64 = 1 << 40;
@@ -27,6 +29,7 @@ pub(super) struct SimDisk {
     log: MemoryLog,
     free_bytes: AtomicU64,
     frequent_snapshots: AtomicBool,
+    clock_checkpoint: Mutex<Option<ClockCheckpoint>>,
 }
 
 impl SimDisk {
@@ -35,6 +38,7 @@ impl SimDisk {
             log,
             free_bytes: AtomicU64::new(TOTAL_BYTES / 2),
             frequent_snapshots: AtomicBool::new(false),
+            clock_checkpoint: Mutex::default(),
         }
     }
 
@@ -90,6 +94,15 @@ impl Disk for SimDisk {
 
     // Nothing needs to be stored, because the world reports any digest mismatch as a violation.
     fn quarantine(&self, _: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn clock_checkpoint(&self) -> Option<ClockCheckpoint> {
+        *self.clock_checkpoint.lock()
+    }
+
+    fn write_clock_checkpoint(&self, checkpoint: ClockCheckpoint) -> io::Result<()> {
+        *self.clock_checkpoint.lock() = Some(checkpoint);
         Ok(())
     }
 
