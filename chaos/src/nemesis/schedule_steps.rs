@@ -71,8 +71,8 @@ impl GroupFaults {
 
     /// Starts a writer on each member.
     pub(super) fn start_pinned_writers(&self, cluster: &mut Cluster, group: usize) -> Result<()> {
-        // Pick a tube that `group` owns. The workload's tubes alternate between the two groups, and
-        // an even number of them precedes `pinned_tubes()`, so its tube `n` belongs to group `n`.
+        // Group `n` owns `pinned_tubes()[n]`, because the workload's tubes are assigned to the two
+        // groups alternately, and the pinned tubes start at an even index in `all_tubes()`.
         let tube = &Profile::pinned_tubes()[group];
         for node in cluster.members().to_vec() {
             let workload = cluster.workload_mut().context("no workload is attached")?;

@@ -166,8 +166,9 @@ impl Filter {
         self.matches_body_by(body, job::is_name_for)
     }
 
-    /// Like [`Self::matches_body`], but the job name must match in full. Bulk operations use this.
-    /// They can delete messages, so their filter must select the same messages in every release.
+    /// Like [`Self::matches_body`], but requires the exact job name: `Mail` does not match
+    /// `App\Jobs\Mail`. Bulk operations use this because they can delete messages, so what they
+    /// select must not change when a release accepts more short forms of a name.
     pub fn matches_body_exactly(&self, body: &[u8]) -> bool {
         self.matches_body_by(body, str::eq)
     }

@@ -150,7 +150,8 @@ fn release_fdfd316_and_this_one_resume_the_sessions_of_both_proxies() {
     check_sessions_beside(Release::V0_3);
 }
 
-/// Sessions move from old nodes to old and new ones during the upgrade, and back in the rollback.
+/// Checks that proxied sessions survive a rolling upgrade from `release` to the current build, and
+/// the rollback. It runs once with the old proxy and once with the current one.
 fn check_sessions_beside(release: Release) {
     let (old, new) = (release.binary(), trellis_binary().expect("a binary"));
     for proxy in [&old, &new] {

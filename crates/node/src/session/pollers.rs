@@ -7,8 +7,8 @@ use trellis_types::{ConnectionId, TubeName};
 
 use super::table::SessionTable;
 
-/// The maximum number of polled tubes that one listing covers, summed over all sessions. It limits
-/// the size of the reply, and how long the session table is locked.
+/// The maximum number of (session, polled tube) pairs that [`SessionTable::pollers`] reports. It
+/// limits the size of the reply, and how long the session table is locked.
 const TUBES_MAX: usize = 10_000;
 
 impl SessionTable {

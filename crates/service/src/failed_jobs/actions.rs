@@ -148,8 +148,9 @@ async fn select(
         period: Some(parse_period(since, until)?),
     };
     let ids = selection.ids.as_deref().map(parse_ids).transpose()?;
-    // Generated API clients send an unset list as an empty one, so ignore empty `ids` if `all` is
-    // set. Otherwise an empty list selects no jobs, because the client may really have found none.
+    // If `all` is set, ignore an empty `ids`, because generated API clients send an unset list as
+    // an empty one. Without `all`, an empty `ids` selects no jobs: it may be the result of a search
+    // that found nothing.
     let ids = ids.filter(|ids| !(ids.is_empty() && selection.all));
     let has_condition = ids.is_some() || !conditions.filter.is_empty() || since.or(until).is_some();
     if !has_condition && !selection.all {

@@ -1,9 +1,10 @@
-//! The *review*: a background task on the leader that checks each queue's failed jobs. The checks
-//! need job bodies, which `apply` does not read.
+//! The *review*: a background task on the leader that checks each queue's failed jobs. It runs
+//! outside the state machine's `apply`, which does not read the job bodies that the checks need.
 //!
-//! A review resolves the jobs that their framework has run again, and records which job name is
-//! failing. A retry makes its own check for later runs, so it does not depend on the review. It is
-//! safe for an old and a new leader to review at the same time.
+//! A review marks a failed job as resolved once a later run of that job has finished. It also
+//! records which job name, if any, has a high failure rate. A request to retry failed jobs looks
+//! for later runs itself, so it does not depend on the review. It is safe for an old and a new
+//! leader to review at the same time.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

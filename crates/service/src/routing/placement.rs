@@ -47,9 +47,12 @@ pub fn check_owner(local: &LocalQueues, queue: &TubeName) -> Result<(), String> 
     }
 }
 
-/// Whether the response to a request that began without a routing table may be returned. A new node
-/// can learn of other Raft groups while it handles the request, so the wrong group may have
-/// answered. In that case, a request that had no effect must be routed again.
+/// Returns whether a local response can be sent to the client, or `false` if the request must be
+/// routed again.
+///
+/// A node without a routing table executes every request in its own Raft group. If it learns of
+/// other groups during a request, the wrong group may have answered. The request is then routed
+/// again, provided that it changed nothing.
 pub fn is_final_without_routing(local: &LocalQueues, is_read: bool, status: StatusCode) -> bool {
     let had_no_effect = is_read || status == StatusCode::NOT_FOUND;
     !had_no_effect || !local.has_groups()

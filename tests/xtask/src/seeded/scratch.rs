@@ -1,15 +1,14 @@
 //! The scratch copy of the sources, in which patches are applied and built.
 //!
-//! Cargo identifies a crate by its path within the workspace, and decides by file times whether to
-//! rebuild it. Two copies of the sources that share a target directory would therefore use each
-//! other's artifacts, or have to wait for each other, as two checkouts do. The scratch copy shares
-//! only the artifacts of dependencies:
-//! - It compiles the workspace's crates through a wrapper, which Cargo includes in the names of
-//!   their artifacts.
-//! - Programs, whose names are fixed, go to its own target directory.
+//! Cargo identifies a crate by its path within the workspace, and uses modification times to decide
+//! whether to rebuild it. With a shared target directory, it could therefore confuse this copy's
+//! artifacts with the original's. Two settings ensure that only dependencies are shared:
+//! - `RUSTC_WORKSPACE_WRAPPER` is set to a wrapper that just runs the compiler. Cargo hashes the
+//!   wrapper's path into the artifact names of workspace crates, which makes those names distinct.
+//! - `CARGO_TARGET_DIR` gives the copy its own directory for executables, whose names have no hash.
 //!
-//! Within the copy, every change to a file sets its time to the present, so Cargo notices both a
-//! patch and its revert.
+//! Every change to a file in the copy updates its modification time, so Cargo notices both a patch
+//! and its revert.
 
 use std::{
     collections::BTreeSet,

@@ -126,9 +126,9 @@ pub(crate) struct SessionState {
     pub(crate) rights: Option<Arc<ClientRights>>,
     /// The first request has just passed its [`RightsCheck`](super::read::RightsCheck).
     has_passed_check: bool,
-    /// The tubes that this session keeps in existence, if it serves a router or has restricted
-    /// rights. Other sessions do not need this list, because they keep exactly [`Self::used`] and
-    /// [`Self::watched`].
+    /// The session's tube references, each of which keeps a tube in existence. This list is used
+    /// only if [`Self::lists_tube_refs`] is true. Any other session holds references to exactly
+    /// [`Self::used`] and [`Self::watched`].
     pub(crate) listed_tube_refs: Vec<(TubeName, TubeRefKind)>,
 }
 
