@@ -1,8 +1,8 @@
 #!/bin/sh
-# Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq, nc and
-# libfaketime.
+# Writes the archive that tests/e2e/upgrade/data_dirs opens, with the binary of a release that has managed queues. Needs curl, jq, nc,
+# libfaketime, strace, and root so that strace can attach to the node.
 #
-#   sh tests/folders/write-managed.sh 7a32837
+#   sh tests/folders/write-managed.sh 0a92129
 #
 # The archive has a data directory as kill -9 left it (node-0), a backup (backup.trellis), the release's own API
 # responses (expected.json), and a token and a webhook secret that are valid only for this data. Write it once per release.
@@ -19,12 +19,15 @@ trap 'kill -9 $children 2>/dev/null || true; rm -rf "$work"' EXIT
 
 # The file `clock` sets the speed of the node's clock.
 echo '+0 x1' >"$work/clock"
-LD_PRELOAD=$(dpkg --listfiles libfaketime | grep '/libfaketimeMT.so.1$') FAKETIME_TIMESTAMP_FILE=$work/clock FAKETIME_NO_CACHE=1 \
-    FAKETIME_XRESET=1 "$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
-    --peer-listen "127.0.0.1:$((port + 1))" --admin-listen "127.0.0.1:$((port + 2))" \
-    --set "api_listen=127.0.0.1:$((port + 3))" --set push_allow=127.0.0.0/8 --set keep_reservations=ttr 2>"$work/log" &
-node=$!
-children=$node
+start_node() {
+    LD_PRELOAD=$(dpkg --listfiles libfaketime | grep '/libfaketimeMT.so.1$') FAKETIME_TIMESTAMP_FILE=$work/clock FAKETIME_NO_CACHE=1 \
+        FAKETIME_XRESET=1 "$program" serve --name trellis-0 --data-dir "$work/node-0" --listen "127.0.0.1:$port" \
+        --peer-listen "127.0.0.1:$((port + 1))" --admin-listen "127.0.0.1:$((port + 2))" \
+        --set "api_listen=127.0.0.1:$((port + 3))" --set push_allow=127.0.0.0/8 --set keep_reservations=ttr 2>>"$work/log" &
+    node=$!
+    children="$children $node"
+}
+start_node
 export TRELLIS_ADDR="127.0.0.1:$((port + 2))" TRELLIS_API="127.0.0.1:$((port + 3))"
 
 say() { printf '%bquit\r\n' "$1" | nc 127.0.0.1 "$port"; }
@@ -37,6 +40,7 @@ await default '.name == "default"'
 . ./level-3.sh
 . ./level-4.sh
 . ./level-5.sh
+. ./level-6.sh
 
 # Message 1 is a dead letter, 2 awaits a retry and blocks 3, and 4 has another key.
 queues create ledger --per-key-ordered --per-key-fair --dead-letter-queue failed --create-dead-letter-queue
@@ -62,9 +66,11 @@ say 'use plain\r\nput 1 0 60 1\r\n8\r\nreserve-job 8\r\nbury 8 7\r\nput 1 400000
 queues pause plain
 api tokens -d '{"name": "reader", "rights": ["read:ledger"]}' | jq -j .token >"$work/token"
 "$program" tubes place 'placed.*' --group 0
+write_level_6_uncached_bodies
 write_level_3_state
 write_level_4_state
 write_level_5_state
+write_level_6_state
 "$program" snapshot
 
 # The rest is only in the log. The webhook is paused, so nothing connects to its URL.
@@ -84,6 +90,7 @@ moved=$(queues send ticks 13 --label moved=yes --json | jq '.messages[0].id')
 api queues/ticks/actions -d "{\"action\": \"move\", \"to\": \"batch\", \"ids\": [$moved]}"
 write_level_3_log
 write_level_5_log
+write_level_6_log
 
 paths='schedules tokens queues/ledger/keys'
 for queue in ledger failed limited plain hook batch ticks schedule%2Fonce archived options events.fifo; do
@@ -109,8 +116,8 @@ start_level_5_change
 "$program" backup save "$work/backup.trellis"
 api queues/last | jq -e '.in_flight == 2'
 api queues/changing | jq -e '.settings_pending > 0'
-kill -9 $node
+kill -9 $node $tracer
 wait $node || true
 rm -f "$work/node-0/LOCK" "$work/node-0/pid"
-tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4 level-5
+tar -c -z --sparse --owner=0 --group=0 -f "$commit.tar.gz" -C "$work" node-0 backup.trellis expected.json token secret level-3 level-4 level-5 level-6
 ls -l "$commit.tar.gz"

@@ -1,5 +1,5 @@
-//! The archive of release 0.4.0, which also has keys from bodies, a key that has used its rate, a
-//! replaceable message, failure reports and an unfinished change of settings. See
+//! The archives from release 0.4.0 on, which also have keys from bodies, a key that has used its
+//! rate, a replaceable message, failure reports and an unfinished change of settings. See
 //! `tests/folders/level-5.sh`.
 
 use serde_json::{Value, json};
@@ -52,13 +52,24 @@ impl ReleaseFixture {
 
 #[test]
 fn the_data_directory_is_intact_and_finishes_its_change_of_settings() {
-    let fixture = level_4::check_data_directory(Release::V0_4);
-    assert_eq!(fixture.assert_responses("level-5/history.json"), 1);
-    fixture.assert_level_5_state();
+    check_data_directory(Release::V0_4);
 }
 
 #[test]
 fn the_backup_is_restored_and_finishes_its_change_of_settings() {
-    let fixture = level_4::check_backup(Release::V0_4);
+    check_backup(Release::V0_4);
+}
+
+/// Returns the running node, for the checks of later levels.
+pub(super) fn check_data_directory(release: Release) -> ReleaseFixture {
+    let fixture = level_4::check_data_directory(release);
+    assert_eq!(fixture.assert_responses("level-5/history.json"), 1);
     fixture.assert_level_5_state();
+    fixture
+}
+
+pub(super) fn check_backup(release: Release) -> ReleaseFixture {
+    let fixture = level_4::check_backup(release);
+    fixture.assert_level_5_state();
+    fixture
 }

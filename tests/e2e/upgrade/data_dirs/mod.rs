@@ -4,6 +4,7 @@
 mod level_3;
 mod level_4;
 mod level_5;
+mod level_6;
 
 use std::{
     fs,
@@ -23,7 +24,7 @@ use trellis_testkit::{
 };
 
 /// Fields that depend on the time, on connections, or on what the running process has measured.
-const VOLATILE: [&str; 16] = [
+const VOLATILE: [&str; 17] = [
     "started_at",
     "complete_since",
     "summary",
@@ -40,6 +41,8 @@ const VOLATILE: [&str; 16] = [
     "waiting",
     "workers_wanted",
     "examined",
+    // A restore resets this count, so `level_6` checks it separately.
+    "failed_jobs",
 ];
 
 /// One node of the current build, and an unpacked archive of files that an earlier release wrote.
