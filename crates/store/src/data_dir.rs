@@ -66,7 +66,7 @@ fn write_format(dir: &Path, number: u32) -> io::Result<()> {
 
 /// The names that may appear in a data directory: Trellis's own, and the file system's
 /// `lost+found`.
-pub(crate) const EXPECTED_NAMES: &[&str] = &[
+pub(crate) const EXPECTED_NAMES: [&str; 13] = [
     "FORMAT",
     RESTORE_MARKER,
     "LOCK",

@@ -69,7 +69,12 @@ async fn call(
     Ok(if call.action.is_read() {
         admission
             .read_budget()
-            .run(&caller.budget_owner(), caller.address(), execute)
+            .run(
+                &caller.budget_owner(),
+                caller.address(),
+                trellis_api::Workload::Scan,
+                execute,
+            )
             .await
     } else {
         execute().await

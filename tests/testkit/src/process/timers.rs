@@ -44,7 +44,9 @@ impl Timers {
     /// gets none, because it refuses to start with a setting that it does not know.
     pub(super) fn variables(self, binary: &Path) -> Vec<(&'static str, String)> {
         let is_current = trellis_binary().is_ok_and(|current| current == binary);
-        if !is_current && !binary.ends_with(Path::new(Release::V0_4.commit).join("trellis")) {
+        let is_binary_of =
+            |release: &Release| binary.ends_with(Path::new(release.commit).join("trellis"));
+        if !is_current && ![Release::V0_4, Release::V0_5].iter().any(is_binary_of) {
             return Vec::new();
         }
         let slow_node = ("TRELLIS_SLOW_NODE_MS", self.slow_node_delay());
