@@ -5,6 +5,7 @@
 //! different releases: requests omit absent fields, and responses tolerate unknown ones.
 
 pub mod admin;
+pub mod assessment;
 pub mod attributes;
 pub mod bulk;
 pub mod causes;

@@ -15,6 +15,7 @@ use trellis_types::manual_link;
 use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
     MemberSettings,
+    assessment::{self_check::probe_periodically, state::AssessmentState},
     bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
     context::format_cluster_id,
     election::task::control_campaigns,
@@ -101,6 +102,7 @@ pub async fn create_context(
         catch_up_failures: Mutex::default(),
         commit_wait: Mutex::default(),
         member_table: MemberTable::default(),
+        assessment: AssessmentState::default(),
         applied_info: Arc::default(),
         digest_mismatches: AtomicU64::new(0),
         divergence: Mutex::default(),
@@ -175,6 +177,7 @@ pub fn start_tasks(
                 contact_missing_members(context.clone()),
                 await_initial_members(context.clone()),
                 poll_wall_clocks(context.clone()),
+                probe_periodically(context.clone()),
                 member_task,
                 watch_for_removal(context, consensus),
             );

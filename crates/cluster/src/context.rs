@@ -24,6 +24,7 @@ use trellis_types::{NodeId, manual_link};
 
 use crate::{
     DataPlaneControl, Disk, DiskThreshold, FatalError, HelloError, Identity, IdentityChange,
+    assessment::state::AssessmentState,
     bootstrap::plan::BootstrapConfig,
     convert::encode_cluster_id,
     election::campaign::Fitness,
@@ -95,6 +96,7 @@ pub struct ClusterContext {
     /// How long the oldest uncommitted entry in this node's log has waited.
     pub(crate) commit_wait: Mutex<Duration>,
     pub(crate) member_table: MemberTable,
+    pub(crate) assessment: AssessmentState,
     pub(crate) applied_info: Arc<AppliedInfo>,
     /// The number of digest mismatches between replicas. Each is counted once.
     pub(crate) digest_mismatches: AtomicU64,
@@ -330,6 +332,7 @@ impl ClusterContext {
             boot_id: self.peer_identity().boot_ids().own().0,
             serving_ms: time::millis(self.serving_time()),
             expected_member: membership.members.get(&to).map(Into::into),
+            padding: Default::default(),
         }
     }
 
@@ -552,6 +555,16 @@ impl ClusterContext {
             // This is unreachable, because the sender lives as long as `self`.
             _ => FatalError::Failed("the node has stopped".into()),
         }
+    }
+
+    /// Stores a clock checkpoint. In an idle cluster, these writes show whether the disk works.
+    pub async fn write_clock_checkpoint(&self, checkpoint: pb::ClockCheckpoint) -> io::Result<()> {
+        let unconfirmed_write = &self.assessment.unconfirmed_write;
+        unconfirmed_write.lock().get_or_insert_with(time::now);
+        let disk = self.disk.clone();
+        blocking(move || disk.write_clock_checkpoint(checkpoint)).await?;
+        *unconfirmed_write.lock() = None;
+        Ok(())
     }
 
     /// Durably changes this node's identity, on a thread that may block.

@@ -1,9 +1,9 @@
 //! Graceful drain: takes a node out of service without costing the cluster its majority, or workers
 //! their jobs.
 //!
-//! The node first reports itself as not ready. It is *needed* while the other live, caught-up
-//! voters are not a majority, and waits until that ends, so that a rolling restart does not stop
-//! the cluster. It then transfers leadership, and disconnects clients as they finish their reserved
+//! The node first reports itself as not ready. It is *needed* until the leader's assessment says
+//! that it may stop, and it waits for that, so that a rolling restart does not stop the cluster.
+//! It then transfers leadership, and disconnects clients as they finish their reserved
 //! jobs. Another voter may fail meanwhile, so the node checks again before it completes the drain.
 //!
 //! The node does not wait if that cannot help: when the cluster has fewer than three voters, all
@@ -15,12 +15,12 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use trellis_api::assessment::Assessment;
 use trellis_consensus::{Member, time};
 use trellis_rpc::pb;
-use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
 
 use crate::{
-    ClusterHandle, Status,
+    ClusterHandle,
     health::checks,
     lifecycle::Stage,
     peer_client,
@@ -166,9 +166,14 @@ impl ClusterHandle {
         if *self.0.stage.borrow() != Stage::Running {
             return None;
         }
-        let reason = majority_at_risk(&self.status())?;
+        // The other voters of a cluster of one or two can never be a majority.
+        let membership = self.0.membership();
+        if !membership.is_voter(self.0.id()) || membership.minority() == 0 {
+            return None;
+        }
+        let reason = majority_at_risk(self.assess().await, &self.0.id().to_string())?;
         let peers = self.probe_voters().await;
-        let voters = self.0.membership().all_voters().len();
+        let voters = membership.all_voters().len();
         waiting_helps(checks::leader_check(&self.0).ok, voters, &peers).then_some(reason)
     }
 
@@ -209,32 +214,33 @@ const DISCONNECTING: &str = "disconnecting clients as they finish their reserved
 /// The final step of a drain in the status. The CLI waits for this value.
 pub const DRAINED: &str = "drained";
 
-/// Returns a message if the other live, caught-up voters are not a majority. Returns `None` if they
-/// could never be one, as in a cluster of two voters.
-fn majority_at_risk(status: &Status) -> Option<String> {
-    let own = status
-        .members
+/// Returns what the node `own_id` has to wait for, or `None` if it may stop.
+fn majority_at_risk(mut assessment: Assessment, own_id: &str) -> Option<String> {
+    if assessment
+        .voters
         .iter()
-        .find(|member| member.node == status.node)?;
-    let voters = status.members.iter().filter(|member| member.voter);
-    let (caught_up, behind): (Vec<_>, Vec<_>) = voters
-        .filter(|member| member.node != own.node)
-        .partition(|member| {
-            let applied = member.applied.unwrap_or_default();
-            member.present
-                && member.slow.is_none()
-                && applied + CAUGHT_UP_ENTRIES_MAX >= status.committed
-        });
-    let others = caught_up.len() + behind.len();
-    let majority = others.div_ceil(2) + 1;
-    if !own.voter || caught_up.len() >= majority || others < majority {
+        .any(|voter| voter.node == own_id && voter.may_stop)
+    {
         return None;
     }
-    let names: Vec<&str> = behind.iter().map(|member| member.name.as_str()).collect();
-    Some(format!(
-        "stopping this node would leave no majority: waiting for {}",
-        names.join(", ")
-    ))
+    assessment
+        .voters
+        .retain(|voter| voter.node != own_id && !voter.counts);
+    let names: Vec<&str> = assessment
+        .voters
+        .iter()
+        .map(|voter| voter.name.as_str())
+        .collect();
+    let names = names.join(", ");
+    Some(match &assessment.note {
+        Some(note) if assessment.failure_tolerance.is_none() => {
+            format!("stopping this node may leave no majority: waiting for {names} ({note})")
+        }
+        _ => format!(
+            "stopping this node would leave no majority: waiting for {names} ({})",
+            assessment.problems().join("; ")
+        ),
+    })
 }
 
 /// Whether this node belongs to a majority that will continue to serve clients. `peers` holds the

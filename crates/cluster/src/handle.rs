@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tracing::{info, warn};
+use trellis_api::assessment::Assessment;
 use trellis_consensus::{Consensus, time};
 use trellis_queue::Machine;
 use trellis_rpc::{
@@ -12,7 +13,8 @@ use trellis_rpc::{
 };
 
 use crate::{
-    AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Status,
+    AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Inspector, Status,
+    assessment::guard,
     health::{checks, status},
     lifecycle::Stage,
     membership::{
@@ -57,6 +59,17 @@ impl ClusterHandle {
     /// Returns the status of this node and its view of the cluster.
     pub fn status(&self) -> Status {
         status::status(&self.0)
+    }
+
+    /// Assesses whether the cluster can lose a node. Unlike the assessment in the status, this one
+    /// tests the voters' disks, files and connections first. That normally takes milliseconds.
+    pub async fn assess(&self) -> Assessment {
+        guard::assess(&self.0).await
+    }
+
+    /// Adds a source of this node's warnings.
+    pub fn add_inspector(&self, inspector: Arc<dyn Inspector>) {
+        self.0.assessment.inspectors.lock().push(inspector);
     }
 
     /// Returns the ID of the cluster that this node is bound to. A restore or recovery creates a

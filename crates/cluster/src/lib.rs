@@ -54,6 +54,7 @@
 //! The decisions are functions without I/O or a clock, which have unit tests. The tasks around them
 //! gather the inputs, carry out one decision, and repeat. See design 12 and 13, and ADR 0006.
 
+mod assessment;
 mod boot;
 mod bootstrap;
 mod context;
@@ -79,6 +80,7 @@ pub mod testing;
 pub mod timeouts;
 mod upgrade;
 
+pub use assessment::state::Inspector;
 pub use boot::{create_context, start_tasks};
 pub use bootstrap::plan::Seed;
 pub use context::ClusterContext;

@@ -13,6 +13,7 @@ use trellis_types::{Epoch, NodeId};
 
 use crate::{
     ClusterContext, ClusterHandle,
+    assessment::{current, guard, self_check},
     bootstrap::replacement,
     context::format_cluster_id,
     convert,
@@ -251,6 +252,18 @@ impl MembershipService {
             .await
             .map(Response::new)
             .ok_or_else(|| Status::unavailable("this node is not participating in Raft"))
+    }
+
+    /// Assesses the cluster from new evidence, for a guard on another node.
+    pub async fn assess(&self) -> pb::AssessReply {
+        let assessment = current::encode(&guard::assess_here(&self.context).await);
+        pb::AssessReply { assessment }
+    }
+
+    /// Repeats this node's self-check.
+    pub async fn inspect(&self, request: pb::InspectRequest) -> pb::SelfCheck {
+        let voters: Vec<NodeId> = request.voters.into_iter().map(NodeId).collect();
+        self_check::repeat(&self.context, &voters).await
     }
 
     /// Handles a member's report. Only the leader accepts one.

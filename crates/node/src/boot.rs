@@ -120,7 +120,7 @@ where
     tokio::spawn(maintain_clock(
         data_plane.0.clone(),
         consensus.clone(),
-        disk,
+        context.clone(),
     ));
     let peer_server = serve_peers(groups.clone(), consensus.clone(), incoming);
     let rollout = run_rollout(context.clone());

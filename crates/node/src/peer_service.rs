@@ -82,6 +82,22 @@ impl Peer for PeerService {
         Ok(Response::new(self.cluster.drain().await))
     }
 
+    async fn assess(
+        &self,
+        _: Request<pb::AssessRequest>,
+    ) -> Result<Response<pb::AssessReply>, Status> {
+        Ok(Response::new(self.cluster.assess().await))
+    }
+
+    async fn inspect(
+        &self,
+        request: Request<pb::InspectRequest>,
+    ) -> Result<Response<pb::SelfCheck>, Status> {
+        Ok(Response::new(
+            self.cluster.inspect(request.into_inner()).await,
+        ))
+    }
+
     async fn gone(
         &self,
         request: Request<pb::GoneRequest>,

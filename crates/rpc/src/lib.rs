@@ -26,7 +26,7 @@ pub use identity::{
 pub use network::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 pub use peer_channel::PeerChannel;
 pub use streamed_calls::StreamedCalls;
-pub use tls::TlsNetwork;
+pub use tls::{TLS_FAILURE, TlsNetwork};
 
 /// The messages, clients and servers that are generated from `proto/trellis/*.proto`, where they
 /// are documented.

@@ -18,6 +18,9 @@ use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_
 
 use crate::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 
+/// The start of the error of a connection whose TLS handshake has failed.
+pub const TLS_FAILURE: &str = "cannot establish TLS";
+
 /// The timeout for a TLS handshake. It is generous because on busy machines both sides wait for the
 /// CPU.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,7 +86,7 @@ impl Network for TlsNetwork {
                     .record(&format_args!("{address}: {error}"));
                 return Err(io::Error::new(
                     io::ErrorKind::PermissionDenied,
-                    format!("cannot establish TLS: {error}"),
+                    format!("{TLS_FAILURE}: {error}"),
                 ));
             }
             // A peer that has not enabled TLS yet is expected, and its own reports show that.

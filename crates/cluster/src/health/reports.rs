@@ -29,8 +29,13 @@ use super::{
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace, convert, election::campaign::Fitness, peer_client,
-    startup::hello::DurableProgress, timeouts::REPORT_INTERVAL,
+    ClusterContext, DiskSpace,
+    assessment::{current, self_check},
+    convert,
+    election::campaign::Fitness,
+    peer_client,
+    startup::hello::DurableProgress,
+    timeouts::REPORT_INTERVAL,
     upgrade::progress::track_supported_level,
 };
 
@@ -64,9 +69,13 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
         // The status and the maintenance task read this node's own row too.
         let (id, row, age) = to_row(&own_report);
         context.member_table.update(id, row, age);
+        context
+            .assessment
+            .record_self_check(id, own_report.self_check.clone());
         track_supported_level(&context);
         if context.leader_term().is_some() {
             record_peer_progress(&context, &consensus);
+            current::renew(&context, &consensus);
             check_own_consistency(&context).await;
         } else if let Some(leader) = context.followed_leader() {
             send_report(&context, leader, own_report).await;
@@ -104,6 +113,7 @@ fn build_report(
             .get()
             .is_some_and(|data_plane| data_plane.incarnation().is_some()),
         cannot_lead: context.fitness() != Fitness::Fit,
+        self_check: Some(self_check::build(context)),
         jobs_max: context.jobs_max,
         peer_tls: context.peers.tls_status().mode.as_str().to_owned(),
         tls_error: tls::tls_error(context).unwrap_or_default(),
@@ -205,6 +215,7 @@ async fn send_report(context: &Arc<ClusterContext>, leader: NodeId, report: pb::
             .map(|failure| (NodeId(failure.node), failure.reason))
             .collect(),
     );
+    current::on_report_reply(context, leader, &reply.assessment);
     track_supported_level(context);
     let age = Duration::from_millis(reply.supported_for_ms);
     context.upgrade.on_leader_report(reply.supported_level, age);
@@ -266,6 +277,9 @@ pub(crate) fn on_report(
         return Err(Status::not_found(format!("node {node} is not a member")));
     }
     store_peer_report(context, node, row, age);
+    context
+        .assessment
+        .record_self_check(node, report.self_check);
     let digests = report.digests.into_iter().take(SAMPLES_MAX);
     let samples: Vec<DigestSample> = digests.map(convert::decode_sample).collect();
     compare_digests(context, node, samples.clone());
@@ -290,6 +304,7 @@ pub(crate) fn on_report(
     let (supported_level, supported_for) = context.upgrade.supported().unwrap_or_default();
     let failures = context.catch_up_failures.lock().clone();
     Ok(pb::ReportReply {
+        assessment: current::encode(&current::get(context)),
         catch_up_failures: failures
             .into_iter()
             .map(|(node, reason)| pb::CatchUpFailure {

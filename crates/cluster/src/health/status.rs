@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use serde::Serialize;
 use trellis_api::{
     admin::{MemberStatus, UpgradeStatus},
+    assessment::Assessment,
     cluster::Disk,
 };
 use trellis_consensus::{Role, time};
@@ -15,7 +16,7 @@ use super::{
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace, bootstrap::replacement, lifecycle::Stage,
+    ClusterContext, DiskSpace, assessment::current, bootstrap::replacement, lifecycle::Stage,
     maintenance::capacity::CapacityLimits, membership::probe::is_live,
     timeouts::STATUS_REPORT_AGE_MAX, upgrade::progress::upgrade_status,
 };
@@ -124,6 +125,8 @@ pub struct Status {
     pub peer_tls: &'static str,
     /// The next step toward `required` on all nodes, or the error that prevents it.
     pub peer_tls_next: Option<String>,
+    /// Whether the cluster can lose a node, and its warnings.
+    pub assessment: Assessment,
     /// All members, including this node.
     pub members: Vec<MemberStatus>,
 }
@@ -314,6 +317,7 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .and_then(|(report, _)| report.disk.if_known()),
         peer_tls: context.peers.tls_status().mode.as_str(),
         peer_tls_next: tls::next_step(context),
+        assessment: current::get(context),
         members: members.collect(),
     }
 }

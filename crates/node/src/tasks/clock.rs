@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout_at;
 use tracing::warn;
-use trellis_cluster::Disk;
-use trellis_consensus::{Consensus, blocking, time};
+use trellis_cluster::ClusterContext;
+use trellis_consensus::{Consensus, time};
 
 use crate::context::NodeContext;
 
@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn maintain_clock(
     context: Arc<NodeContext>,
     consensus: Consensus,
-    disk: Arc<dyn Disk>,
+    cluster: Arc<ClusterContext>,
 ) {
     let clock = &context.clock;
     let mut is_failing = false;
@@ -26,8 +26,7 @@ pub(crate) async fn maintain_clock(
         // recent even if nothing has asked for the time.
         clock.calendar_ms();
         if let Some(checkpoint) = clock.due_checkpoint(context.settings.max_downtime) {
-            let disk = disk.clone();
-            let result = blocking(move || disk.write_clock_checkpoint(checkpoint)).await;
+            let result = cluster.write_clock_checkpoint(checkpoint).await;
             clock.set_checkpoint(result.is_ok().then_some(checkpoint));
             if let Err(error) = &result
                 && !is_failing

@@ -1,0 +1,294 @@
+//! Collects the evidence about all members, and assesses it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use trellis_api::assessment::{Assessment, Warning, WarningKind};
+use trellis_consensus::{Consensus, Member, Membership, RaftMetrics, time};
+use trellis_rpc::{TLS_FAILURE, pb::SelfCheck};
+use trellis_types::{NodeId, manual_link};
+
+use super::{
+    differences::NodeValues,
+    verdict::{self, Condition, Evidence},
+};
+use crate::{
+    ClusterContext,
+    health::{member_table::MemberReport, stall::STALL_TIMEOUT},
+    membership::probe::is_live,
+    timeouts::STATUS_REPORT_AGE_MAX,
+};
+
+/// What a guard has just tried.
+#[derive(Default)]
+pub(super) struct Trial {
+    /// The index of the entry that it has appended, which a voter must have synced.
+    pub(super) index: u64,
+    /// The self-checks that it has received, or why a voter has sent none.
+    pub(super) self_checks: BTreeMap<NodeId, Result<SelfCheck, String>>,
+}
+
+struct Collector<'a> {
+    context: &'a ClusterContext,
+    consensus: &'a Consensus,
+    metrics: RaftMetrics,
+    trial: &'a Trial,
+    /// The fresh self-checks. An entry is `None` for a member of an earlier release.
+    self_checks: BTreeMap<NodeId, Option<SelfCheck>>,
+}
+
+/// Assesses the cluster. This node must be the leader, or follow a leader of an earlier release.
+pub(super) fn assess(context: &ClusterContext, consensus: &Consensus, trial: &Trial) -> Assessment {
+    let membership = consensus.membership();
+    let collector = Collector {
+        context,
+        consensus,
+        metrics: consensus.metrics(),
+        trial,
+        self_checks: fresh_self_checks(context, trial),
+    };
+    let voters = membership
+        .members
+        .values()
+        .filter(|member| membership.is_voter(member.id));
+    let evidence = voters
+        .map(|member| (member.id, collector.evidence(member)))
+        .collect();
+    Assessment {
+        warnings: collector.warnings(&membership),
+        ..verdict::decide(evidence, &membership, context.active_leader())
+    }
+}
+
+fn fresh_self_checks(
+    context: &ClusterContext,
+    trial: &Trial,
+) -> BTreeMap<NodeId, Option<SelfCheck>> {
+    let mut reported = context.assessment.self_checks.lock();
+    reported.retain(|_, (_, received_at)| time::since(*received_at) <= STATUS_REPORT_AGE_MAX);
+    let reported = reported
+        .iter()
+        .map(|(node, (check, _))| (*node, check.clone()));
+    let mut checks: BTreeMap<_, _> = reported.collect();
+    for (node, check) in &trial.self_checks {
+        if let Ok(check) = check {
+            checks.insert(*node, Some(check.clone()));
+        }
+    }
+    checks
+}
+
+/// Returns the last index that `node` has synced, as far as this leader knows.
+pub(super) fn synced_index(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    metrics: &RaftMetrics,
+    node: NodeId,
+) -> Option<u64> {
+    if node == context.id() {
+        return consensus.flushed().map(|position| position.index);
+    }
+    metrics.peers.iter().find(|peer| peer.node == node)?.matched
+}
+
+/// Whether `node` has recently sent a report, or acknowledged a Raft message of this node.
+pub(super) fn is_running(context: &ClusterContext, metrics: &RaftMetrics, node: NodeId) -> bool {
+    let progress = metrics.peers.iter().find(|peer| peer.node == node);
+    let ack_age = progress.and_then(|peer| peer.ack_age);
+    node == context.id()
+        || ack_age.is_some_and(|age| age <= STATUS_REPORT_AGE_MAX)
+        || context
+            .member_table
+            .has_report_within(node, STATUS_REPORT_AGE_MAX)
+}
+
+impl Collector<'_> {
+    fn leads(&self) -> bool {
+        self.metrics.role.leader_term().is_some()
+    }
+
+    fn self_check(&self, node: NodeId) -> Option<&SelfCheck> {
+        self.self_checks.get(&node)?.as_ref()
+    }
+
+    fn evidence(&self, member: &Member) -> Evidence {
+        let connections = self.self_check(member.id).map(|check| {
+            let probes = check.connections.iter();
+            probes
+                .map(|probe| (NodeId(probe.node), probe.error.clone().map_or(Ok(()), Err)))
+                .collect()
+        });
+        Evidence {
+            name: member.name.clone(),
+            condition: self.condition(member.id),
+            connections,
+        }
+    }
+
+    fn condition(&self, node: NodeId) -> Condition {
+        let context = self.context;
+        let report = context.member_table.get(node);
+        if report
+            .as_ref()
+            .is_some_and(|(report, _)| report.quarantined)
+        {
+            return Condition::Lost("is quarantined".to_owned());
+        }
+        if !is_running(context, &self.metrics, node) {
+            let probes = context.member_probes.lock();
+            let cause = probes
+                .get(&node)
+                .map_or("no recent contact", |probe| &probe.reason);
+            return Condition::Lost(format!("is absent ({cause})"));
+        }
+        let report = report.filter(|(_, age)| *age <= STATUS_REPORT_AGE_MAX);
+        if let Some(reason) = self.impairment(node, report.as_ref()) {
+            return Condition::Impaired(reason);
+        }
+        if let Some(Err(error)) = self.trial.self_checks.get(&node) {
+            return Condition::Unknown(format!("did not answer the check ({error})"));
+        }
+        // A follower receives the rows of the other members, but not their self-checks.
+        let has_reported = if self.leads() {
+            self.self_checks.contains_key(&node)
+        } else {
+            report.is_some()
+        };
+        if !has_reported {
+            return Condition::Unknown("has not reported recently".to_owned());
+        }
+        Condition::Healthy
+    }
+
+    fn impairment(
+        &self,
+        node: NodeId,
+        report: Option<&(MemberReport, Duration)>,
+    ) -> Option<String> {
+        let context = self.context;
+        let own_account = match self.self_check(node) {
+            Some(check) => check.impairment.clone(),
+            None => self.inferred_impairment(node, report.map(|(report, _)| report)),
+        };
+        if own_account.is_some() {
+            return own_account;
+        }
+        if let Some(evidence) = context.slow_reason(node) {
+            return Some(format!("is slow ({evidence})"));
+        }
+        if let Some(reason) = context.catch_up_failures.lock().get(&node) {
+            return Some(format!("is not catching up ({reason})"));
+        }
+        // If most disks are low, the cluster refuses puts, and those voters still store the rest.
+        let low_disk = context.low_disk_voters.lock().clone();
+        if low_disk.contains_key(&node) && low_disk.len() <= context.membership().minority() {
+            return Some("is low on disk space".to_owned());
+        }
+        if self
+            .sync_delay(node, report)
+            .is_none_or(|delay| delay > STALL_TIMEOUT)
+        {
+            return Some("has not stored the latest entries".to_owned());
+        }
+        if !is_live(context, node) {
+            return Some("is not serving clients".to_owned());
+        }
+        None
+    }
+
+    /// Stands in for the self-check that an earlier release does not send or pass on.
+    fn inferred_impairment(&self, node: NodeId, report: Option<&MemberReport>) -> Option<String> {
+        let probes = self.context.assessment.probes.lock();
+        if probes.get(&node).is_some_and(|probe| probe.is_draining) {
+            return Some("is draining".to_owned());
+        }
+        report?
+            .cannot_lead
+            .then(|| "reports that it is unfit to lead".to_owned())
+    }
+
+    /// Returns for how long `node` has lacked an entry. `None` means too long to tell.
+    fn sync_delay(
+        &self,
+        node: NodeId,
+        report: Option<&(MemberReport, Duration)>,
+    ) -> Option<Duration> {
+        let context = self.context;
+        let now = time::now();
+        if !self.leads() {
+            let (report, age) = report?;
+            let history = context.assessment.older_leader_history.lock();
+            return history.commit_age(report.durable.flushed, now.checked_sub(*age)?);
+        }
+        let synced = synced_index(context, self.consensus, &self.metrics, node)?;
+        if synced < self.trial.index {
+            return None;
+        }
+        // While nothing commits, no voter lacks a committed entry, so uncommitted ones count too.
+        let are_commits_stalled = *context.commit_wait.lock() > STALL_TIMEOUT;
+        let history = context.log_history.lock();
+        if are_commits_stalled {
+            return Some(history.appended_for(synced, now));
+        }
+        history.commit_age(synced, now)
+    }
+
+    fn warnings(&self, membership: &Membership) -> Vec<Warning> {
+        let mut warnings = Vec::new();
+        let mut values = Vec::new();
+        for member in membership.members.values() {
+            let Some(check) = self.self_check(member.id) else {
+                continue;
+            };
+            warnings.extend(check.warnings.iter().map(|warning| Warning {
+                name: warning.name.clone(),
+                node: member.name.clone(),
+                cause: warning.cause.clone(),
+                next_step: warning.next_step.clone(),
+            }));
+            warnings.extend(refused_certificates(member, check, membership));
+            if let Some((report, age)) = self.context.member_table.get(member.id)
+                && let Some(wall_ms) = report.wall_ms
+            {
+                values.push(NodeValues {
+                    name: &member.name,
+                    wall_ms: wall_ms.saturating_add(time::millis(age)),
+                    security: &check.security,
+                });
+            }
+        }
+        warnings.extend(
+            self.context
+                .assessment
+                .differences
+                .lock()
+                .check(&values, time::now()),
+        );
+        warnings
+    }
+}
+
+/// Returns a warning for each voter with which `member` could not complete a TLS handshake.
+fn refused_certificates(
+    member: &Member,
+    check: &SelfCheck,
+    membership: &Membership,
+) -> Vec<Warning> {
+    let failures = check.connections.iter().filter_map(|probe| {
+        let error = probe
+            .error
+            .as_ref()
+            .filter(|error| error.starts_with(TLS_FAILURE))?;
+        let target = membership.members.get(&NodeId(probe.node))?;
+        let warning = Warning::new(
+            WarningKind::CertificateRefused,
+            format!("{} {error}", member.name),
+            format!(
+                "correct this node's certificate, or ca.crt on {} ({})",
+                member.name,
+                manual_link("docs/operations/tls.md")
+            ),
+        );
+        Some(warning.on(&target.name))
+    });
+    failures.collect()
+}

@@ -1,0 +1,69 @@
+//! What a node remembers for assessments. No lock but `guard_turn` is held while another is taken.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::AtomicBool},
+    time::Instant,
+};
+
+use parking_lot::Mutex;
+use trellis_api::assessment::{Assessment, Warning};
+use trellis_consensus::time;
+use trellis_rpc::pb::SelfCheck;
+use trellis_types::NodeId;
+
+use super::differences::Differences;
+use crate::slow::delay::LogHistory;
+
+/// A part of a node that can find what would break the next start or repair.
+pub trait Inspector: Send + Sync + 'static {
+    /// Returns the current findings. It is called for every report, so it must not block.
+    fn warnings(&self) -> Vec<Warning>;
+
+    /// Returns the names and values of the security settings that must be equal on all nodes. The
+    /// values appear in the status, so they must not be secret.
+    fn security_settings(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    /// Updates the findings because a guard has asked, for example by reading files. It may block
+    /// briefly.
+    fn refresh(&self) {}
+}
+
+/// This node's latest attempt to open a new connection to another voter.
+#[derive(Clone, Debug)]
+pub(super) struct ConnectionProbe {
+    pub(super) started_at: Instant,
+    pub(super) error: Option<String>,
+    /// Whether the voter responded that it is draining. An earlier release shows that only here.
+    pub(super) is_draining: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct AssessmentState {
+    pub(crate) inspectors: Mutex<Vec<Arc<dyn Inspector>>>,
+    /// The start of the oldest write of the clock checkpoint that has not succeeded yet. Those
+    /// writes show whether the disk of an idle node works.
+    pub(crate) unconfirmed_write: Mutex<Option<Instant>>,
+    pub(super) probes: Mutex<BTreeMap<NodeId, ConnectionProbe>>,
+    /// The latest self-check of each member and its arrival. It is `None` for an earlier release.
+    pub(super) self_checks: Mutex<BTreeMap<NodeId, (Option<SelfCheck>, Instant)>>,
+    /// The latest assessment that this node has made or received, and when.
+    pub(super) latest: Mutex<Option<(Assessment, Instant)>>,
+    /// Whether the leader runs a release that makes no assessments, so that this node must.
+    pub(super) has_older_leader: AtomicBool,
+    /// The commit indexes that such a leader has reported.
+    pub(super) older_leader_history: Mutex<LogHistory>,
+    pub(super) differences: Mutex<Differences>,
+    /// The kind and the node of each current warning that has been logged.
+    pub(super) logged: Mutex<BTreeSet<(String, String)>>,
+    /// Guards take turns, so that two draining nodes do not each rely on the other.
+    pub(super) guard_turn: tokio::sync::Mutex<()>,
+}
+
+impl AssessmentState {
+    pub(crate) fn record_self_check(&self, node: NodeId, check: Option<SelfCheck>) {
+        self.self_checks.lock().insert(node, (check, time::now()));
+    }
+}

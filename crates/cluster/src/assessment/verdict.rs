@@ -1,0 +1,226 @@
+//! The only definition of which voters count, how many can fail, and which may stop.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use trellis_api::assessment::{Assessment, VoterVerdict};
+use trellis_consensus::Membership;
+use trellis_types::NodeId;
+
+/// What the evidence shows about one voter by itself. Each text follows the voter's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    /// The voter stores new entries in time.
+    Healthy,
+    /// The voter runs, but the cluster cannot rely on it.
+    Impaired(String),
+    /// The voter is down or quarantined, so stopping it takes nothing away.
+    Lost(String),
+    /// Evidence is missing or old.
+    Unknown(String),
+}
+
+/// The evidence about one voter.
+#[derive(Clone, Debug)]
+pub(super) struct Evidence {
+    pub(super) name: String,
+    pub(super) condition: Condition,
+    /// The results of its recent attempts to connect to other voters. `None` if an earlier release
+    /// keeps them from being reported.
+    pub(super) connections: Option<BTreeMap<NodeId, Result<(), String>>>,
+}
+
+type Voters = BTreeMap<NodeId, Evidence>;
+
+/// Returns the assessment, without warnings.
+pub(super) fn decide(
+    mut voters: Voters,
+    membership: &Membership,
+    leader: Option<NodeId>,
+) -> Assessment {
+    while let Some((node, condition)) = least_connected(&voters, leader) {
+        voters
+            .entry(node)
+            .and_modify(|voter| voter.condition = condition);
+    }
+    let counting = healthy(&voters);
+    let verdict_on = |(node, voter): (&NodeId, &Evidence)| {
+        let mut others = counting.clone();
+        others.remove(node);
+        VoterVerdict {
+            node: node.to_string(),
+            name: voter.name.clone(),
+            counts: counting.contains(node),
+            reason: match &voter.condition {
+                Condition::Healthy => None,
+                Condition::Impaired(reason)
+                | Condition::Lost(reason)
+                | Condition::Unknown(reason) => Some(reason.clone()),
+            },
+            may_stop: matches!(voter.condition, Condition::Lost(_))
+                || membership.is_majority(&others),
+        }
+    };
+    let mut verdicts: Vec<_> = voters.iter().map(verdict_on).collect();
+    verdicts.sort_by(|one, other| one.name.cmp(&other.name));
+
+    // During a membership change, each of the two sets of voters needs a majority.
+    let spare = |set: &BTreeSet<NodeId>| {
+        set.intersection(&counting)
+            .count()
+            .saturating_sub(set.len() / 2 + 1)
+    };
+    let tolerance = membership.voters.iter().map(spare).min().unwrap_or(0);
+    let unknown = names_where(&voters, |voter| {
+        matches!(voter.condition, Condition::Unknown(_))
+    });
+    if tolerance == 0 && !unknown.is_empty() {
+        return Assessment {
+            note: Some(format!("evidence about {unknown} is missing")),
+            voters: verdicts,
+            ..Assessment::default()
+        };
+    }
+    let unreported = names_where(&voters, |voter| {
+        voter.condition == Condition::Healthy && voter.connections.is_none()
+    });
+    Assessment {
+        failure_tolerance: u32::try_from(tolerance).ok(),
+        note: (!unreported.is_empty()).then(|| {
+            format!("some nodes run an earlier release, so the connections and files of {unreported} are not checked")
+        }),
+        voters: verdicts,
+        warnings: Vec::new(),
+    }
+}
+
+fn names_where(voters: &Voters, is_wanted: impl Fn(&Evidence) -> bool) -> String {
+    let wanted = voters.values().filter(|voter| is_wanted(voter));
+    let mut names: Vec<&str> = wanted.map(|voter| voter.name.as_str()).collect();
+    names.sort_unstable();
+    names.join(", ")
+}
+
+fn healthy(voters: &Voters) -> BTreeSet<NodeId> {
+    let healthy = voters
+        .iter()
+        .filter(|(_, voter)| voter.condition == Condition::Healthy);
+    healthy.map(|(node, _)| *node).collect()
+}
+
+/// Returns the healthy voter that lacks the most connections with other healthy voters, and its
+/// resulting condition. Returns `None` if all can connect to each other.
+///
+/// A failed connection has two ends. If A can reach neither B nor C, then A lacks two connections
+/// and the others lack one each, so only A stops counting. In a tie, the leader keeps counting.
+fn least_connected(voters: &Voters, leader: Option<NodeId>) -> Option<(NodeId, Condition)> {
+    let candidates = healthy(voters);
+    let gaps_of = |node: &NodeId| -> Vec<Condition> {
+        let others = candidates.iter().filter(|other| *other != node);
+        let pairs = others.flat_map(|other| [(node, other), (other, node)]);
+        pairs
+            .filter_map(|(from, to)| connection_gap(voters, *from, *to))
+            .collect()
+    };
+    let (node, gaps) = candidates
+        .iter()
+        .map(|node| (*node, gaps_of(node)))
+        .max_by_key(|(node, gaps)| (gaps.len(), Some(*node) != leader))?;
+    Some((node, gaps.into_iter().next()?))
+}
+
+/// Returns the condition that results if `from` is not known to be able to connect to `to`.
+fn connection_gap(voters: &Voters, from: NodeId, to: NodeId) -> Option<Condition> {
+    let source = voters.get(&from)?;
+    let target = &voters.get(&to)?.name;
+    match source.connections.as_ref()?.get(&to) {
+        Some(Ok(())) => None,
+        Some(Err(error)) => Some(Condition::Impaired(format!(
+            "lacks a connection ({} cannot connect to {target}: {error})",
+            source.name
+        ))),
+        None => Some(Condition::Unknown(format!(
+            "has an untested connection (from {} to {target})",
+            source.name
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the tolerance and the names of the voters that may stop. Voter 1 leads.
+    fn outcome(count: u64, change: impl Fn(u64, &mut Evidence)) -> (Option<u32>, String) {
+        let ids = || (1..=count).map(NodeId);
+        let voters = ids().map(|node| {
+            let mut evidence = Evidence {
+                name: node.0.to_string(),
+                condition: Condition::Healthy,
+                connections: Some(ids().map(|other| (other, Ok(()))).collect()),
+            };
+            change(node.0, &mut evidence);
+            (node, evidence)
+        });
+        let membership = Membership {
+            voters: vec![ids().collect()],
+            ..Membership::default()
+        };
+        let assessment = decide(voters.collect(), &membership, Some(NodeId(1)));
+        let stoppable = assessment.voters.into_iter().filter(|voter| voter.may_stop);
+        (
+            assessment.failure_tolerance,
+            stoppable.map(|voter| voter.name).collect(),
+        )
+    }
+
+    #[test]
+    fn a_node_may_stop_only_beside_a_majority_that_counts() {
+        for (count, last, tolerance, stoppable) in [
+            (1, Condition::Healthy, Some(0), ""),
+            (2, Condition::Healthy, Some(0), ""),
+            (2, Condition::Lost(String::new()), Some(0), "2"),
+            (3, Condition::Healthy, Some(1), "123"),
+            (3, Condition::Impaired(String::new()), Some(0), "3"),
+            (3, Condition::Unknown(String::new()), None, "3"),
+            (5, Condition::Unknown(String::new()), Some(1), "12345"),
+        ] {
+            let found = outcome(count, |node, evidence| {
+                if node == count {
+                    evidence.condition = last.clone();
+                }
+            });
+            assert_eq!(
+                found,
+                (tolerance, stoppable.to_owned()),
+                "{count}, {last:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_remaining_majority_must_connect_among_itself() {
+        let with_failures = |failures: &[(u64, u64)]| {
+            outcome(3, |node, evidence| {
+                let own = failures.iter().filter(|(from, _)| *from == node);
+                let results = own.map(|(_, to)| (NodeId(*to), Err(String::new())));
+                evidence.connections.get_or_insert_default().extend(results);
+            })
+        };
+        assert_eq!(with_failures(&[(2, 3)]), (Some(0), "3".to_owned()));
+        assert_eq!(with_failures(&[(2, 1), (3, 1)]), (Some(0), "1".to_owned()));
+        assert_eq!(
+            with_failures(&[(1, 2), (2, 3), (3, 1)]),
+            (Some(0), String::new())
+        );
+    }
+
+    #[test]
+    fn untested_connections_are_unknown_unless_an_earlier_release_is_the_cause() {
+        let untested = outcome(3, |_, evidence| {
+            evidence.connections = Some(BTreeMap::new())
+        });
+        assert_eq!(untested, (None, String::new()));
+        let unreported = outcome(3, |_, evidence| evidence.connections = None);
+        assert_eq!(unreported, (Some(1), "123".to_owned()));
+    }
+}
