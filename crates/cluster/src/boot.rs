@@ -126,6 +126,7 @@ pub async fn create_context(
 
         low_disk_voters: Mutex::default(),
         last_report_ack: Mutex::default(),
+        leader_positions: Mutex::default(),
         excluded: AtomicBool::new(false),
         stage_logged_at: Mutex::new(now),
         started_at: now,

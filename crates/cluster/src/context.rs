@@ -30,6 +30,7 @@ use crate::{
     election::campaign::Fitness,
     health::{
         divergence::DivergenceDetector,
+        leader_positions::LeaderPositions,
         member_table::{MemberProbe, MemberTable},
     },
     lifecycle::{DrainProgress, Stage},
@@ -160,6 +161,7 @@ pub struct ClusterContext {
     pub(crate) started_at: Instant,
     /// When a leader last responded to a report from this node.
     pub(crate) last_report_ack: Mutex<Option<Instant>>,
+    pub(crate) leader_positions: Mutex<LeaderPositions>,
     /// When the check for stalls last ran. The liveness probe checks this.
     pub(crate) last_heartbeat: Mutex<Instant>,
 }

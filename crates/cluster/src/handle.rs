@@ -15,7 +15,7 @@ use trellis_rpc::{
 use crate::{
     AdminError, ClusterContext, FatalError, HOPS_MAX, Health, IdentityChange, Inspector, Status,
     assessment::guard,
-    health::{checks, status},
+    health::{checks, freshness, status},
     lifecycle::Stage,
     membership::{
         admin,
@@ -59,6 +59,11 @@ impl ClusterHandle {
     /// Returns the status of this node and its view of the cluster.
     pub fn status(&self) -> Status {
         status::status(&self.0)
+    }
+
+    /// Whether this node's state is known to be at most a few seconds behind the leader's.
+    pub fn is_up_to_date(&self) -> bool {
+        freshness::is_up_to_date(&self.0)
     }
 
     /// Assesses whether the cluster can lose a node. Unlike the assessment in the status, this one

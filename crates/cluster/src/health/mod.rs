@@ -5,12 +5,15 @@
 //!
 //! - `checks`, `status` and `tls` describe the node to probes and operators.
 //! - `digests` and `divergence` detect replicas whose states differ.
+//! - `freshness` and `leader_positions` tell whether this node's state is out of date.
 //!
 //! `stall` detects a log writer or `apply` that makes no progress. See design 9 to 11.
 
 pub(crate) mod checks;
 pub(crate) mod digests;
 pub(crate) mod divergence;
+pub(crate) mod freshness;
+pub(crate) mod leader_positions;
 pub(crate) mod member_table;
 pub(crate) mod reports;
 pub(crate) mod stall;

@@ -25,6 +25,7 @@ use trellis_types::{Epoch, NodeId};
 use super::{
     digests::DigestSample,
     divergence::{Consistency, DigestMismatch},
+    freshness,
     member_table::MemberReport,
     tls,
 };
@@ -80,6 +81,7 @@ pub(crate) async fn report_periodically(context: Arc<ClusterContext>, consensus:
         } else if let Some(leader) = context.followed_leader() {
             send_report(&context, leader, own_report).await;
         }
+        freshness::track_leader(&context, &consensus);
     }
 }
 
