@@ -18,7 +18,7 @@ use trellis_tls::{HandshakeError, PeerTls, RateLimitedLog, TlsMode, starts_with_
 
 use crate::{Incoming, Network, PeerStream, TcpNetwork, TlsStatus};
 
-/// The start of the error of a connection whose TLS handshake has failed.
+/// The start of the error of a connection whose TLS handshake one side has refused.
 pub const TLS_FAILURE: &str = "cannot establish TLS";
 
 /// The timeout for a TLS handshake. It is generous because on busy machines both sides wait for the
@@ -55,7 +55,11 @@ impl TlsNetwork {
             tls,
             required,
             fallback_reasons: Mutex::default(),
-            outgoing_log: RateLimitedLog::new("peer connections are not using TLS"),
+            outgoing_log: RateLimitedLog::new(if required {
+                "cannot connect to peers with TLS"
+            } else {
+                "peer connections are not using TLS"
+            }),
             incoming_log: RateLimitedLog::new("refusing peer connections"),
         }))
     }
@@ -84,10 +88,7 @@ impl Network for TlsNetwork {
                 this.0
                     .outgoing_log
                     .record(&format_args!("{address}: {error}"));
-                return Err(io::Error::new(
-                    io::ErrorKind::PermissionDenied,
-                    format!("{TLS_FAILURE}: {error}"),
-                ));
+                return Err(connect_error(&error));
             }
             // A peer that has not enabled TLS yet is expected, and its own reports show that.
             // Record only the other failures.
@@ -197,10 +198,43 @@ impl TlsNetwork {
     }
 }
 
+/// Converts a failed handshake. A peer that has exited or does not use TLS has refused no
+/// certificate, so its error does not start with [`TLS_FAILURE`].
+fn connect_error(error: &HandshakeError) -> io::Error {
+    let prefix = if error.peer_is_plaintext {
+        "no TLS response"
+    } else {
+        TLS_FAILURE
+    };
+    io::Error::new(
+        io::ErrorKind::PermissionDenied,
+        format!("{prefix}: {error}"),
+    )
+}
+
 impl fmt::Debug for TlsNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TlsNetwork")
             .field("required", &self.0.required)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_handshake_is_a_tls_failure() {
+        for peer_is_plaintext in [false, true] {
+            let error = connect_error(&HandshakeError {
+                reason: String::new(),
+                peer_is_plaintext,
+            });
+            assert_ne!(
+                error.to_string().starts_with(TLS_FAILURE),
+                peer_is_plaintext
+            );
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The TLS metrics of a listening port.
+//! The TLS metrics and the certificate status of a listening port.
 
 use std::{
     path::Path,
@@ -6,17 +6,21 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{SystemTime, UNIX_EPOCH},
 };
 
-use crate::{Reloadable, certificates::describe};
+use crate::{
+    Reloadable,
+    certificates::{
+        describe,
+        lifetime::{Lifetime, unix_now},
+    },
+};
 
 /// Tracks the certificate status and the handshake counts of one port. Clones share the counters.
 #[derive(Clone)]
 pub struct PortMonitor {
     port: &'static str,
-    /// Returns the earliest certificate expiry, and whether a reload has failed.
-    certificate_status: Arc<dyn Fn() -> (i64, bool) + Send + Sync>,
+    files: Arc<dyn CertificateFiles>,
     succeeded: Arc<AtomicU64>,
     failed: Arc<AtomicU64>,
 }
@@ -43,6 +47,30 @@ pub struct PortMetrics {
 pub(crate) trait Expiring: Send + Sync + 'static {
     /// Returns the earliest expiry of the certificates, in Unix seconds.
     fn expires_at(&self) -> i64;
+
+    /// Returns the lifetimes of the certificates that need renewal before they expire.
+    fn lifetimes(&self) -> &[Lifetime];
+}
+
+/// A [`Reloadable`] with any kind of TLS material.
+trait CertificateFiles: Send + Sync {
+    fn loaded(&self) -> Arc<dyn Expiring>;
+    fn error(&self) -> Option<String>;
+    fn read_again(&self);
+}
+
+impl<T: Expiring> CertificateFiles for Reloadable<T> {
+    fn loaded(&self) -> Arc<dyn Expiring> {
+        self.get()
+    }
+
+    fn error(&self) -> Option<String> {
+        self.reload_error()
+    }
+
+    fn read_again(&self) {
+        self.refresh();
+    }
 }
 
 impl PortMonitor {
@@ -53,26 +81,16 @@ impl PortMonitor {
         material: &Reloadable<T>,
     ) -> Self {
         let expires_at = material.get().expires_at();
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs();
-        if expires_at <= i64::try_from(now).unwrap_or_default() {
+        if expires_at <= unix_now() {
             tracing::error!(
                 "a certificate in {} has expired: it was valid until {}",
                 dir.display(),
                 describe::format_time(expires_at)
             );
         }
-        let material = material.clone();
         Self {
             port,
-            certificate_status: Arc::new(move || {
-                (
-                    material.get().expires_at(),
-                    material.reload_error().is_some(),
-                )
-            }),
+            files: Arc::new(material.clone()),
             succeeded: Arc::default(),
             failed: Arc::default(),
         }
@@ -87,12 +105,31 @@ impl PortMonitor {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Describes a loaded certificate or CA whose renewal is overdue, if there is one.
+    pub fn overdue_renewal(&self) -> Option<String> {
+        let now = unix_now();
+        let material = self.files.loaded();
+        material
+            .lifetimes()
+            .iter()
+            .find_map(|lifetime| lifetime.overdue_renewal(now))
+    }
+
+    /// See [`Reloadable::reload_error`].
+    pub fn reload_error(&self) -> Option<String> {
+        self.files.error()
+    }
+
+    /// See [`Reloadable::refresh`].
+    pub fn refresh(&self) {
+        self.files.read_again();
+    }
+
     pub fn metrics(&self) -> PortMetrics {
-        let (certificate_expiry, reload_failed) = (self.certificate_status)();
         PortMetrics {
             port: self.port,
-            certificate_expiry,
-            reload_failed,
+            certificate_expiry: self.files.loaded().expires_at(),
+            reload_failed: self.reload_error().is_some(),
             succeeded: self.succeeded.load(Ordering::Relaxed),
             failed: self.failed.load(Ordering::Relaxed),
         }

@@ -33,7 +33,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::{
     PortMonitor, Reloadable,
-    certificates::{self, CertifiedPair, TrustedCas, describe},
+    certificates::{
+        self, CertifiedPair, TrustedCas, describe,
+        lifetime::{Lifetime, unix_now},
+    },
     metrics::Expiring,
 };
 
@@ -51,11 +54,17 @@ pub struct PeerTls {
 struct TlsMaterial {
     pair: CertifiedPair,
     cas: TrustedCas,
+    /// The lifetimes of both `pair` and `cas`.
+    lifetimes: Vec<Lifetime>,
 }
 
 impl Expiring for TlsMaterial {
     fn expires_at(&self) -> i64 {
         self.pair.expires_at.min(self.cas.expires_at)
+    }
+
+    fn lifetimes(&self) -> &[Lifetime] {
+        &self.lifetimes
     }
 }
 
@@ -64,7 +73,8 @@ impl Expiring for TlsMaterial {
 pub struct HandshakeError {
     /// A message for the log.
     pub reason: String,
-    /// Whether the other side appears not to use TLS at all.
+    /// Whether the other side appears not to use TLS at all. A peer that exits during the handshake
+    /// looks the same.
     pub peer_is_plaintext: bool,
 }
 
@@ -107,6 +117,32 @@ impl PeerTls {
     /// Returns the source of the peer port's TLS metrics.
     pub fn monitor(&self) -> &PortMonitor {
         &self.monitor
+    }
+
+    /// Verifies the loaded certificate as a peer with the same CAs and allowed names would, if it
+    /// dialed this node at `host` now.
+    pub fn verify_own_certificate(&self, host: &str) -> Result<(), String> {
+        let name = parse_server_name(host)?;
+        let material = self.material.get();
+        let Some((leaf, intermediates)) = material.pair.key.cert.split_first() else {
+            return Err("no certificate found".to_owned());
+        };
+        let now = unix_now();
+        let is_current = material
+            .pair
+            .lifetimes
+            .iter()
+            .all(|lifetime| lifetime.contains(now));
+        let result = if is_current {
+            // Loading has verified the signatures and the key usage. Repeating that for every
+            // report would cost an idle node noticeable CPU time.
+            ParsedCertificate::try_from(leaf)
+                .and_then(|parsed| verify_name(&parsed, &self.allowed_names, Some(&name)))
+        } else {
+            let (verifier, _) = self.verifier();
+            verifier.verify(leaf, intermediates, Some(&name), UnixTime::now())
+        };
+        result.map_err(|error| describe::rejection_reason(leaf, &error))
     }
 
     /// Performs the client side of the handshake with the node at `host`, a DNS name or IP address.
@@ -219,6 +255,24 @@ fn parse_server_name(name: &str) -> Result<ServerName<'static>, String> {
     name.map_err(|_| format!("{bare:?} is not a valid host name"))
 }
 
+/// Checks a certificate against `allowed_names` or, if there are none, against the dialed name.
+fn verify_name(
+    certificate: &ParsedCertificate<'_>,
+    allowed_names: &[ServerName<'static>],
+    dialed_name: Option<&ServerName<'_>>,
+) -> Result<(), Error> {
+    if allowed_names.is_empty() {
+        return dialed_name.map_or(Ok(()), |name| verify_server_name(certificate, name));
+    }
+    if allowed_names
+        .iter()
+        .any(|name| verify_server_name(certificate, name).is_ok())
+    {
+        return Ok(());
+    }
+    Err(CertificateError::NotValidForName.into())
+}
+
 impl TlsMaterial {
     fn parse(dir: &Path, files: &[Vec<u8>]) -> Result<Self, String> {
         let [certificate, key, cas] = files else {
@@ -228,7 +282,12 @@ impl TlsMaterial {
         let cas = certificates::parse_cas(dir, cas)?;
         certificates::verify_chain(&pair, &cas)
             .map_err(|reason| format!("{}: {reason}", dir.display()))?;
-        Ok(Self { pair, cas })
+        let lifetimes = [pair.lifetimes.as_slice(), cas.lifetimes.as_slice()].concat();
+        Ok(Self {
+            pair,
+            cas,
+            lifetimes,
+        })
     }
 }
 
@@ -261,20 +320,7 @@ impl PeerVerifier {
                 now,
                 self.algorithms.all,
             )?;
-            match dialed_name {
-                Some(dialed_name) if self.allowed_names.is_empty() => {
-                    verify_server_name(&parsed, dialed_name)
-                }
-                _ if self.allowed_names.is_empty() => Ok(()),
-                _ if self
-                    .allowed_names
-                    .iter()
-                    .any(|name| verify_server_name(&parsed, name).is_ok()) =>
-                {
-                    Ok(())
-                }
-                _ => Err(CertificateError::NotValidForName.into()),
-            }
+            verify_name(&parsed, &self.allowed_names, dialed_name)
         };
         verify().inspect_err(|error| {
             // Each handshake has its own verifier, so the cell is still empty.

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use trellis_types::limits;
 
@@ -37,6 +37,18 @@ struct Inner<T> {
     current: RwLock<Arc<T>>,
     reload_error: RwLock<Option<String>>,
     reloads: watch::Sender<()>,
+    /// Locked for a whole reload, so that older contents never replace newer ones.
+    source: Mutex<Source<T>>,
+}
+
+type Parser<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send>;
+
+struct Source<T> {
+    files: Vec<PathBuf>,
+    parse: Parser<T>,
+    /// The contents from which the current value was parsed.
+    loaded: Vec<Vec<u8>>,
+    invalid_since: Option<Instant>,
 }
 
 impl<T: Send + Sync + 'static> Reloadable<T> {
@@ -56,11 +68,17 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
             current: RwLock::new(Arc::new(parse(&contents)?)),
             reload_error: RwLock::new(None),
             reloads: watch::Sender::new(()),
+            source: Mutex::new(Source {
+                files,
+                parse: Box::new(parse),
+                loaded: contents,
+                invalid_since: None,
+            }),
         }));
         let inner = Arc::downgrade(&reloadable.0);
         thread::Builder::new()
             .name("trellis-files".to_owned())
-            .spawn(move || poll_files(&inner, &files, contents, parse))
+            .spawn(move || poll_files(&inner))
             .map_err(|error| error.to_string())?;
         Ok(reloadable)
     }
@@ -73,6 +91,12 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
     /// Returns a receiver that is notified after each later change of the value.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.0.reloads.subscribe()
+    }
+
+    /// Reads the files now, which blocks. If they are invalid, [`Self::reload_error`] reports that
+    /// without a grace period.
+    pub fn refresh(&self) {
+        self.0.reload(Duration::ZERO);
     }
 
     /// Returns the reason why the files on disk cannot be loaded. This is `None` if they are valid,
@@ -94,53 +118,57 @@ impl<T> fmt::Debug for Reloadable<T> {
     }
 }
 
-fn poll_files<T>(
-    inner: &Weak<Inner<T>>,
-    files: &[PathBuf],
-    mut loaded: Vec<Vec<u8>>,
-    parse: impl Fn(&[Vec<u8>]) -> Result<T, String>,
-) {
-    let mut invalid_since: Option<Instant> = None;
+fn poll_files<T>(inner: &Weak<Inner<T>>) {
+    let mut is_valid = true;
     loop {
-        thread::sleep(if invalid_since.is_some() {
-            RETRY_INTERVAL
-        } else {
+        thread::sleep(if is_valid {
             POLL_INTERVAL
+        } else {
+            RETRY_INTERVAL
         });
         let Some(inner) = inner.upgrade() else { return };
-        let label = inner.label;
-        let update = read_all(files).and_then(|contents| {
-            if contents == loaded {
+        is_valid = inner.reload(INVALID_GRACE_PERIOD);
+    }
+}
+
+impl<T> Inner<T> {
+    /// Loads the files if they have changed, and returns whether they are valid.
+    fn reload(&self, grace_period: Duration) -> bool {
+        let label = self.label;
+        let mut source = self.source.lock();
+        let update = read_all(&source.files).and_then(|contents| {
+            if contents == source.loaded {
                 return Ok(None);
             }
-            parse(&contents).map(|value| Some((contents, value)))
+            (source.parse)(&contents).map(|value| Some((contents, value)))
         });
         match update {
             Ok(update) => {
-                invalid_since = None;
-                let had_error = inner.reload_error.write().take().is_some();
+                source.invalid_since = None;
+                let had_error = self.reload_error.write().take().is_some();
                 if let Some((contents, value)) = update {
-                    loaded = contents;
-                    *inner.current.write() = Arc::new(value);
-                    inner.reloads.send_replace(());
+                    source.loaded = contents;
+                    *self.current.write() = Arc::new(value);
+                    self.reloads.send_replace(());
                     tracing::info!("{label}: reloaded the changed files");
                 } else if had_error {
                     tracing::info!("{label}: the files match the loaded ones again");
                 }
             }
             Err(reason) => {
-                let since = *invalid_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= INVALID_GRACE_PERIOD
-                    && inner.reload_error.read().as_ref() != Some(&reason)
+                let since = *source.invalid_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= grace_period
+                    && self.reload_error.read().as_ref() != Some(&reason)
                 {
                     tracing::error!(
                         why = reason,
                         "{label}: the changed files are invalid; the last valid ones remain in use"
                     );
-                    *inner.reload_error.write() = Some(reason);
+                    *self.reload_error.write() = Some(reason);
                 }
             }
         }
+        source.invalid_since.is_none()
     }
 }
 

@@ -20,7 +20,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::{
     PortMonitor, RateLimitedLog, Reloadable,
-    certificates::{self, crypto_provider, describe},
+    certificates::{self, crypto_provider, describe, lifetime::Lifetime},
     metrics::Expiring,
 };
 
@@ -47,11 +47,16 @@ pub struct ServerTls {
 struct ServerTlsMaterial {
     config: Arc<ServerConfig>,
     expires_at: i64,
+    lifetimes: Vec<Lifetime>,
 }
 
 impl Expiring for ServerTlsMaterial {
     fn expires_at(&self) -> i64 {
         self.expires_at
+    }
+
+    fn lifetimes(&self) -> &[Lifetime] {
+        &self.lifetimes
     }
 }
 
@@ -113,11 +118,13 @@ impl ServerTlsMaterial {
         };
         let pair = certificates::parse_pair(dir, certificate, key)?;
         let mut expires_at = pair.expires_at;
+        let mut lifetimes = pair.lifetimes;
         let verifier: Arc<dyn ClientCertVerifier> = match cas.first() {
             None => Arc::new(NoClientAuth),
             Some(file) => {
                 let cas = certificates::parse_cas(dir, file)?;
                 expires_at = expires_at.min(cas.expires_at);
+                lifetimes.extend(cas.lifetimes);
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(cas.roots, crypto_provider());
                 verifier.build().map_err(|error| error.to_string())?
@@ -139,6 +146,7 @@ impl ServerTlsMaterial {
         Ok(Self {
             config: Arc::new(config),
             expires_at,
+            lifetimes,
         })
     }
 }

@@ -10,7 +10,7 @@ use std::{future::Future, io, net::IpAddr, sync::Arc, time::Duration};
 use bytes::BytesMut;
 use tokio::{task::yield_now, time::timeout};
 use tokio_util::sync::CancellationToken;
-use trellis_node::SessionRequest;
+use trellis_node::{OpenSessionError, SessionRequest};
 use trellis_types::limits;
 use trellis_wire::beanstalk::{
     DecodeStep, Decoder, ForeignProtocol, ProtocolError, Request, proxy::ProxyMessage,
@@ -98,7 +98,13 @@ impl<B: NodeHandle> Connection<B> {
                 address,
                 identity,
             }),
-            Err(error) => {
+            // Clients and health checks keep connecting during every drain. The node already logs
+            // why it has stopped serving.
+            Err(OpenSessionError::NotServing) => {
+                tracing::debug!("refused a connection, because this node is not serving clients");
+                None
+            }
+            Err(error @ OpenSessionError::TooManySessions) => {
                 context.refusal_log.record(&error);
                 None
             }

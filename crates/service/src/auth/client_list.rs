@@ -97,6 +97,31 @@ impl ClientList {
         })
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_certificate.is_empty() && self.by_network.is_empty()
+    }
+
+    /// Describes the entries that [`Self::find`] can never return.
+    pub(super) fn unmatchable(&self, checks_certificates: bool) -> Vec<String> {
+        let mut messages = Vec::new();
+        if !checks_certificates && !self.by_certificate.is_empty() {
+            let message = "the [[client]] entries with a certificate have no effect: they need a \
+                tls: listener and tls_clients = \"certificate\"";
+            messages.push(message.to_owned());
+        }
+        for (index, (networks, client)) in self.by_network.iter().enumerate() {
+            let mut earlier = self.by_network.iter().take(index);
+            if let Some((_, other)) = earlier.find(|(wider, _)| wider.covers(networks)) {
+                messages.push(format!(
+                    "the [[client]] entry {:?} has no effect: move it before {:?}, which contains \
+                     its networks",
+                    client.name, other.name
+                ));
+            }
+        }
+        messages
+    }
+
     fn add(&mut self, entry: ClientEntry) -> Result<(), String> {
         check_name(&entry.name)?;
         let client = ListedClient {

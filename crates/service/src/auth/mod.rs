@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod authenticator;
 pub(crate) mod client_access;
 pub(crate) mod client_list;
+mod file_hash;
 pub(crate) mod token_cache;
 pub(crate) mod token_file;
 pub(crate) mod tokens;

@@ -11,11 +11,19 @@ use toml::value::Datetime;
 use trellis_api::{permissions::Permissions, tokens::TokenKind};
 use trellis_tls::{Reloadable, constant_time_eq, hmac_sha256, sha256};
 
-use super::client_list::{ClientEntry, ClientList, ClientOrigin, ListedClient};
+use super::{
+    client_list::{ClientEntry, ClientList, ClientOrigin, ListedClient},
+    file_hash::hash_entries,
+};
 
 /// A file of tokens and clients that is reloaded when it changes.
 #[derive(Clone, Debug)]
-pub struct AccessFile(Reloadable<Entries>);
+pub struct AccessFile(Reloadable<LoadedFile>);
+
+struct LoadedFile {
+    entries: Entries,
+    hash: String,
+}
 
 struct Entries {
     tokens: Tokens,
@@ -92,7 +100,12 @@ impl AccessFile {
     pub fn open(path: PathBuf) -> Result<Self, String> {
         let display_path = path.display().to_string();
         let read = move |files: &[Vec<u8>]| {
-            parse_file(&files[0]).map_err(|reason| format!("{display_path}{reason}"))
+            parse_file(&files[0])
+                .map(|entries| LoadedFile {
+                    entries,
+                    hash: hash_entries(&files[0]),
+                })
+                .map_err(|reason| format!("{display_path}{reason}"))
         };
         Reloadable::new("access file", vec![path], read).map(Self)
     }
@@ -103,8 +116,37 @@ impl AccessFile {
         parse(text.as_bytes()).map(drop)
     }
 
+    /// Returns a short hash of the loaded entries, which is not secret.
+    pub fn entries_hash(&self) -> String {
+        self.0.get().hash.clone()
+    }
+
+    /// See [`Reloadable::reload_error`].
+    pub fn reload_error(&self) -> Option<String> {
+        self.0.reload_error()
+    }
+
+    /// See [`Reloadable::refresh`].
+    pub fn refresh(&self) {
+        self.0.refresh();
+    }
+
+    /// Whether the file identifies any beanstalkd client.
+    pub fn has_clients(&self) -> bool {
+        !self.0.get().entries.clients.is_empty()
+    }
+
+    /// Describes the `[[client]]` entries that no connection can match.
+    pub fn unmatchable_clients(&self, checks_certificates: bool) -> Vec<String> {
+        self.0
+            .get()
+            .entries
+            .clients
+            .unmatchable(checks_certificates)
+    }
+
     pub(super) fn client(&self, origin: &ClientOrigin) -> Option<ListedClient> {
-        self.0.get().clients.find(origin).cloned()
+        self.0.get().entries.clients.find(origin).cloned()
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<()> {
@@ -113,16 +155,20 @@ impl AccessFile {
 
     /// Verifies `Authorization: Bearer trl_ID_SECRET`.
     pub(super) fn bearer(&self, headers: &HeaderMap) -> Result<Arc<TokenRecord>, TokenError> {
-        find(&self.0.get().tokens, bearer(headers)?, Timestamp::now())
+        find(
+            &self.0.get().entries.tokens,
+            bearer(headers)?,
+            Timestamp::now(),
+        )
     }
 
     pub(super) fn earliest_expiry(&self) -> Option<Timestamp> {
-        earliest_expiry(&self.0.get().tokens)
+        earliest_expiry(&self.0.get().entries.tokens)
     }
 
     /// Looks up an access key.
     pub(super) fn access_key(&self, key_id: &str) -> Result<Arc<TokenRecord>, TokenError> {
-        find_key(&self.0.get().tokens, key_id)
+        find_key(&self.0.get().entries.tokens, key_id)
     }
 }
 

@@ -2,6 +2,7 @@
 //! the trusted CAs.
 
 pub(crate) mod describe;
+pub(crate) mod lifetime;
 pub(crate) mod pem;
 
 use std::{path::Path, sync::Arc};
@@ -18,6 +19,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
+use self::lifetime::Lifetime;
 use crate::normalize_pem;
 
 /// The file with the certificate and any intermediate certificates.
@@ -40,6 +42,7 @@ pub fn crypto_provider() -> Arc<CryptoProvider> {
 #[derive(Debug)]
 pub(crate) struct CertifiedPair {
     pub key: Arc<CertifiedKey>,
+    pub lifetimes: Vec<Lifetime>,
     /// The earliest expiry of a certificate in the chain, in Unix seconds.
     pub expires_at: i64,
 }
@@ -48,6 +51,8 @@ pub(crate) struct CertifiedPair {
 #[derive(Debug)]
 pub(crate) struct TrustedCas {
     pub roots: Arc<RootCertStore>,
+    /// Omits a CA whose renewal is also in the file, because tools keep both until one expires.
+    pub lifetimes: Vec<Lifetime>,
     /// The earliest expiry of one of the CAs, in Unix seconds.
     pub expires_at: i64,
 }
@@ -108,6 +113,7 @@ pub(crate) fn parse_pair(
         .map(|(_, not_after)| not_after)
         .min();
     Ok(CertifiedPair {
+        lifetimes: Lifetime::of_all(&path, &chain),
         key: Arc::new(CertifiedKey::new(chain, signing_key)),
         expires_at: expires_at.unwrap_or_default(),
     })
@@ -118,7 +124,11 @@ pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
     let path = dir.join(CA_FILE);
     let mut roots = RootCertStore::empty();
     let mut expires_at = i64::MAX;
-    for certificate in parse_certificates(&path, file)? {
+    let certificates = parse_certificates(&path, file)?;
+    let all = Lifetime::of_all(&path, &certificates);
+    let mut lifetimes = all.clone();
+    lifetimes.retain(|ca| !all.iter().any(|other| other.renews(ca)));
+    for certificate in certificates {
         expires_at = expires_at
             .min(describe::validity(&certificate).map_or(i64::MAX, |(_, not_after)| not_after));
         let description = describe::summary(&certificate);
@@ -131,6 +141,7 @@ pub(crate) fn parse_cas(dir: &Path, file: &[u8]) -> Result<TrustedCas, String> {
     }
     Ok(TrustedCas {
         roots: Arc::new(roots),
+        lifetimes,
         expires_at,
     })
 }

@@ -26,7 +26,7 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
             }
             configured_threads()?;
             if !skip_files {
-                PortSecurity::open(&settings)?;
+                check_files(&settings)?;
             }
             for message in settings.unprotected_ports() {
                 notice(&format!("warning: {message}"));
@@ -44,6 +44,28 @@ pub(super) fn run(command: ConfigCommand) -> Result<(), Failure> {
                 .map_err(|error| Failure::new(Exit::Defect, error.to_string()))?;
             print(&text);
         }
+    }
+    Ok(())
+}
+
+/// Loads the certificates and the access file, and checks them against the settings.
+fn check_files(settings: &Settings) -> Result<(), Failure> {
+    let security = PortSecurity::open(settings)?;
+    if let Some(reason) = security.inspector.peer_certificate_error() {
+        if security.inspector.needs_peer_certificate() {
+            let message = format!("configuration: peer_tls_dir: {reason}");
+            return Err(Failure::new(Exit::Config, message));
+        }
+        notice(&format!("warning: peer_tls_dir: {reason}"));
+    }
+    let mut messages = security.ineffective_rights(settings);
+    for monitor in &security.tls_monitors {
+        messages.extend(monitor.overdue_renewal());
+    }
+    // Several ports can share a directory.
+    messages.dedup();
+    for message in messages {
+        notice(&format!("warning: {message}"));
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Loads the certificates and tokens that protect a node's ports, so that errors in them are
 //! reported at startup.
 
+mod inspector;
+
 use std::{path::PathBuf, sync::Arc};
 
 use trellis_http::{AdminPort, ApiPort};
@@ -9,6 +11,7 @@ use trellis_service::{AccessControl, AccessFile, ClientAccess, TokenPolicy};
 use trellis_tls::{ClientCertificates, HandshakePool, PeerTls, PortMonitor, ServerTls};
 use trellis_types::{AllowList, manual_link};
 
+use self::inspector::SecurityInspector;
 use crate::{
     config::settings::Settings,
     exit::{Exit, Failure},
@@ -23,6 +26,7 @@ pub(crate) struct PortSecurity {
     /// The sources of metrics for the ports that use TLS.
     pub tls_monitors: Vec<PortMonitor>,
     pub access_file: Option<AccessFile>,
+    pub inspector: Arc<SecurityInspector>,
     /// The access rules of the beanstalkd port, or `None` if `listen_auth` is `none`.
     pub client_access: Option<ClientAccess>,
     pub api_access: AccessControl,
@@ -46,6 +50,7 @@ impl PortSecurity {
         };
         let security = &settings.security;
         let mut tls_monitors = Vec::new();
+        let mut peer_tls = None;
 
         let tcp = TcpNetwork::with_allow_list(security.peer_allow.clone());
         let network: Arc<dyn Network> = match &security.peer_tls {
@@ -54,6 +59,7 @@ impl PortSecurity {
                 let opened = PeerTls::open(peers.dir.clone(), &peers.names);
                 let opened = opened.map_err(config_failure("peer_tls_dir"))?;
                 tls_monitors.push(opened.monitor().clone());
+                peer_tls = Some(opened.clone());
                 Arc::new(TlsNetwork::new(tcp, opened, peers.required))
             }
         };
@@ -92,6 +98,12 @@ impl PortSecurity {
         let api_tls = open("api", "api_tls_dir", &security.api_tls)?;
         let adf_access =
             AccessControl::new(security.listen_allow.clone(), TokenPolicy::Nobody, None);
+        let inspector = Arc::new(SecurityInspector {
+            settings: settings.clone(),
+            peer_tls,
+            tls_monitors: tls_monitors.clone(),
+            access_file: file.clone(),
+        });
         Ok(Self {
             network,
             client_handshakes,
@@ -100,12 +112,45 @@ impl PortSecurity {
                 .clone()
                 .and_then(|file| ClientAccess::new(security.listen_policy, file)),
             access_file: file,
+            inspector,
             api_access,
             adf_access,
             admin_access,
             admin_tls,
             api_tls,
         })
+    }
+
+    /// Describes the rights of beanstalkd clients that the settings do not enforce. This is no
+    /// error, because the access file is usually distributed before the settings change.
+    pub(crate) fn ineffective_rights(&self, settings: &Settings) -> Vec<String> {
+        let Some(file) = &self.access_file else {
+            return Vec::new();
+        };
+        if self.client_access.is_none() {
+            if !file.has_clients() {
+                return Vec::new();
+            }
+            let message = "the [[client]] entries have no effect, and every beanstalkd client has \
+                all rights: set listen_auth";
+            return vec![message.to_owned()];
+        }
+        let checks_certificates = matches!(
+            settings.security.client_tls,
+            Some((_, ClientCertificates::Required))
+        );
+        let mut messages = file.unmatchable_clients(checks_certificates);
+        if let Some(api) = &settings.api
+            && api.token_policy == TokenPolicy::Nobody
+            && !api.address.ip().is_loopback()
+        {
+            messages.push(format!(
+                "listen_auth is set, but anyone who can reach {} can read and change all queues: \
+                 set api_auth",
+                api.address
+            ));
+        }
+        messages
     }
 
     /// Adds access control to the admin port, and TLS if it is configured.
@@ -138,3 +183,6 @@ pub(super) fn warn_if_admin_is_open(settings: &Settings) {
         );
     }
 }
+
+#[cfg(test)]
+mod tests;
