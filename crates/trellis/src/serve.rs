@@ -123,6 +123,9 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     // user.
     let security = PortSecurity::open(&settings)?;
     security::warn_if_admin_is_open(&settings);
+    for message in security.ineffective_rights(&settings) {
+        tracing::warn!("{message}");
+    }
     let frontend = frontend
         .with_tls(security.client_handshakes.clone())
         .with_access(security.client_access.clone());

@@ -36,6 +36,12 @@ impl AllowList {
         let address = address.to_canonical();
         self.0.is_empty() || self.0.iter().any(|network| network.0.contains(&address))
     }
+
+    /// Returns whether each network of `other` lies within a network of this list.
+    pub fn covers(&self, other: &Self) -> bool {
+        let is_covered = |inner: &Network| self.0.iter().any(|outer| outer.0.contains(&inner.0));
+        other.0.iter().all(is_covered)
+    }
 }
 
 impl FromIterator<Network> for AllowList {

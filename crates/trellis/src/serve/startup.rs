@@ -164,6 +164,7 @@ pub(super) async fn run(
     // A single-node cluster can serve at once, but must not report readiness before the client port
     // is open.
     node.set_listening(false);
+    node.cluster().add_inspector(security.inspector);
     node.data_plane().metrics().register(&mut registry);
     let push_metrics = PushMetrics::default();
     push_metrics.register(&mut registry);
