@@ -27,7 +27,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 driver = . tests/scripts/target.sh; $(CARGO) build --profile fast --package $(1) --bin $(1) || exit;
 BENCH_BINARIES = $(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench || exit;
 
-.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check sqs-check bench-sqs
+.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check tolerance-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -59,8 +59,8 @@ Develop
   screenshots      Regenerate docs/images (BASE_PORT=$(BASE_PORT))
 
 Longer tests (they share one optimized server; PROFILE=release tests the shipped build instead)
-  nightly          Run test-nightly, model, sim, chaos, disks, new-seeds, soak, memory-check, api-check, sqs-check and
-                   seeded-bugs; about 4 hours, needs root
+  nightly          Run test-nightly, model, sim, chaos, disks, new-seeds, soak, memory-check, tolerance-check, api-check,
+                   sqs-check and seeded-bugs; about 4 hours, needs root
   test-nightly     Test with older releases and current frameworks, and test the benchmarks; needs root and micromamba
   new-seeds        Run sim, model walks, disks and 10 minutes of chaos with seeds that depend on the commit and the date;
                    needs root (FIRST_SEED=n repeats a run)
@@ -74,6 +74,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
   memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
+  tolerance-check  Inject hidden faults, ask whether a node may stop, and stop it; 20 minutes, needs root (SEEDS=1..100
+                   JOBS=2; SEEDS=n replays one draw)
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks; MODEL=walk runs only those)
   sim              Simulate a cluster with faults (SEEDS=1..50 SECONDS=25; SEED=n replays one run; SIM=--schedule
                    overlaps faults in every seed)
@@ -143,7 +145,7 @@ test-long test-compat test-upgrade test-faults test-nightly:
 # .github/workflows/nightly.yml has a job for each.
 nightly:
 	@$(MAKE) --no-print-directory --jobs=1 --keep-going \
-		test-nightly model sim chaos disks new-seeds soak memory-check api-check sqs-check seeded-bugs
+		test-nightly model sim chaos disks new-seeds soak memory-check tolerance-check api-check sqs-check seeded-bugs
 
 # The other suites always use the same seeds, so that they can be repeated. These search further.
 new-seeds:
@@ -189,7 +191,7 @@ check-scripts:
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
 		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
 		tests/folders/level-*.sh tests/logs/record.sh
-	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/clients/python/refusals tests/memory tests/openapi tests/site tests/sqs; do \
+	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/clients/python/refusals tests/memory tests/openapi tests/site tests/sqs tests/tolerance; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done
 
@@ -234,6 +236,10 @@ sqs-check:
 memory-check:
 	@$(INSTALL) build memory
 	@$(SUITE_SERVER) python3 -B tests/memory/check.py "$$server" $(CASES)
+
+tolerance-check:
+	@$(INSTALL) build tolerance
+	@$(SUITE_SERVER) python3 -B tests/tolerance/check.py "$$server" $(or $(SEEDS),1..100) --jobs $(or $(JOBS),2) --logs "$$BUILD_CACHE/kept"
 
 # Uses the current kubectl context. See deploy/tests/k8s_check.py for the requirements.
 k8s-check:

@@ -24,6 +24,7 @@ jobs:
           - {target: new-seeds, cache: server}
           - {target: soak, cache: server}
           - {target: memory-check, cache: server}
+          - {target: tolerance-check, cache: server}
           - {target: api-check, cache: server}
           - {target: sqs-check, cache: server}
           - {target: seeded-bugs, cache: test}

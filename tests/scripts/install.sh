@@ -7,7 +7,7 @@
 #   build      rust, a C++ compiler, libclang, Git and nc
 #   nextest    build, and the test runner
 #   test       build, curl, beanstalkd and HAProxy
-#   faults     test, and the tools that inject network, clock and disk faults
+#   faults     test, tolerance, and the tools that inject network, clock and disk faults
 #   soak       faults, and QEMU for older processors
 #   clients    test, sqs, dashboard, nginx, the client libraries of six languages, and a browser
 #   frameworks clients, and current versions of PHP, Laravel and Symfony; fails without micromamba
@@ -20,6 +20,7 @@
 #   scripts    actionlint and ShellCheck
 #   python     the Python packages of deploy, which include ruff and mypy
 #   memory     Python and the tools that `make memory-check` runs
+#   tolerance  Python and the tools that `make tolerance-check` runs
 #   peers      the servers that `make bench-peers` compares with, where available
 #   managed    the servers that `make bench-managed` uses
 #
@@ -75,7 +76,7 @@ expand() {
     case $1 in
         build) expand rust ;;
         nextest | test | package) expand build ;;
-        faults) expand test ;;
+        faults) expand test; expand tolerance ;;
         soak) expand faults ;;
         clients) expand test; expand sqs; expand dashboard ;;
         frameworks)
@@ -88,7 +89,7 @@ expand() {
             ;;
         deploy) expand python ;;
         docs) has_mdbook || has micromamba || expand build ;;
-        rust | sqs | dashboard | scripts | python | memory | peers | managed) ;;
+        rust | sqs | dashboard | scripts | python | memory | tolerance | peers | managed) ;;
         *) die "unknown group '$1'; the groups are listed at the top of tests/scripts/install.sh" ;;
     esac
     echo "$1"
@@ -133,6 +134,7 @@ missing_packages() {
         docs) missing_tools python3=python3 ;;
         python) missing_python ;;
         memory) missing_tools python3=python3 ip=iproute2 unshare=util-linux ;;
+        tolerance) missing_tools python3=python3 ip=iproute2 iptables=iptables openssl=openssl unshare=util-linux ;;
     esac
 }
 

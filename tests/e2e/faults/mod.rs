@@ -4,3 +4,4 @@
 mod parent;
 mod partition;
 mod resource_limits;
+mod tolerance;
