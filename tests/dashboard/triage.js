@@ -136,6 +136,26 @@ function triageTests(browserTest, nodes) {
     await page.unrouteAll({ behavior: 'ignoreErrors' });
   });
 
+  browserTest('each shard shows its assessment, and a missing one is never shown as fine', async (page) => {
+    await page.route('**/v1/cluster', async (route) => {
+      const json = await (await route.fetch()).json();
+      const voters = [{ node: json.members[0].id, reason: 'has damaged data' }, {}, {}];
+      const warnings = [{ name: 'data_damaged', node: 'n1', cause: 'a bad block', next_step: 'rebuild it' }];
+      const groups = [
+        { failure_tolerance: 0, voters, warnings },
+        { failure_tolerance: null, note: 'there is no leader', voters: [], warnings: [] },
+        undefined,
+      ].map((assessment, group) => ({ ...json, group, queues: [], assessment }));
+      await route.fulfill({ json: { ...json, groups } });
+    });
+    await visit(page, 'cluster');
+    for (const text of ['No failure tolerance', 'has damaged data', 'rebuild it', 'unknown: there is no leader'])
+      await shows(page, text);
+    await shows(page.locator('section', { hasText: 'Shard 2' }), 'runs an earlier release');
+    assert.equal(await page.locator('main .health.good').count(), 0);
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
+  });
+
   browserTest('JSON strings are decoded, except for invisible characters, and the text view is exact', async (page) => {
     await callApi('PUT', '/queues/t-letters', {});
     const stored = String.raw`{"name":"J\u00fcrgen \u6ce8\u6587 \ud83d\ude00 a\/b \\u00fc \u202e\ud800"}`;

@@ -34,9 +34,13 @@ pub struct MemberStatus {
     /// Whether the member is live. On the leader, this means that the member answers pings. On
     /// other nodes, it means that the member has recently reported its status.
     pub present: bool,
-    /// Why the member is not live, according to the node's probe. `None` if it is live or has not
-    /// been probed yet.
+    /// Why the member is not live, according to the node's probe. `None` if it is live, has not
+    /// been probed yet, or has an `activity`.
     pub why_absent: Option<String>,
+    /// The member's part in a join or replacement, as a phrase that follows its name, such as
+    /// `is copying the state: 120 of 500 MB`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub activity: Option<String>,
     /// The evidence that the member is slower than its peers, or `None` if it is not.
     pub slow: Option<String>,
     /// Why the member is failing to catch up with the leader. Absent if the member is catching up

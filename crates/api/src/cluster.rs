@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 use trellis_types::{DiskSpace, GroupId};
 use utoipa::ToSchema;
 
+use crate::assessment::Assessment;
+
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Cluster {
@@ -26,6 +28,10 @@ pub struct Cluster {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
+    /// Whether its shard can lose a node. Omitted by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Assessment, required = false)]
+    pub assessment: Option<Assessment>,
     /// All shards, by number. Omitted if there is only one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
@@ -48,6 +54,10 @@ pub struct Group {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Memory, required = false)]
     pub memory: Option<Memory>,
+    /// Whether it can lose a node. Omitted if it did not respond, or runs an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Assessment, required = false)]
+    pub assessment: Option<Assessment>,
     /// Its nodes.
     pub members: Vec<Member>,
 }
@@ -69,6 +79,9 @@ pub struct Member {
     pub present: bool,
     /// Why it is unreachable.
     pub why_absent: Option<String>,
+    /// Its part in a join or replacement, as a phrase that follows its name.
+    #[serde(default)]
+    pub activity: Option<String>,
     /// The evidence that it is slower than its peers, if it is.
     #[serde(default)]
     pub slow: Option<String>,

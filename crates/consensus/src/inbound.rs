@@ -43,7 +43,7 @@ use trellis_rpc::pb::{self, append_reply::Reply};
 use trellis_types::NodeId;
 
 use crate::{
-    Position,
+    Position, SnapshotProgress,
     append_pipeline::pipeline,
     apply_backlog::ApplyBacklog,
     clocks::ElectionClocks,
@@ -160,6 +160,10 @@ impl RaftInbound {
 
     pub(crate) fn snapshot_space_error(&self) -> Option<String> {
         self.0.snapshot_space_error.lock().clone()
+    }
+
+    pub(crate) fn snapshot_progress(&self) -> SnapshotProgress {
+        *self.0.snapshot_progress.lock()
     }
 
     /// Deducts `bytes` from the disk quota, and returns whether the entries may be appended. Any

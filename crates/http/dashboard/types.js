@@ -203,6 +203,7 @@
  * @property {boolean} leader
  * @property {boolean} voter
  * @property {boolean} present
+ * @property {string | null} [activity] Its part in a join or replacement.
  * @property {string | null} why_absent
  * @property {string | null} [slow]
  * @property {string | null} version
@@ -220,10 +221,19 @@
  * @property {string | null} leader
  * @property {Member[]} members
  * @property {Memory} [memory]
+ * @property {Assessment} [assessment] Omitted by earlier releases.
  * @property {Shard[]} [groups] Present if the cluster has several shards.
  */
 
-/** @typedef {{group: number, queues: string[], silent: boolean, leader: string | null, members: Member[], memory?: Memory}} Shard */
+/** @typedef {{group: number, queues: string[], silent: boolean, leader: string | null, members: Member[], memory?: Memory, assessment?: Assessment}} Shard */
+
+/**
+ * @typedef {object} Assessment
+ * @property {number | null} failure_tolerance
+ * @property {string | null} note
+ * @property {{node: string, name: string, counts: boolean, reason: string | null}[]} voters
+ * @property {{name: string, node: string, cause: string, next_step: string}[]} warnings
+ */
 
 /** @typedef {{used: number, allowed: number}} Memory */
 

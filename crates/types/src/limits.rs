@@ -338,10 +338,6 @@ pub const RELOADED_FILE_BYTES_MAX: usize = 1024 * 1024;
 /// search.
 pub const ALLOW_LIST_MAX: usize = 1_000;
 
-/// The number of log entries that a voter may lag and still count as caught up. A lagging voter
-/// cannot acknowledge new entries until it has the earlier ones.
-pub const CAUGHT_UP_ENTRIES_MAX: u64 = 5_000;
-
 /// The maximum number of unanswered commands of a session that goes through `trellis proxy`, and
 /// thus of the replies that the state machine keeps for it.
 pub const RESUMABLE_REPLIES_MAX: usize = 128;

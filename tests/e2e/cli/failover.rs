@@ -84,7 +84,7 @@ fn commands_skip_nodes_that_are_down() {
     for line in [
         "status",
         "member list",
-        "upgrade check",
+        "upgrade check --wait 30",
         "backup save backup",
     ] {
         shell.ok(&format!("{line} --addr {down},{admin}"));

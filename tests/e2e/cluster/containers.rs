@@ -170,7 +170,15 @@ fn the_upgrade_check_reports_each_lost_node_and_recovery_is_repeatable() {
     };
     nodes.kill(2);
     wait_for_present(&nodes, 2);
+    wait_until("the assessment to show the lost voter", || {
+        let assessment = nodes.status(0)["assessment"].to_string();
+        assessment
+            .contains("is absent")
+            .then_some(())
+            .ok_or(assessment)
+    });
     check("--allow-no-cluster", 1, "trellis-2 is absent");
+    check("--replicas 3", 1, "add --allow-missing");
     check("--allow-missing", 0, "warning");
 
     nodes.kill(1);

@@ -10,8 +10,15 @@ use std::{
 };
 
 use serde_json::json;
-use trellis_api::admin::{MemberStatus, Members};
+use trellis_api::{
+    admin::{MemberStatus, Members},
+    assessment::Assessment,
+};
 
+use super::{
+    earlier_release,
+    status::{PROBING_STATUS_PATH, StatusSummary, counts},
+};
 use crate::{
     args::AdminArgs,
     client::{AdminResponse, Client},
@@ -33,8 +40,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 struct NumberedNode {
     name: String,
     address: String,
-    voter: bool,
-    present: bool,
+    /// Whether it has joined as a voter and, before a removal, counts in the assessment.
+    is_ready: bool,
 }
 
 /// Changes the members until there are `to` voters. It keeps the members whose names end in the
@@ -47,7 +54,11 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
     let mut deadline = Instant::now() + STEP_TIMEOUT;
     let mut previous = Step::Done;
     loop {
-        let nodes = members_by_ordinal(&members_with_quorum(&cluster)?)?;
+        let members = members_with_quorum(&cluster)?;
+        // Only a removal needs the verdict. After the last one, the node that responds may be the
+        // removed one, which gets no more assessments.
+        let assessment = (members.len() > to).then(|| assess(&cluster)).transpose()?;
+        let nodes = members_by_ordinal(&members, assessment.as_ref())?;
         let step = next_step(&nodes, to);
         if step != previous {
             deadline = Instant::now() + STEP_TIMEOUT;
@@ -90,7 +101,12 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
             }
             Step::Wait(name) => {
                 if step != previous {
-                    print(&format!("waiting for {name} to become a reachable voter\n"));
+                    print(&format!(
+                        "waiting for {name} to become an available voter\n"
+                    ));
+                }
+                if let Some(assessment) = &assessment {
+                    last_error = assessment.problems().join("; ");
                 }
             }
         }
@@ -104,6 +120,14 @@ pub fn run(admin: &AdminArgs, to: &str) -> Result<(), Failure> {
         previous = step;
         thread::sleep(POLL_INTERVAL);
     }
+}
+
+fn assess(cluster: &Client) -> Result<Assessment, Failure> {
+    let status: StatusSummary = cluster.get(PROBING_STATUS_PATH)?.parse()?;
+    if let Some(assessment) = status.assessment {
+        return Ok(assessment);
+    }
+    Ok(earlier_release::assess(&status, &[], None))
 }
 
 /// Reads the members, and waits up to [`QUORUM_TIMEOUT`] until a majority of the voters is
@@ -180,10 +204,10 @@ impl std::fmt::Display for Step {
 }
 
 /// Chooses the next step. It keeps the lowest numbers and removes the highest first. No node is
-/// removed while a remaining one is unreachable, because that would use up the fault tolerance.
+/// removed while a remaining one does not count, because that would use up the fault tolerance.
 fn next_step(nodes: &BTreeMap<u64, NumberedNode>, voter_count: usize) -> Step {
     let mut remaining = nodes.values().take(voter_count);
-    if let Some(node) = remaining.find(|node| !(node.voter && node.present)) {
+    if let Some(node) = remaining.find(|node| !node.is_ready) {
         return Step::Wait(node.name.clone());
     }
     if let Some(last) = nodes.values().skip(voter_count).next_back() {
@@ -227,29 +251,25 @@ pub(super) fn ordinal(name: &str) -> Result<u64, Failure> {
 }
 
 /// Indexes the members by the numeric suffix of their names.
-fn members_by_ordinal(members: &[MemberStatus]) -> Result<BTreeMap<u64, NumberedNode>, Failure> {
+fn members_by_ordinal(
+    members: &[MemberStatus],
+    assessment: Option<&Assessment>,
+) -> Result<BTreeMap<u64, NumberedNode>, Failure> {
     let mut nodes = BTreeMap::new();
     for member in members {
         let number = ordinal(&member.name)?;
+        // Two members with one number mean that a member is being replaced.
+        let is_being_replaced = nodes.contains_key(&number);
+        let is_ready = match assessment {
+            Some(assessment) => counts(assessment, member),
+            None => member.voter && member.present,
+        };
         let node = NumberedNode {
             name: member.name.clone(),
             address: member.address.clone(),
-            voter: member.voter,
-            present: member.present,
+            is_ready: is_ready && !is_being_replaced,
         };
-        // Two members with one number mean that a member is being replaced. It counts as
-        // unreachable until that is finished.
-        let duplicate = nodes.insert(number, node.clone());
-        if let Some(duplicate) = duplicate {
-            let present = false;
-            nodes.insert(
-                number,
-                NumberedNode {
-                    present,
-                    ..duplicate
-                },
-            );
-        }
+        nodes.insert(number, node);
     }
     Ok(nodes)
 }
@@ -262,24 +282,23 @@ mod tests {
         let node = |number: &u64| NumberedNode {
             name: format!("q-{number}"),
             address: format!("q-{number}.peers:11301"),
-            voter: true,
-            present: true,
+            is_ready: true,
         };
         numbers.iter().map(|n| (*n, node(n))).collect()
     }
 
     #[test]
-    fn removes_the_highest_number_only_if_all_remaining_nodes_are_present() {
+    fn removes_the_highest_number_only_if_all_remaining_nodes_count() {
         let mut five = cluster(&[0, 1, 2, 3, 4]);
         assert_eq!(next_step(&five, 3), Step::Remove("q-4".into()));
         assert_eq!(next_step(&five, 5), Step::Done);
-        five.get_mut(&4).expect("a node").present = false;
+        five.get_mut(&4).expect("a node").is_ready = false;
         assert_eq!(
             next_step(&five, 3),
             Step::Remove("q-4".into()),
             "an unreachable node is removed too"
         );
-        five.get_mut(&1).expect("a node").present = false;
+        five.get_mut(&1).expect("a node").is_ready = false;
         assert_eq!(next_step(&five, 3), Step::Wait("q-1".into()));
     }
 
@@ -349,7 +368,7 @@ mod tests {
             name: "berlin".to_owned(),
             ..MemberStatus::default()
         }];
-        let reason = members_by_ordinal(&members)
+        let reason = members_by_ordinal(&members, None)
             .expect_err("an unnumbered name")
             .message;
         assert!(

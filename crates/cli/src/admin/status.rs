@@ -4,7 +4,10 @@ use std::fmt::Write as _;
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use trellis_api::admin::{MemberStatus, UnreachableGroup, UpgradeStatus};
+use trellis_api::{
+    admin::{MemberStatus, UnreachableGroup, UpgradeStatus},
+    assessment::Assessment,
+};
 
 use crate::{
     client::AdminResponse,
@@ -15,6 +18,9 @@ use crate::{
         table::{align_columns, optional_cell},
     },
 };
+
+/// Requests a status whose assessment uses new evidence. Earlier releases ignore the query.
+pub(super) const PROBING_STATUS_PATH: &str = "/v1/status?probe=true";
 
 /// The status fields by section, in the order that is most useful for troubleshooting.
 /// docs/operations/troubleshooting.md explains most of them.
@@ -77,11 +83,19 @@ const STATUS_SECTIONS: [&[&str]; 4] = [
 
 /// The fields of `/v1/status` that commands interpret. Older releases, and a node that was
 /// quarantined at startup, omit some of them.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct StatusSummary {
     /// The current step of a graceful drain.
     pub drain: Option<String>,
+    pub(super) node: String,
+    pub(super) name: String,
+    pub(super) leads: bool,
+    pub(super) committed: u64,
+    pub(super) draining: bool,
+    pub(super) left_out: bool,
+    pub(super) short_of_disk: Vec<String>,
+    pub(super) assessment: Option<Assessment>,
     pub(super) leader: Option<String>,
     pub(super) members: Vec<MemberStatus>,
     pub(super) unreachable_groups: Vec<UnreachableGroup>,
@@ -91,6 +105,20 @@ pub struct StatusSummary {
     forked: Option<String>,
     commit_wait_ms: u64,
     upgrade: Option<UpgradeStatus>,
+}
+
+impl StatusSummary {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &MemberStatus> {
+        self.members.iter().filter(|member| member.voter)
+    }
+}
+
+/// Whether the assessment counts `member` as an available voter.
+pub(super) fn counts(assessment: &Assessment, member: &MemberStatus) -> bool {
+    assessment
+        .voters
+        .iter()
+        .any(|voter| voter.node == member.node && voter.counts)
 }
 
 /// The response to `GET /readyz`, from a node or a proxy.
@@ -121,10 +149,14 @@ pub fn format_status(status: &Value) -> String {
     let mut text = format_readiness(&summary);
     text.push_str(&format_cluster_warnings(&summary));
     text.push_str(&format_member_problems(&summary.members));
+    if let Some(assessment) = &summary.assessment {
+        text.push_str(&format_findings(assessment));
+    }
     // The first lines and the member table show these fields.
     let mut printed = vec![
         "ready",
         "not_ready",
+        "assessment",
         "forked",
         "unreachable_groups",
         "members",
@@ -203,21 +235,50 @@ pub fn format_health(body: &Value) -> String {
     text
 }
 
-/// Formats the line that says whether the node is ready, or why not. It is empty if the node's
-/// release does not report this.
+/// Formats the line that says whether the node is ready, or why not, and how many voters can fail.
+/// It is empty if the node's release does not report readiness.
 pub(super) fn format_readiness(status: &StatusSummary) -> String {
-    match status.ready {
+    let readiness = match status.ready {
         Some(true) => {
-            let voters = || status.members.iter().filter(|member| member.voter);
-            let reachable = voters().filter(|voter| voter.present).count();
+            let reachable = status.voters().filter(|voter| voter.present).count();
             format!(
-                "ready; {reachable} of {} voters reachable\n",
-                voters().count()
+                "ready; {reachable} of {} voters reachable",
+                status.voters().count()
             )
         }
-        Some(false) => format!("NOT READY: {}\n", status.not_ready.join("; ")),
-        None => String::new(),
+        Some(false) => format!("NOT READY: {}", status.not_ready.join("; ")),
+        None => return String::new(),
+    };
+    let tolerance = match &status.assessment {
+        Some(Assessment {
+            failure_tolerance: Some(count),
+            ..
+        }) => count.to_string(),
+        Some(Assessment {
+            note: Some(note), ..
+        }) => format!("unknown ({note})"),
+        _ => "unknown (this node reports none)".to_owned(),
+    };
+    format!("{readiness}; failure tolerance {tolerance}\n")
+}
+
+/// One line for each voter that does not count, for each warning, and for what was not checked.
+fn format_findings(assessment: &Assessment) -> String {
+    let mut text = String::new();
+    for voter in &assessment.voters {
+        if let Some(reason) = &voter.reason {
+            text += &format!("{} does not count: it {reason}\n", voter.name);
+        }
     }
+    for warning in &assessment.warnings {
+        text += &format!("warning: {warning}\n");
+    }
+    if assessment.failure_tolerance.is_some()
+        && let Some(note) = &assessment.note
+    {
+        text += &format!("note: {note}\n");
+    }
+    text
 }
 
 /// One line for a split brain, for stalled commits and for each unreachable shard. A node is ready
@@ -239,7 +300,7 @@ fn format_cluster_warnings(status: &StatusSummary) -> String {
     text
 }
 
-/// One line per problem of a member, with the reason.
+/// One line per activity or problem of a member, with the reason.
 fn format_member_problems(members: &[MemberStatus]) -> String {
     let lines = members.iter().flat_map(|member| {
         let MemberStatus { name, address, .. } = member;
@@ -248,12 +309,16 @@ fn format_member_problems(members: &[MemberStatus]) -> String {
             ("not catching up", &member.not_catching_up),
             ("unreachable", &member.why_absent),
         ];
-        problems.into_iter().filter_map(move |(state, reason)| {
+        let problems = problems.into_iter().filter_map(move |(state, reason)| {
             Some(format!(
                 "{name} at {address} is {state}: {}\n",
                 reason.as_ref()?
             ))
-        })
+        });
+        let activity = member.activity.iter();
+        activity
+            .map(move |activity| format!("{name} at {address} {activity}\n"))
+            .chain(problems)
     });
     lines.collect()
 }
@@ -325,7 +390,7 @@ mod tests {
         });
         assert_eq!(
             format_status(&ready),
-            "ready; 1 of 2 voters reachable\n\
+            "ready; 1 of 2 voters reachable; failure tolerance unknown (this node reports none)\n\
              b at b:1 is unreachable: no route\n\
              \nname: a\nterm: 3\n\
              \ndisk: free: 1, total: 2\nshoe_size: 44\n\
@@ -345,8 +410,30 @@ mod tests {
             json!({ "ready": false, "not_ready": ["no leader", "closed"], "stage": "running" });
         assert_eq!(
             format_status(&not_ready),
-            "NOT READY: no leader; closed\n\nstage: running\n"
+            "NOT READY: no leader; closed; failure tolerance unknown (this node reports none)\n\nstage: running\n"
         );
+    }
+
+    #[test]
+    fn status_shows_the_assessment_and_what_members_are_doing() {
+        let mut status = json!({
+            "ready": true,
+            "members": [{ "name": "c", "address": "c:1", "activity": "is copying" }],
+            "assessment": {
+                "failure_tolerance": 0, "note": "b is old",
+                "voters": [{ "name": "a", "counts": true }, { "name": "b", "reason": "is draining" }],
+                "warnings": [{ "name": "clock_differs", "node": "a", "cause": "late", "next_step": "set it" }],
+            },
+        });
+        let text = format_status(&status);
+        let expected = "; failure tolerance 0\n\
+                        c at c:1 is copying\n\
+                        b does not count: it is draining\n\
+                        warning: clock_differs on a: late; set it\n\
+                        note: b is old\n\n";
+        assert!(text.contains(expected), "{text}");
+        status["assessment"]["failure_tolerance"] = Value::Null;
+        assert!(format_status(&status).contains("; failure tolerance unknown (b is old)\n"));
     }
 
     #[test]
@@ -363,7 +450,7 @@ mod tests {
         });
         assert_eq!(
             format_status(&status),
-            "ready; 0 of 0 voters reachable\n\
+            "ready; 0 of 0 voters reachable; failure tolerance unknown (this node reports none)\n\
              SPLIT BRAIN (forked): two clusters have the same jobs\n\
              shard 1 is unreachable: no node responds at b:1 (see `trellis group list`)\n\
              \ngroup: 0\n"

@@ -8,10 +8,13 @@ use std::{
 };
 
 use clap::Args;
-use serde::Deserialize;
-use trellis_types::limits::CAUGHT_UP_ENTRIES_MAX;
+use trellis_api::assessment::{Assessment, Warning, WarningKind};
 
-use super::scale::ordinal;
+use super::{
+    earlier_release,
+    scale::ordinal,
+    status::{PROBING_STATUS_PATH, StatusSummary, counts},
+};
 use crate::{
     args::AdminArgs,
     client::{Client, addresses},
@@ -25,6 +28,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for a node's status. A frozen node accepts the connection and never responds.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long to wait for a new assessment. The node itself gives up after 8 s.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a voter of an earlier release has to report an entry that another member has applied.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Arguments of `trellis upgrade check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
@@ -32,7 +42,8 @@ pub struct CheckArgs {
     /// in a number below N.
     #[arg(long, value_name = "N")]
     replicas: Option<u64>,
-    /// Only warn if voters are unavailable. Use this for an upgrade that repairs the cluster.
+    /// Only warn about unavailable voters, awaited members and invalid files. Use this for an
+    /// upgrade that repairs the cluster.
     #[arg(long)]
     allow_missing: bool,
     /// Succeed if every address is an unknown name, refuses the connection, or is a node without a
@@ -47,64 +58,96 @@ pub struct CheckArgs {
     admin: AdminArgs,
 }
 
-/// The fields of `/v1/status` that every release has.
-#[derive(Debug, Deserialize)]
-struct Status {
-    leads: bool,
-    leader: Option<String>,
-    committed: u64,
-    members: Vec<Member>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Member {
-    name: String,
-    voter: bool,
-    present: bool,
-    why_absent: Option<String>,
-    slow: Option<String>,
-    quarantined: Option<bool>,
-    applied: Option<u64>,
+/// The statuses of the nodes that belong to a cluster.
+struct Survey {
+    /// The index of the client whose node is best placed to assess the cluster.
+    best_client: usize,
+    /// The status of that node.
+    best: StatusSummary,
+    all: Vec<StatusSummary>,
 }
 
 /// Succeeds if a rolling restart, and the requested replica count, keep the quorum.
 pub fn check(args: &CheckArgs) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(args.wait);
     loop {
-        let clients = connect_to_all(&args.admin)?;
-        match check_once(args, &clients) {
+        let addresses = resolve_all(&args.admin);
+        let clients = addresses
+            .iter()
+            .map(|address| connect(&args.admin, address, READ_TIMEOUT))
+            .collect::<Result<Vec<_>, _>>()?;
+        match check_once(args, &addresses, &clients) {
             Err(_) if Instant::now() < deadline => thread::sleep(POLL_INTERVAL),
             result => return result,
         }
     }
 }
 
-fn check_once(args: &CheckArgs, clients: &[Client]) -> Result<(), Failure> {
-    let status = match best_status(clients)? {
-        Ok(status) => status,
+fn check_once(args: &CheckArgs, addresses: &[String], clients: &[Client]) -> Result<(), Failure> {
+    let survey = match survey_nodes(clients)? {
+        Ok(survey) => survey,
         Err(failure) if args.allow_no_cluster => {
             print(&format!("no cluster to check: {}\n", failure.message));
             return Ok(());
         }
         Err(failure) => return Err(failure),
     };
-    let warning = args.replicas.map(|count| status.check_replicas(count));
-    let warning = warning.transpose()?.flatten();
-    match status.check_voters() {
-        Ok(()) => print("all voters are available\n"),
-        Err(failure) if args.allow_missing => notice(&format!("warning: {}", failure.message)),
-        Err(failure) => return Err(failure),
+    let client = connect(&args.admin, &addresses[survey.best_client], PROBE_TIMEOUT)?;
+    let assessment = assess(&client, &survey).unwrap_or_else(|failure| Assessment {
+        note: Some(failure.message),
+        ..Assessment::default()
+    });
+    let mut remarks = remarks(&assessment);
+    if let Some(count) = args.replicas
+        && let Some(warning) = check_replicas(&survey.best, &assessment, count)?
+    {
+        remarks.push(format!("warning: {warning}"));
     }
-    if let Some(warning) = warning {
-        notice(&format!("warning: {warning}"));
+    match refusal(&assessment) {
+        None => print("all voters are available\n"),
+        Some(reason) if args.allow_missing => notice(&format!("warning: {reason}")),
+        Some(reason) => {
+            let message = format!(
+                "{reason}; to proceed anyway, add --allow-missing (with Helm, set upgradeCheck.allowMissingVoters=true)"
+            );
+            remarks.insert(0, message);
+            return Err(Failure::new(Exit::Failed, remarks.join("\n")));
+        }
+    }
+    for remark in &remarks {
+        notice(remark);
     }
     Ok(())
 }
 
-/// Creates one client for each IP address of each host, because a headless Kubernetes Service also
-/// lists pods that are dead or have no data. An HTTPS URL is not resolved, because the certificate
-/// must match its name.
-fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
+/// Has the client's node assess the cluster from new evidence. If its release cannot do that, waits
+/// for the voters' next reports instead, which show whether they keep up.
+fn assess(client: &Client, survey: &Survey) -> Result<Assessment, Failure> {
+    let target = earlier_release::highest_applied(&survey.best);
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    loop {
+        let status: StatusSummary = client.get(PROBING_STATUS_PATH)?.parse()?;
+        if let Some(assessment) = status.assessment {
+            return Ok(assessment);
+        }
+        let is_any_behind = status
+            .voters()
+            .any(|voter| voter.present && voter.applied < target);
+        if !is_any_behind || Instant::now() >= deadline {
+            return Ok(earlier_release::assess(&status, &survey.all, target));
+        }
+        thread::sleep(CATCH_UP_POLL_INTERVAL);
+    }
+}
+
+fn connect(admin: &AdminArgs, address: &str, timeout: Duration) -> Result<Client, Failure> {
+    Client::with_read_timeout(address, &admin.credentials, Some(timeout))
+}
+
+/// Returns each IP address of each host, because a headless Kubernetes Service also lists pods that
+/// are dead or have no data. An HTTPS URL is not resolved, because the certificate must match its
+/// name.
+fn resolve_all(admin: &AdminArgs) -> Vec<String> {
     let resolve = |address: &str| {
         let host = address.strip_prefix("http://").unwrap_or(address);
         let resolved = host.trim_end_matches('/').to_socket_addrs();
@@ -118,16 +161,13 @@ fn connect_to_all(admin: &AdminArgs) -> Result<Vec<Client>, Failure> {
             _ => resolved,
         }
     };
-    addresses(&admin.addr)
-        .flat_map(resolve)
-        .map(|address| Client::with_read_timeout(&address, &admin.credentials, Some(READ_TIMEOUT)))
-        .collect()
+    addresses(&admin.addr).flat_map(resolve).collect()
 }
 
-/// Returns the status of the leader, or else of the member with the most recent information. The
-/// inner error means that no cluster was found. The outer one means that a server did not respond,
-/// refused the request or is not an admin port, so nothing is known.
-fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
+/// Reads the status of every node. The inner error means that no cluster was found. The outer one
+/// means that a server did not respond, refused the request or is not an admin port, so nothing is
+/// known.
+fn survey_nodes(clients: &[Client]) -> Result<Result<Survey, Failure>, Failure> {
     let responses: Vec<_> = thread::scope(|scope| {
         let requests: Vec<_> = clients
             .iter()
@@ -135,20 +175,21 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
             .collect();
         requests
             .into_iter()
-            .flat_map(|request| request.join())
+            .enumerate()
+            .filter_map(|(index, request)| Some((index, request.join().ok()?)))
             .collect()
     });
     let mut statuses = Vec::new();
     let mut no_cluster = Failure::new(Exit::Failed, "no node that responds belongs to a cluster");
     let mut refused = None;
-    for response in responses {
+    for (index, response) in responses {
         match response {
             // A node that is starting has no status. A 503 in another format comes from a proxy.
             Ok(Ok(response)) if response.status == 503 && response.body["again"].is_boolean() => {
                 no_cluster = response.into_result().err().unwrap_or(no_cluster);
             }
             Ok(Ok(response)) => match response.into_result().and_then(parse) {
-                Ok(status) => statuses.extend(status),
+                Ok(status) => statuses.extend(status.map(|status| (index, status))),
                 Err(failure) => refused = Some(failure),
             },
             Ok(Err(failure)) => no_cluster = failure,
@@ -158,10 +199,20 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
             }
         }
     }
-    let best = statuses
-        .into_iter()
-        .filter(|status| status.voters().next().is_some())
-        .max_by_key(|status| (status.leads, status.leader.is_some(), status.committed));
+    statuses.retain(|(_, status)| status.voters().next().is_some());
+    let best = statuses.iter().max_by_key(|(_, status)| {
+        (
+            status.leader.is_some(),
+            status.assessment.is_some(),
+            status.leads,
+            status.committed,
+        )
+    });
+    let best = best.cloned().map(|(best_client, best)| Survey {
+        best_client,
+        best,
+        all: statuses.iter().map(|(_, status)| status.clone()).collect(),
+    });
     match (best, refused) {
         (None, Some(failure)) => Err(failure),
         (best, _) => Ok(best.ok_or(no_cluster)),
@@ -170,87 +221,105 @@ fn best_status(clients: &[Client]) -> Result<Result<Status, Failure>, Failure> {
 
 /// Returns `None` for a node that was quarantined before it could open its storage, and so knows no
 /// cluster.
-fn parse(body: serde_json::Value) -> Result<Option<Status>, Failure> {
+fn parse(body: serde_json::Value) -> Result<Option<StatusSummary>, Failure> {
     if body["stage"] == "quarantined" && body.get("members").is_none() {
         return Ok(None);
     }
-    serde_json::from_value(body).map(Some).map_err(|error| {
+    let status = if body.get("members").is_some() {
+        serde_json::from_value(body).map_err(|error| error.to_string())
+    } else {
+        Err("it lists no members".to_owned())
+    };
+    status.map(Some).map_err(|error| {
         let message =
             format!("the response is not a node's status ({error}); is --addr an admin port?");
         Failure::new(Exit::Failed, message)
     })
 }
 
-impl Status {
-    fn voters(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.voter)
-    }
-
-    fn check_voters(&self) -> Result<(), Failure> {
-        let mut problems: Vec<String> = self
-            .voters()
-            .filter_map(|voter| Some(format!("{} {}", voter.name, voter.problem(self.committed)?)))
-            .collect();
-        problems.sort();
-        if self.leader.is_none() {
-            problems.push("there is no leader".to_owned());
-        }
-        if problems.is_empty() {
-            return Ok(());
-        }
-        let message = format!("not all voters are available: {}", problems.join("; "));
-        Err(Failure::new(Exit::Failed, message))
-    }
-
-    /// Fails if running only `replicas` nodes would lose a quorum that exists now. Returns a
-    /// warning if it would stop voters without that effect.
-    fn check_replicas(&self, replicas: u64) -> Result<Option<String>, Failure> {
-        let (mut stopped, mut present, mut remaining) = (Vec::new(), 0, 0);
-        for voter in self.voters() {
-            present += usize::from(voter.present);
-            if ordinal(&voter.name)? < replicas {
-                remaining += usize::from(voter.present)
-            } else {
-                stopped.push(voter.name.as_str())
-            }
-        }
-        if stopped.is_empty() {
-            return Ok(None);
-        }
-        stopped.sort_unstable();
-        let change = format!(
-            "a replica count of {replicas} stops the voters {}",
-            stopped.join(", ")
-        );
-        let majority = self.voters().count() / 2 + 1;
-        if present < majority || remaining >= majority {
-            return Ok(Some(format!(
-                "{change}, which remain members until `trellis scale` removes them"
-            )));
-        }
-        let remedy = match replicas {
-            0 => String::new(),
-            _ => format!("; run `trellis scale --to {replicas}` first"),
-        };
-        let message = format!("{change}, and the cluster would lose its quorum{remedy}");
-        Err(Failure::new(Exit::Failed, message))
-    }
+fn prevents_restart(warning: &Warning) -> bool {
+    warning.is(WarningKind::ReloadFailed) || warning.is(WarningKind::MembersAwaited)
 }
 
-impl Member {
-    fn problem(&self, committed: u64) -> Option<String> {
-        let lag = committed.saturating_sub(self.applied.unwrap_or_default());
-        if self.quarantined == Some(true) {
-            Some("is quarantined".to_owned())
-        } else if let Some(evidence) = &self.slow {
-            Some(format!("is slow ({evidence})"))
-        } else if !self.present {
-            let cause = self.why_absent.as_deref().unwrap_or("no recent contact");
-            Some(format!("is absent ({cause})"))
-        } else {
-            (lag > CAUGHT_UP_ENTRIES_MAX).then(|| format!("is {lag} log entries behind"))
+/// Returns why the nodes should not be restarted. A tolerance of 0 is no reason by itself, because
+/// a cluster of one or two nodes never has more.
+fn refusal(assessment: &Assessment) -> Option<String> {
+    let mut reasons = Vec::new();
+    if assessment.failure_tolerance.is_none() {
+        let note = assessment.note.as_deref().unwrap_or("evidence is missing");
+        reasons.push(format!("the failure tolerance is unknown ({note})"));
+    }
+    let problems = assessment.problems().join("; ");
+    if !problems.is_empty() {
+        reasons.push(format!("not all voters are available: {problems}"));
+    }
+    let warnings = assessment.warnings.iter();
+    reasons.extend(
+        warnings
+            .filter(|warning| prevents_restart(warning))
+            .map(Warning::to_string),
+    );
+    (!reasons.is_empty()).then(|| reasons.join("; "))
+}
+
+/// Returns a line for each finding that does not fail the check.
+fn remarks(assessment: &Assessment) -> Vec<String> {
+    let warnings = assessment
+        .warnings
+        .iter()
+        .filter(|warning| !prevents_restart(warning));
+    let mut lines: Vec<_> = warnings
+        .map(|warning| format!("warning: {warning}"))
+        .collect();
+    if assessment.failure_tolerance.is_some()
+        && let Some(note) = &assessment.note
+    {
+        lines.push(format!("note: {note}"));
+    }
+    lines
+}
+
+/// Fails if running only `replicas` nodes would lose a quorum that exists now. Returns a warning if
+/// it would stop voters without that effect.
+fn check_replicas(
+    status: &StatusSummary,
+    assessment: &Assessment,
+    replicas: u64,
+) -> Result<Option<String>, Failure> {
+    let mut stopped = Vec::new();
+    let mut remaining = 0;
+    for voter in status.voters() {
+        if ordinal(&voter.name)? >= replicas {
+            stopped.push(voter.name.as_str());
+        } else if counts(assessment, voter) {
+            remaining += 1;
         }
     }
+    if stopped.is_empty() {
+        return Ok(None);
+    }
+    stopped.sort_unstable();
+    let change = format!(
+        "a replica count of {replicas} stops the voters {}",
+        stopped.join(", ")
+    );
+    let majority = status.voters().count() / 2 + 1;
+    // A recovery must be able to stop a cluster that has lost its quorum. An unknown verdict does
+    // not prove that loss, because every election causes one.
+    let has_quorum = status.voters().filter(|voter| voter.present).count() >= majority;
+    if !has_quorum || (remaining >= majority && assessment.failure_tolerance.is_some()) {
+        return Ok(Some(format!(
+            "{change}, which remain members until `trellis scale` removes them"
+        )));
+    }
+    let remedy = match replicas {
+        0 => String::new(),
+        _ => format!("; run `trellis scale --to {replicas}` first"),
+    };
+    let message = format!(
+        "{change}, and the cluster would lose its quorum{remedy}; to proceed anyway, omit --replicas (with Helm, pass --no-hooks)"
+    );
+    Err(Failure::new(Exit::Failed, message))
 }
 
 #[cfg(test)]
@@ -273,7 +342,7 @@ mod tests {
 
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let check = || best_status(&[Client::anonymous(&address, READ_TIMEOUT)]);
+        let check = || survey_nodes(&[Client::anonymous(&address, READ_TIMEOUT)]);
         let from_proxy = "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n";
         for response in ["", from_proxy] {
             thread::scope(|scope| {
@@ -289,38 +358,51 @@ mod tests {
         assert!(matches!(check(), Ok(Err(_))));
     }
 
-    fn cluster(voters: u64) -> Status {
-        let member = |number| Member {
-            name: format!("q-{number}"),
-            voter: true,
-            present: true,
-            why_absent: None,
-            slow: None,
-            quarantined: Some(false),
-            applied: Some(9_000),
+    fn cluster(voters: u64) -> StatusSummary {
+        let member = |number: u64| {
+            let name = format!("q-{number}");
+            serde_json::json!({ "node": name, "name": name, "voter": true, "present": true })
         };
-        Status {
-            leads: true,
-            leader: Some("q-0".to_owned()),
-            committed: 9_000,
-            members: (0..voters).map(member).collect(),
-        }
+        let members: Vec<_> = (0..voters).map(member).collect();
+        let status = serde_json::json!({ "leader": "q-0", "members": members });
+        serde_json::from_value(status).expect("a status")
+    }
+
+    fn assessment_of(status: &StatusSummary) -> Assessment {
+        earlier_release::assess(status, &[], None)
     }
 
     #[test]
-    fn names_every_unavailable_voter() {
-        let mut status = cluster(5);
-        status.members[4].voter = false;
-        status.members[4].present = false;
-        status.check_voters().expect("learners do not count");
-        status.members[1].present = false;
-        status.members[2].quarantined = Some(true);
-        status.members[3].applied = Some(1_000);
-        assert_eq!(
-            status.check_voters().expect_err("a refusal").message,
-            "not all voters are available: q-1 is absent (no recent contact); q-2 is quarantined; \
-             q-3 is 8000 log entries behind"
-        );
+    fn requires_a_known_verdict_and_every_voter() {
+        for voters in [1, 2, 3, 5] {
+            let mut assessment = assessment_of(&cluster(voters));
+            assert_eq!(refusal(&assessment), None);
+            assessment.voters[0].counts = false;
+            assert!(refusal(&assessment).expect("a refusal").contains("q-0"));
+        }
+        let unknown = Assessment::default();
+        assert!(refusal(&unknown).is_some());
+        assert!(check_replicas(&cluster(5), &unknown, 3).is_err());
+    }
+
+    #[test]
+    fn a_warning_either_fails_the_check_or_is_printed() {
+        for (kind, fails) in [
+            (WarningKind::ReloadFailed, true),
+            (WarningKind::MembersAwaited, true),
+            (WarningKind::ClockDiffers, false),
+        ] {
+            let mut assessment = assessment_of(&cluster(3));
+            assessment
+                .warnings
+                .push(Warning::new(kind, "cause", "step"));
+            assert_eq!(refusal(&assessment).is_some(), fails, "{kind:?}");
+            assert_ne!(
+                remarks(&assessment).concat().contains(kind.name()),
+                fails,
+                "{kind:?}"
+            );
+        }
     }
 
     #[test]
@@ -339,7 +421,7 @@ mod tests {
             for member in &mut status.members[..absent] {
                 member.present = false;
             }
-            let found = match status.check_replicas(replicas) {
+            let found = match check_replicas(&status, &assessment_of(&status), replicas) {
                 Ok(None) => "accepted",
                 Ok(Some(_)) => "warning",
                 Err(_) => "refused",

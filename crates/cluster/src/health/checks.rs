@@ -7,7 +7,10 @@ use trellis_consensus::{Consensus, time};
 use trellis_queue::ServerView;
 
 use super::stall::STALL_TIMEOUT;
-use crate::{ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits};
+use crate::{
+    ClusterContext, lifecycle::Stage, maintenance::capacity::CapacityLimits,
+    membership::activity::copy_progress,
+};
 
 /// The process is not live if its check for stalls has not run for this long.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(30);
@@ -97,7 +100,10 @@ pub(crate) fn health(context: &ClusterContext) -> Health {
         Stage::Hello(reason) => (false, format!("not participating: {reason}")),
         Stage::Running if !context.has_log() => (
             false,
-            "participating; waiting for the cluster's first log entry".to_owned(),
+            match copy_progress(context, context.id()) {
+                Some(progress) => format!("{} {progress}", context.name()),
+                None => "participating; waiting for the cluster's first log entry".to_owned(),
+            },
         ),
         Stage::Running => match context.expected_elsewhere.get() {
             Some(reason) => (false, reason.clone()),
@@ -279,6 +285,9 @@ pub(crate) fn leader_check(context: &ClusterContext) -> Check {
                 "last contact with a majority-backed leader {} ms ago",
                 age.as_millis()
             ),
+            None if copy_progress(context, context.id()).is_some() => {
+                "waiting for the leader's state".to_owned()
+            }
             None => "no contact with a leader since startup".to_owned(),
         },
     }

@@ -16,9 +16,14 @@ use super::{
     tls,
 };
 use crate::{
-    ClusterContext, DiskSpace, assessment::current, bootstrap::replacement, lifecycle::Stage,
-    maintenance::capacity::CapacityLimits, membership::probe::is_live,
-    timeouts::STATUS_REPORT_AGE_MAX, upgrade::progress::upgrade_status,
+    ClusterContext, DiskSpace,
+    assessment::current,
+    bootstrap::replacement,
+    lifecycle::Stage,
+    maintenance::capacity::CapacityLimits,
+    membership::{activity, probe::is_live},
+    timeouts::STATUS_REPORT_AGE_MAX,
+    upgrade::progress::upgrade_status,
 };
 
 /// The status of a node and its view of the cluster. Both people and programs read it, and later
@@ -197,6 +202,11 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             .as_ref()
             .is_some_and(|(_, age)| *age <= STATUS_REPORT_AGE_MAX);
         let live = is_live(context, member.id);
+        let activity = activity::describe(context, &membership, member);
+        let why_absent = match probes.get(&member.id) {
+            Some(probe) if !live && activity.is_none() => Some(probe.reason.clone()),
+            _ => None,
+        };
         MemberStatus {
             node: member.id.to_string(),
             name: member.name.clone(),
@@ -204,10 +214,8 @@ pub(crate) fn status(context: &ClusterContext) -> Status {
             voter: membership.is_voter(member.id),
             leader: leader == Some(member.id),
             present: live,
-            why_absent: probes
-                .get(&member.id)
-                .filter(|_| !live)
-                .map(|probe| probe.reason.clone()),
+            why_absent,
+            activity,
             slow: context.slow_reason(member.id),
             not_catching_up: context.catch_up_failures.lock().get(&member.id).cloned(),
             report_age_ms,

@@ -39,6 +39,8 @@ pub(crate) struct MemberView {
     /// Whether the member answers the leader's pings or, for a learner, sends reports. Always true
     /// for the leader itself.
     pub live: bool,
+    /// Whether the member answers heartbeats or probes, as a learner does before it is live.
+    pub responds: bool,
     /// Whether the member has recently acknowledged a Raft message.
     pub acknowledges: bool,
     /// Whether the state machine has an open incarnation for the member, which may then still be
@@ -403,6 +405,12 @@ impl ClusterView {
     ) -> Result<MembershipStep, String> {
         let Member { id, name, .. } = learner;
         let member_view = self.member_view(*id);
+        // Each new message is logged, so this one leaves the progress to the member's status.
+        if !member_view.live && member_view.responds {
+            return Err(format!(
+                "{name} ({id}) is waiting for its copy of the state"
+            ));
+        }
         if !member_view.live {
             return Err(format!(
                 "{name} ({id}) is waiting to become a voter, but is unreachable"

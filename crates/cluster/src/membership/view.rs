@@ -7,7 +7,10 @@ use trellis_consensus::{Consensus, time};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_types::NodeId;
 
-use super::plan::{ClusterView, MemberView};
+use super::{
+    activity,
+    plan::{ClusterView, MemberView},
+};
 use crate::{
     ClusterContext,
     timeouts::{LIVE_REPORT_AGE_MAX, QUORUM_ACK_AGE_MAX},
@@ -46,6 +49,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
         if id == context.id() {
             return MemberView {
                 live: true,
+                responds: true,
                 acknowledges: true,
                 has_open_incarnation: open.contains(&id),
                 lag: Some(0),
@@ -70,6 +74,7 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
             } else {
                 has_fresh_report
             },
+            responds: activity::responds(context, id),
             acknowledges: progress
                 .and_then(|peer| peer.ack_age)
                 .is_some_and(|age| age <= QUORUM_ACK_AGE_MAX),

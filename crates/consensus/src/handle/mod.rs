@@ -28,7 +28,7 @@ use trellis_types::NodeId;
 use crate::{
     ClockSource, ConsensusSettings, Elapsed, HeartbeatReply, Membership, Payload, PeerProgress,
     Position, Proposal, ProposeError, RaftInbound, RaftMetrics, RaftService, ReadError, Role,
-    StateStore, UnsupportedLevelError, VoterClock,
+    SnapshotProgress, StateStore, UnsupportedLevelError, VoterClock,
     clocks::ElectionClocks,
     feature_level,
     metrics::HeartbeatReplies,
@@ -359,6 +359,11 @@ impl Consensus {
     /// or `None` if it fits or none was offered.
     pub fn snapshot_space_error(&self) -> Option<String> {
         self.0.inbound.snapshot_space_error()
+    }
+
+    /// Returns this node's progress in receiving a snapshot.
+    pub fn snapshot_progress(&self) -> SnapshotProgress {
+        self.0.inbound.snapshot_progress()
     }
 
     /// Records that this node's state machine is incorrect, although its log is intact (ADR 0005).

@@ -148,7 +148,7 @@ struct SnapshotDownload {
     meta: RaftSnapshotMeta,
     parts: PartStream,
     stall_timeout: Duration,
-    progress: SharedProgress,
+    progress: ProgressGuard,
     chunks: mpsc::Sender<pb::SnapshotChunk>,
     /// The task that runs [`write_chunks`].
     writer: JoinHandle<io::Result<(Box<dyn SnapshotReceiver>, DownloadGuard)>>,
@@ -245,7 +245,7 @@ async fn start_download(
         receiver,
         cursor,
     };
-    let progress = download_guard.progress();
+    let progress = ProgressGuard::new(download_guard.progress(), &snapshot.manifest.files, cursor);
     let writer = tokio::spawn(write_chunks(snapshot, incoming, download_guard));
     let download = SnapshotDownload {
         raft,
@@ -271,7 +271,7 @@ impl SnapshotDownload {
         loop {
             match next_part(&mut self.parts, self.stall_timeout).await {
                 Ok(Some(Part::Chunk(chunk))) => {
-                    self.progress.lock().received_bytes += chunk.data.len() as u64;
+                    self.progress.add(chunk.data.len() as u64);
                     // The send fails if the writer has exited. Its result, below, gives the reason.
                     if self.chunks.send(chunk).await.is_err() {
                         break;
@@ -288,9 +288,7 @@ impl SnapshotDownload {
             }
         }
         drop(self.chunks);
-        let _installing = stream_error
-            .is_none()
-            .then(|| InstallGuard::new(self.progress));
+        self.progress.0.lock().is_installing = stream_error.is_none();
         let written = self
             .writer
             .await
@@ -321,20 +319,33 @@ impl SnapshotDownload {
     }
 }
 
-/// Keeps `is_installing` set until the guard is dropped. The flag is thus cleared even if the
-/// leader cancels the transfer.
-struct InstallGuard(SharedProgress);
+/// Publishes the progress of one download until the guard is dropped. The progress is thus cleared
+/// even if the leader cancels the transfer.
+struct ProgressGuard(SharedProgress);
 
-impl InstallGuard {
-    fn new(progress: SharedProgress) -> Self {
-        progress.lock().is_installing = true;
-        Self(progress)
+impl ProgressGuard {
+    fn new(shared: SharedProgress, files: &[pb::SnapshotFile], start: WriteCursor) -> Self {
+        let lengths = || files.iter().map(|file| file.len);
+        let mut progress = shared.lock();
+        progress.total_bytes = lengths().sum();
+        progress.copied_bytes = lengths().take(start.file).sum::<u64>() + start.offset;
+        drop(progress);
+        Self(shared)
+    }
+
+    fn add(&self, bytes: u64) {
+        let mut progress = self.0.lock();
+        progress.received_bytes += bytes;
+        progress.copied_bytes += bytes;
     }
 }
 
-impl Drop for InstallGuard {
+impl Drop for ProgressGuard {
     fn drop(&mut self) {
-        self.0.lock().is_installing = false;
+        let mut progress = self.0.lock();
+        progress.is_installing = false;
+        progress.total_bytes = 0;
+        progress.copied_bytes = 0;
     }
 }
 
@@ -425,4 +436,36 @@ fn storage_error_status(error: io::Error) -> Status {
     }
     fail_stop(format_args!("receiving a snapshot: {error}"));
     Status::internal(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_includes_a_resumed_part_and_ends_with_the_download() {
+        let files = [100, 400].map(|len| pb::SnapshotFile {
+            len,
+            ..pb::SnapshotFile::default()
+        });
+        let start = WriteCursor {
+            file: 1,
+            offset: 15,
+            file_opened: true,
+        };
+        let shared = SharedProgress::default();
+        let read = || {
+            let progress = *shared.lock();
+            [
+                progress.copied_bytes,
+                progress.total_bytes,
+                progress.received_bytes,
+            ]
+        };
+        let guard = ProgressGuard::new(shared.clone(), &files, start);
+        guard.add(5);
+        assert_eq!(read(), [120, 500, 5]);
+        drop(guard);
+        assert_eq!(read(), [0, 0, 5]);
+    }
 }

@@ -6,29 +6,69 @@ import { to } from '../route.js';
 import { bytes, sentence } from '../text.js';
 
 /** @typedef {import('./status.js').Concern} Concern */
+/** @typedef {import('../types.js').Assessment} Assessment */
+/** @typedef {import('../types.js').Member} Member */
 
 const DISK_FREE_SHARE_MIN = 0.1;
 
 /** @type {(name: string, tag: string, tone: string, detail: string) => Concern[]} */
 const concern = (name, tag, tone, detail) => [{ name, tag, tone, detail: sentence(detail), href: to(['cluster']) }];
 
-/** @param {import('../types.js').Member} member */
-function nodeConcerns({ name, present, why_absent: reason, slow, disk }) {
-  if (!present) return concern(name, 'unreachable', 'bad', reason ?? 'the node is not responding');
-  if (slow) return concern(name, 'slow', 'warn', slow);
+/**
+ * Returns the state of a member that the cluster cannot rely on.
+ * @param {Member} member
+ * @param {Assessment} [assessment]
+ */
+export function memberProblem({ id, voter, present, why_absent: whyAbsent, activity, slow }, assessment) {
+  if (activity) return { tag: voter ? 'does not count' : 'joining', tone: 'warn', detail: `it ${activity}` };
+  if (slow) return { tag: 'slow', tone: 'warn', detail: slow };
+  const reason = assessment?.voters.find(({ node }) => node === id)?.reason;
+  const detail = reason && `it ${reason}`;
+  if (!present) return { tag: 'unreachable', tone: 'bad', detail: detail ?? whyAbsent ?? 'the node is not responding' };
+  return detail ? { tag: 'does not count', tone: 'warn', detail } : undefined;
+}
+
+/** Returns why the failure tolerance is unknown, if it is. @param {Assessment} [assessment] */
+export function whyUnknown(assessment) {
+  if (!assessment) return 'the node that responded runs an earlier release';
+  return assessment.failure_tolerance === null ? (assessment.note ?? 'evidence is missing') : undefined;
+}
+
+/** @param {Assessment} [assessment] */
+export const warningConcerns = (assessment) =>
+  (assessment?.warnings ?? []).flatMap(({ name, node, cause, next_step: nextStep }) =>
+    concern(node, name, 'warn', `${cause}; ${nextStep}`),
+  );
+
+/** @param {Member} member @param {Assessment} [assessment] */
+function nodeConcerns(member, assessment) {
+  const { name, disk } = member;
+  const problem = memberProblem(member, assessment);
+  if (problem) return concern(name, problem.tag, problem.tone, problem.detail);
   const isDiskLow = disk && disk.free < disk.total * DISK_FREE_SHARE_MIN;
   return isDiskLow
     ? concern(name, 'low disk space', 'warn', `${bytes(disk.free)} of ${bytes(disk.total)} is free`)
     : [];
 }
 
+/** @param {string} name @param {{members: Member[], assessment?: Assessment}} shard */
+function shardConcerns(name, { members, assessment }) {
+  const reason = whyUnknown(assessment);
+  return [
+    ...(reason ? concern(name, 'tolerance unknown', 'warn', reason) : []),
+    ...members.flatMap((member) => nodeConcerns(member, assessment)),
+    ...warningConcerns(assessment),
+  ];
+}
+
 /** @param {import('../types.js').Cluster} [cluster] @returns {Concern[]} */
 export function clusterConcerns(cluster) {
-  if (!cluster?.groups) return cluster?.members.flatMap(nodeConcerns) ?? [];
-  return cluster.groups.flatMap(({ group, silent, members }) =>
-    silent
-      ? concern(`Shard ${group}`, 'unreachable', 'bad', 'its queues are unavailable')
-      : members.flatMap(nodeConcerns),
+  if (!cluster) return [];
+  if (!cluster.groups) return shardConcerns('Cluster', cluster);
+  return cluster.groups.flatMap((shard) =>
+    shard.silent
+      ? concern(`Shard ${shard.group}`, 'unreachable', 'bad', 'its queues are unavailable')
+      : shardConcerns(`Shard ${shard.group}`, shard),
   );
 }
 

@@ -60,10 +60,24 @@ pub(crate) struct RemovalQuery {
     force: bool,
 }
 
-pub(crate) async fn status(State(state): State<AdminState>) -> Response {
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StatusQuery {
+    /// Test the voters' disks, files and connections for the assessment.
+    probe: bool,
+}
+
+pub(crate) async fn status(
+    State(state): State<AdminState>,
+    Query(query): Query<StatusQuery>,
+) -> Response {
     match state.node.get() {
         Some(node) => {
             let mut status = json!(node.cluster().status());
+            if query.probe {
+                let assessment = node.cluster().assess().await;
+                status["assessment"] = json!(assessment);
+            }
             if let Some((group, _)) = node.groups().routing() {
                 status["group"] = json!(group);
                 status["unreachable_groups"] = json!(node.groups().unreachable());

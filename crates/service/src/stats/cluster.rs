@@ -27,6 +27,7 @@ pub(crate) async fn show(
         voter: member.voter,
         present: member.present,
         why_absent: member.why_absent,
+        activity: member.activity,
         slow: member.slow,
         version: member.version,
         lag: member.lag,
@@ -42,6 +43,9 @@ pub(crate) async fn show(
             queues: Vec::new(),
             silent: response.is_none(),
             memory: response.as_ref().and_then(|response| response.memory),
+            assessment: response
+                .as_ref()
+                .and_then(|response| response.assessment.clone()),
             leader: response
                 .as_ref()
                 .and_then(|response| response.leader.clone()),
@@ -58,6 +62,7 @@ pub(crate) async fn show(
             queues: Vec::new(),
             silent: false,
             memory,
+            assessment: Some(status.assessment.clone()),
             leader: status.leader.clone(),
             members: members.clone(),
         });
@@ -74,6 +79,7 @@ pub(crate) async fn show(
         name,
         members,
         memory,
+        assessment: Some(status.assessment),
         groups,
         node: status.name,
         version: status.version,

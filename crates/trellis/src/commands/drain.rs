@@ -9,7 +9,7 @@ use serde_json::json;
 use trellis_cli::{
     admin::status::{StatusSummary, print_result},
     args::NodeArgs,
-    output::print,
+    output::{notice, print},
 };
 use trellis_node::cluster::DRAINED;
 
@@ -20,6 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time that the node gets beyond `--wait`, to transfer leadership and close its remaining
 /// connections.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
+
+/// The start of every step in which the node waits because the majority needs it.
+const NEEDED_PREFIX: &str = "stopping this node";
 
 /// Starts a drain that may wait for up to `seconds`, and prints the node's progress until it is
 /// drained.
@@ -42,6 +45,11 @@ pub(crate) fn drain_and_wait(admin: &NodeArgs, seconds: u64) -> Result<(), Failu
         let status: StatusSummary = node.get("/v1/status")?.parse()?;
         if let Some(step) = status.drain.filter(|step| *step != last_step) {
             print(&format!("{step}\n"));
+            if step.starts_with(NEEDED_PREFIX) && !last_step.starts_with(NEEDED_PREFIX) {
+                notice(
+                    "to proceed anyway, run `trellis drain` without --wait, or send the node SIGTERM",
+                );
+            }
             last_step = step;
         }
     }

@@ -297,7 +297,7 @@ fn admin_commands_print_their_result_first() {
     let (code, output) = node.run_admin(&["status"]);
     assert_eq!(code, 0);
     assert!(
-        output.starts_with("ready; 1 of 1 voters reachable\n"),
+        output.starts_with("ready; 1 of 1 voters reachable; failure tolerance "),
         "{output}"
     );
     assert!(

@@ -19,6 +19,7 @@ fn three_voters() -> ClusterView {
         .into();
     let member_view = MemberView {
         live: true,
+        responds: false,
         acknowledges: true,
         has_open_incarnation: true,
         lag: Some(0),
@@ -215,6 +216,8 @@ fn a_learner_is_promoted_only_after_catching_up() {
         .with_learner(4, "n4")
         .with_view(4, |member_view| member_view.live = false);
     assert_idle(&unreachable, "is unreachable");
+    let copying = unreachable.with_view(4, |member_view| member_view.responds = true);
+    assert_idle(&copying, "its copy of the state");
     assert_eq!(
         next_step(&three_voters().with_learner(4, "n4")),
         MembershipStep::Promote(NodeId(4))
