@@ -309,3 +309,99 @@ tests:
           - {labels: '{alertname="TrellisQueueFailing", queue="emails"}', value: 1}
           - {labels: '{alertname="TrellisQueueStalled", queue="video"}', value: 1}
           - {labels: '{alertname="TrellisJobsFailed", queue="payments"}', value: 1}
+
+  - name: the tolerance alerts if it is 0 or unknown; each job is one case
+    interval: 1m
+    input_series:
+      - {series: 'trellis_failure_tolerance{job="impaired", instance="a"}', values: 0x20}
+      - {series: 'trellis_raft_has_leader{job="impaired", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="impaired", instance="a"}', values: 3x20}
+      - {series: 'trellis_raft_is_leader{job="impaired", instance="a"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="impaired", instance="a", peer="b"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="impaired", instance="a", peer="c"}', values: 1x20}
+      - {series: 'trellis_failure_tolerance{job="unknown", instance="a"}', values: -1x2 0 -1x17}
+      - {series: 'trellis_raft_has_leader{job="unknown", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="unknown", instance="a"}', values: 3x20}
+      - {series: 'trellis_raft_is_leader{job="unknown", instance="a"}', values: 1x20}
+      - {series: 'trellis_failure_tolerance{job="leaderless", instance="a"}', values: -1x20}
+      - {series: 'trellis_raft_has_leader{job="leaderless", instance="a"}', values: 0x20}
+      - {series: 'trellis_raft_voters{job="leaderless", instance="a"}', values: 3x20}
+      - {series: 'trellis_failure_tolerance{job="restored", instance="a"}', values: 0x20}
+      - {series: 'trellis_raft_has_leader{job="restored", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="restored", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_is_leader{job="restored", instance="a"}', values: 1x20}
+      - {series: 'trellis_warning{job="restored", instance="a", kind="members_awaited", member="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="old-leader", instance="a"}', values: 3x20}
+      - {series: 'trellis_raft_is_leader{job="old-leader", instance="a"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="old-leader", instance="a", peer="b"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="old-leader", instance="a", peer="c"}', values: 1x20}
+      - {series: 'trellis_failure_tolerance{job="old-leader", instance="b"}', values: 0x20}
+      - {series: 'trellis_raft_has_leader{job="old-leader", instance="b"}', values: 1x20}
+      # The remaining cases raise no alert.
+      - {series: 'trellis_failure_tolerance{job="single", instance="a"}', values: 0x20}
+      - {series: 'trellis_raft_has_leader{job="single", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="single", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_is_leader{job="single", instance="a"}', values: 1x20}
+      - {series: 'trellis_failure_tolerance{job="single", instance="removed"}', values: -1x20}
+      - {series: 'trellis_raft_has_leader{job="single", instance="removed"}', values: 0x20}
+      - {series: 'trellis_raft_voters{job="single", instance="removed"}', values: 2x20}
+      - {series: 'trellis_failure_tolerance{job="five", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_has_leader{job="five", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="five", instance="a"}', values: 5x20}
+      - {series: 'trellis_raft_is_leader{job="five", instance="a"}', values: 1x20}
+      - {series: 'trellis_failure_tolerance{job="five", instance="e"}', values: -1x20}
+      - {series: 'trellis_raft_has_leader{job="five", instance="e"}', values: 0x20}
+      - {series: 'trellis_raft_voters{job="five-old", instance="a"}', values: 5x20}
+      - {series: 'trellis_raft_is_leader{job="five-old", instance="a"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="five-old", instance="a", peer="b"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="five-old", instance="a", peer="c"}', values: 1x20}
+      - {series: 'trellis_peer_present{job="five-old", instance="a", peer="d"}', values: 1x20}
+      - {series: 'trellis_failure_tolerance{job="five-old", instance="e"}', values: -1x20}
+      - {series: 'trellis_raft_has_leader{job="five-old", instance="e"}', values: 0x20}
+      - {series: 'trellis_failure_tolerance{job="restart", instance="a"}', values: 1x4 0x3 1x10}
+      - {series: 'trellis_raft_has_leader{job="restart", instance="a"}', values: 1x20}
+      - {series: 'trellis_raft_voters{job="restart", instance="a"}', values: 3x20}
+      - {series: 'trellis_raft_is_leader{job="restart", instance="a"}', values: 1x20}
+    promql_expr_test:
+      - {expr: &no_tolerance 'count by (job) (ALERTS{alertname="TrellisNoTolerance", alertstate="firing"})', eval_time: 4m, exp_samples: []}
+      - expr: *no_tolerance
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{job="impaired"}', value: 1}
+          - {labels: '{job="unknown"}', value: 1}
+          - {labels: '{job="leaderless"}', value: 1}
+          - {labels: '{job="restored"}', value: 1}
+          - {labels: '{job="old-leader"}', value: 1}
+
+  - name: a lasting warning alerts once, and a one-day certificate does not
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a"}', values: 1x20}
+      - {series: 'trellis_warning{job="q", instance="a", node="host-a", kind="data_damaged", member="c"}', values: 1x20}
+      - {series: 'trellis_warning{job="q", instance="b", node="host-b", kind="data_damaged", member="c"}', values: 1x20}
+      - {series: 'trellis_warning{job="q", instance="a", kind="reload_failed", member="a"}', values: _x15 1x2 stale}
+      - {series: 'trellis_failure_tolerance{job="q", instance="a"}', values: 1x20}
+      - {series: 'trellis_tls_certificate_end_seconds{job="q", instance="a", port="peers"}', values: 86400x20}
+    promql_expr_test:
+      - expr: count by (alertname, kind, member) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="TrellisWarning", kind="data_damaged", member="c"}', value: 1}]
+
+  - name: the autoscaler's query returns 0 for an idle queue, and nothing in an outage
+    interval: 1m
+    input_series:
+      # Node b is cut off after one minute. The queue is idle after two, and its shard is down after three.
+      - {series: 'trellis_queue_workers_wanted{job="trellis-peers", instance="a", namespace="jobs", queue="mail"}', values: 180 7 stale}
+      - {series: 'trellis_queue_workers_wanted{job="trellis-peers", instance="b", namespace="jobs", queue="mail"}', values: 180 stale}
+      - {series: 'trellis_jobs_ready{job="trellis-peers", instance="a", namespace="jobs"}', values: 190 17 10 stale}
+      - {series: 'trellis_jobs_ready{job="trellis-peers", instance="b", namespace="jobs"}', values: 190 stale}
+      - {series: 'trellis_jobs_ready{job="trellis-b-peers", instance="x", namespace="jobs"}', values: 5x3}
+    promql_expr_test:
+      - expr: &autoscaler >-
+          max(trellis_queue_workers_wanted{namespace="jobs", job="trellis-peers", queue="mail"})
+          or 0 * max(trellis_jobs_ready{namespace="jobs", job="trellis-peers"})
+        eval_time: 0m
+        exp_samples: [{labels: '{}', value: 180}]
+      - {expr: *autoscaler, eval_time: 1m, exp_samples: [{labels: '{}', value: 7}]}
+      - {expr: *autoscaler, eval_time: 2m, exp_samples: [{labels: '{}', value: 0}]}
+      - {expr: *autoscaler, eval_time: 3m, exp_samples: []}

@@ -1,4 +1,4 @@
-//! Tests the metrics, on a cluster that uses every feature that exports metrics.
+//! Tests which metrics a node exports.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -7,7 +7,7 @@ use trellis_testkit::{
     admin::{get, http_request_with_headers},
     assert_released_metrics,
     certificates::{CertificateAuthority, CertificateKind},
-    process::{Cluster, temporary_dir},
+    process::{Cluster, Nodes, temporary_dir},
     receiver::{Reaction, Receiver},
     repository_path,
     user::user,
@@ -20,6 +20,16 @@ const LATE_SERIES: [&str; 4] = [
     "trellis_raft_replication_lag_entries{",
     "trellis_tube_ready_age_seconds{",
     "trellis_webhooks_total{",
+];
+
+/// One series from each source of replicated figures.
+const REPLICATED_SERIES: [&str; 6] = [
+    "trellis_backlog_age_seconds ",
+    "trellis_jobs_ready ",
+    "trellis_memory_used_bytes ",
+    "trellis_messages_total{",
+    "trellis_put_total ",
+    "trellis_ready_age_seconds ",
 ];
 
 #[test]
@@ -54,6 +64,34 @@ fn every_metric_is_documented_and_no_released_one_has_changed() {
     });
     assert_documented(&scrapes);
     assert_released_metrics("node", &scrapes);
+}
+
+#[test]
+fn a_node_exports_replicated_figures_only_while_it_is_up_to_date() {
+    let mut nodes = Nodes::start(3);
+    let address = nodes.admin_address(0);
+    let wait_for = |line: &str, has_replicated: bool| {
+        wait_until(&format!("{line}, replicated: {has_replicated}"), || {
+            let scrape = get(address, "/metrics").expect("metrics");
+            let is_as_expected = |series: &&str| scrape.contains(*series) == has_replicated;
+            if scrape.contains(line) && REPLICATED_SERIES.iter().all(is_as_expected) {
+                Ok(())
+            } else {
+                Err(scrape)
+            }
+        });
+    };
+    wait_for("trellis_failure_tolerance 1", true);
+
+    nodes.kill(1);
+    nodes.kill(2);
+    wait_for("trellis_failure_tolerance -1", false);
+
+    // The node regains its figures although it is never ready again.
+    nodes.admin(0, &["drain"]);
+    nodes.start_node(1);
+    nodes.start_node(2);
+    wait_for("trellis_draining 1", true);
 }
 
 /// Delivers a webhook, leaves a message in a paused queue, and sends an SQS request.

@@ -38,16 +38,33 @@ groups:
           summary: '{{ $labels.job }} and another cluster are serving the same jobs'
           runbook_url: docs/runbooks/TrellisSplitBrain.md
       - alert: TrellisNoTolerance
-        # Uses only the leader's view. The 1 counts the leader itself.
+        # The tolerance comes from the nodes that have a leader. If none of them exports it, a leader of an earlier release counts
+        # its reachable peers. Otherwise it is unknown (-1). A single voter is exempt, unless it awaits others after a restore.
         expr: |
-          (1 + sum by (namespace, job, instance) (trellis_peer_present)
-            <= on (namespace, job, instance) floor(trellis_raft_voters / 2) + 1)
-          and on (namespace, job, instance) (trellis_raft_voters > 1 and trellis_raft_is_leader == 1)
+          (
+            max by (namespace, job) (trellis_failure_tolerance and trellis_raft_has_leader == 1)
+            or max by (namespace, job) (
+              sum without (peer) (trellis_peer_present) - floor(trellis_raft_voters / 2) and trellis_raft_is_leader == 1
+            )
+            or max by (namespace, job) (trellis_failure_tolerance)
+          ) < 1
+          and on (namespace, job) (
+            (trellis_raft_voters and trellis_raft_is_leader == 1 or on (namespace, job) trellis_raft_voters) > 1
+            or trellis_warning{kind="members_awaited"}
+          )
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Cluster {{ $labels.job }} loses its quorum if one more node fails
+          summary: Cluster {{ $labels.job }} may stop if one more node fails; `trellis status` shows why
           runbook_url: docs/runbooks/TrellisNoTolerance.md
+      - alert: TrellisWarning
+        # Warnings can disappear for a moment while the leader changes.
+        expr: max by (namespace, job, kind, member) (max_over_time(trellis_warning[1m])) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Member {{ $labels.member }} of {{ $labels.job }} has the warning {{ $labels.kind }}; `trellis status` shows the cause'
+          runbook_url: docs/runbooks/TrellisWarning.md
       - alert: TrellisMemberAway
         expr: trellis_peer_present == 0 and on (namespace, job, instance) trellis_raft_is_leader == 1
         for: 15m
@@ -141,7 +158,10 @@ groups:
           summary: '{{ $labels.instance }} detected diverging replicas'
           runbook_url: docs/runbooks/TrellisQuarantined.md
       - alert: TrellisCertificateEnds
-        expr: trellis_tls_certificate_end_seconds - time() < 7 * 86400 or trellis_tls_reload_failed == 1
+        # Covers only nodes that export no warnings. TrellisWarning covers the others, and allows for short-lived certificates.
+        expr: |
+          (trellis_tls_certificate_end_seconds - time() < 7 * 86400 or trellis_tls_reload_failed == 1)
+          unless on (namespace, job, instance) trellis_failure_tolerance
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -1,8 +1,12 @@
-//! The metrics that come from the node's status: identity, readiness, Raft, peers and capacity.
+//! The metrics that come from the node's status: identity, health, Raft, peers and capacity.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use trellis_api::assessment::Assessment;
 use trellis_http::Metrics;
 use trellis_node::cluster::{MemberStatus, Status};
 
+/// Adds the metrics that a node reports even if its state is out of date.
 pub(super) fn add_status(metrics: &mut Metrics, status: &Status) {
     add_identity(metrics, &status.version, &status.node, &status.name);
     if let Some(cluster) = &status.cluster {
@@ -19,9 +23,10 @@ pub(super) fn add_status(metrics: &mut Metrics, status: &Status) {
     };
     readiness.add_to(metrics);
     add_faults(metrics, status);
+    add_assessment(metrics, &status.assessment);
     add_raft(metrics, status);
     add_peers(metrics, status);
-    add_capacity(metrics, status);
+    add_local_capacity(metrics, status);
 }
 
 /// Adds the identity and readiness metrics before the node has started. Readiness is reported as 0
@@ -99,6 +104,32 @@ fn add_faults(metrics: &mut Metrics, status: &Status) {
     );
 }
 
+fn add_assessment(metrics: &mut Metrics, assessment: &Assessment) {
+    // Unknown is the lowest value, so the maximum over all nodes ignores one that is cut off.
+    metrics.gauge(
+        "failure_tolerance",
+        "Voters that can fail now without stopping the cluster; -1 if that is unknown",
+        assessment.failure_tolerance.map_or(-1, i64::from),
+    );
+    // A node can have several warnings of one kind. The label is not called `node`, because many
+    // Kubernetes scrape configurations add a label of that name.
+    let warnings: BTreeSet<_> = assessment
+        .warnings
+        .iter()
+        .map(|warning| {
+            [
+                ("kind", warning.name.as_str()),
+                ("member", warning.node.as_str()),
+            ]
+        })
+        .collect();
+    metrics.gauge_family(
+        "warning",
+        "Something on a member would break the next start or repair",
+        warnings.into_iter().map(|labels| (labels, 1)),
+    );
+}
+
 fn add_raft(metrics: &mut Metrics, status: &Status) {
     metrics.gauge(
         "raft_is_leader",
@@ -143,8 +174,7 @@ fn add_peers(metrics: &mut Metrics, status: &Status) {
         [("peer", &peer.name)]
     }
 
-    let is_peer = |member: &&MemberStatus| member.node != status.node;
-    let peers: Vec<_> = status.members.iter().filter(is_peer).collect();
+    let peers = distinct_peers(&status.members, &status.name);
     if peers.is_empty() {
         return;
     }
@@ -165,6 +195,10 @@ fn add_peers(metrics: &mut Metrics, status: &Status) {
         "Whether the leader has found a member slower than its peers",
         peers.iter().map(|peer| (labels(peer), peer.slow.is_some())),
     );
+    // Only a leader withdraws this finding, so a node without one would repeat it indefinitely.
+    if status.leader.is_none() {
+        return;
+    }
     metrics.gauge_family(
         "peer_not_catching_up",
         "Whether a member is behind the leader and does not catch up",
@@ -174,16 +208,26 @@ fn add_peers(metrics: &mut Metrics, status: &Status) {
     );
 }
 
-fn add_capacity(metrics: &mut Metrics, status: &Status) {
+/// Returns one member for each name except `own_name`, because no series may appear twice. A
+/// replacement has the name of the absent voter that it replaces, and takes precedence over it.
+fn distinct_peers<'a>(members: &'a [MemberStatus], own_name: &str) -> Vec<&'a MemberStatus> {
+    let precedence = |member: &MemberStatus| (member.present, !member.voter);
+    let mut peers: BTreeMap<&str, &MemberStatus> = BTreeMap::new();
+    for member in members.iter().filter(|member| member.name != own_name) {
+        let chosen = peers.entry(member.name.as_str()).or_insert(member);
+        if precedence(member) > precedence(chosen) {
+            *chosen = member;
+        }
+    }
+    peers.into_values().collect()
+}
+
+/// Adds the cluster's limits and their use, which come from the replicated state.
+pub(super) fn add_capacity(metrics: &mut Metrics, status: &Status) {
     metrics.gauge(
         "puts_refused",
         "Whether all nodes refuse puts for lack of disk space or memory",
         status.puts_refused,
-    );
-    metrics.gauge(
-        "puts_refused_here",
-        "Whether this node refuses puts from its own clients (SIGUSR1)",
-        status.puts_refused_here,
     );
     metrics.gauge(
         "jobs_max",
@@ -205,6 +249,14 @@ fn add_capacity(metrics: &mut Metrics, status: &Status) {
         "Maximum total size of bodies that fits on the disks of a majority",
         status.job_bytes_max,
     );
+}
+
+fn add_local_capacity(metrics: &mut Metrics, status: &Status) {
+    metrics.gauge(
+        "puts_refused_here",
+        "Whether this node refuses puts from its own clients (SIGUSR1)",
+        status.puts_refused_here,
+    );
     metrics.gauge(
         "left_out",
         "Whether the cluster continues without this node because it is low on disk space",
@@ -221,4 +273,30 @@ fn add_capacity(metrics: &mut Metrics, status: &Status) {
         "Size of this node's volume",
         disk.total,
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_takes_over_the_series_of_the_member_that_it_replaces() {
+        let member = |node: &str, voter: bool, present: bool| MemberStatus {
+            node: node.to_owned(),
+            name: "n1".to_owned(),
+            voter,
+            present,
+            ..MemberStatus::default()
+        };
+        for (voter, present) in [(false, false), (false, true), (true, true)] {
+            let mut members = [member("old", true, false), member("new", voter, present)];
+            for _ in 0..2 {
+                members.reverse();
+                let peers = distinct_peers(&members, "n0");
+                assert_eq!(peers.len(), 1);
+                assert_eq!(peers[0].node, "new");
+                assert!(distinct_peers(&members, "n1").is_empty());
+            }
+        }
+    }
 }

@@ -13,7 +13,7 @@ use std::{
 use tokio::sync::watch;
 use trellis_beanstalk::ErrorReplies;
 use trellis_http::Metrics;
-use trellis_node::{Counters, Node};
+use trellis_node::{Counters, Node, cluster::Status};
 use trellis_push::Push;
 use trellis_service::{AccessFile, QueueHealth, earliest_token_expiry};
 use trellis_tls::{PortMetrics, PortMonitor};
@@ -59,27 +59,17 @@ impl MetricsCollector {
     fn with_node(&self) -> Option<Metrics> {
         let node = self.node.get()?;
         let data_plane = node.data_plane();
+        // Checked first, so that no figure is read before the node has caught up.
+        let is_up_to_date = node.cluster().is_up_to_date();
         let status = node.cluster().status();
-        // The state machine's time advances only with log entries, so an idle cluster needs the
-        // node's estimate of cluster time.
-        let cluster_time = data_plane.cluster_time().unwrap_or_default();
-        // The closure holds the state machine's lock, so it only copies values out.
-        let (server, tubes, queues) = data_plane.with_machine(|machine| {
-            let now = cluster_time.max(machine.now());
-            let scanned = || machine.tubes().take(SCANNED_TUBES_MAX);
-            (
-                machine.server(),
-                TubeScan::run(machine, scanned(), now),
-                QueueScan::run(machine, scanned(), data_plane, now),
-            )
-        })?;
+        let feature_level = data_plane.with_machine(|machine| machine.server().feature_level)?;
 
         let mut metrics = Metrics::default();
         cluster::add_status(&mut metrics, &status);
         metrics.gauge(
             "feature_level",
             "Feature level of the cluster",
-            server.feature_level,
+            feature_level,
         );
         metrics.gauge(
             "unreachable_groups",
@@ -87,26 +77,14 @@ impl MetricsCollector {
             node.groups().unreachable().len(),
         );
         self.add_clients(&mut metrics, &data_plane.counters());
-        tubes::add_totals(&mut metrics, &server);
-        tubes.add_to(&mut metrics, &server);
-        queues::add_totals(&mut metrics, data_plane);
-        queues.add_workers_wanted(&mut metrics, data_plane, cluster_time);
-        queues.add_to(&mut metrics);
-        if let Some(push) = self.push.get() {
-            queues::add_health(&mut metrics, &QueueHealth::collect(node, push));
+        if is_up_to_date {
+            self.add_replicated(&mut metrics, node, &status);
         }
         metrics.gauge(
             "backup_timestamp_seconds",
             "Unix time of the last backup saved from this node; 0 if there was none",
             self.backups.last_saved_seconds(),
         );
-        if let Some(expiry) = earliest_token_expiry(data_plane, self.access_file.as_ref()) {
-            metrics.gauge(
-                "token_end_seconds",
-                "Expiry of the first token to expire, as a Unix timestamp",
-                expiry,
-            );
-        }
         if let Some(bytes) = resident_bytes() {
             metrics.gauge(
                 "process_resident_memory_bytes",
@@ -115,6 +93,45 @@ impl MetricsCollector {
             );
         }
         Some(metrics)
+    }
+
+    /// Adds everything that is derived from the replicated state. Queries take the maximum over all
+    /// nodes, so the frozen figures of one node that is out of date would hide the true ones.
+    fn add_replicated(&self, metrics: &mut Metrics, node: &Node, status: &Status) {
+        let data_plane = node.data_plane();
+        // The state machine's time advances only with log entries, so an idle cluster needs the
+        // node's estimate of cluster time.
+        let cluster_time = data_plane.cluster_time().unwrap_or_default();
+        // The closure holds the state machine's lock, so it only copies values out.
+        let scans = data_plane.with_machine(|machine| {
+            let now = cluster_time.max(machine.now());
+            let scanned = || machine.tubes().take(SCANNED_TUBES_MAX);
+            (
+                machine.server(),
+                TubeScan::run(machine, scanned(), now),
+                QueueScan::run(machine, scanned(), data_plane, now),
+            )
+        });
+        let Some((server, tubes, queues)) = scans else {
+            return;
+        };
+
+        cluster::add_capacity(metrics, status);
+        tubes::add_totals(metrics, &server);
+        tubes.add_to(metrics, &server);
+        queues::add_totals(metrics, data_plane);
+        queues.add_workers_wanted(metrics, data_plane, cluster_time);
+        queues.add_to(metrics);
+        if let Some(push) = self.push.get() {
+            queues::add_health(metrics, &QueueHealth::collect(node, push));
+        }
+        if let Some(expiry) = earliest_token_expiry(data_plane, self.access_file.as_ref()) {
+            metrics.gauge(
+                "token_end_seconds",
+                "Expiry of the first token to expire, as a Unix timestamp",
+                expiry,
+            );
+        }
     }
 
     /// Returns the metrics of a process that has no node, because it is starting or quarantined.
