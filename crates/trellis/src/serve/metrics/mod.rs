@@ -51,6 +51,7 @@ impl MetricsCollector {
         // TLS metrics are available even during startup, because the certificates are loaded first.
         let ports: Vec<_> = self.tls.iter().map(PortMonitor::metrics).collect();
         add_tls(&mut metrics, &ports);
+        add_reloads(&mut metrics, &ports, self.access_file.as_ref());
         metrics
     }
 
@@ -185,6 +186,28 @@ impl MetricsCollector {
     }
 }
 
+fn add_reloads(metrics: &mut Metrics, ports: &[PortMetrics], access_file: Option<&AccessFile>) {
+    let mut failures: Vec<_> = ports
+        .iter()
+        .map(|port| ([("port", port.port)], port.reload_failed))
+        .collect();
+    if let Some(file) = access_file {
+        failures.push(([("port", "access_file")], file.reload_error().is_some()));
+        metrics.gauge_family(
+            "access_file_info",
+            "Always 1; the label is a hash of the loaded access file",
+            [([("hash", file.entries_hash().as_str())], 1)],
+        );
+    }
+    if !failures.is_empty() {
+        metrics.gauge_family(
+            "tls_reload_failed",
+            "Whether the files on disk are invalid, so that previous ones remain in use",
+            failures,
+        );
+    }
+}
+
 fn add_tls(metrics: &mut Metrics, ports: &[PortMetrics]) {
     if ports.is_empty() {
         return;
@@ -196,11 +219,6 @@ fn add_tls(metrics: &mut Metrics, ports: &[PortMetrics]) {
         ports
             .iter()
             .map(|port| ([label(port)], port.certificate_expiry)),
-    );
-    metrics.gauge_family(
-        "tls_reload_failed",
-        "Whether the certificates on disk are invalid, so that previous ones remain in use",
-        ports.iter().map(|port| ([label(port)], port.reload_failed)),
     );
     metrics.counter_family(
         "tls_handshakes",
