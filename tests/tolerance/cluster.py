@@ -121,7 +121,8 @@ def start_load(nodes: Sequence[Node]) -> None:
 
     def produce(node: Node) -> None:
         while True:
-            node.put(5, count=100, pause_s=len(nodes) / 10)
+            # Connections are short, because a node that stops waits for its clients.
+            node.put(5, count=5, pause_s=len(nodes) / 10)
             time.sleep(0.5)
 
     for node in nodes:
