@@ -335,6 +335,7 @@ impl ClusterContext {
             serving_ms: time::millis(self.serving_time()),
             expected_member: membership.members.get(&to).map(Into::into),
             padding: Default::default(),
+            scrub_age_max_ms: None,
         }
     }
 
@@ -503,7 +504,10 @@ impl ClusterContext {
             Fitness::Quarantined
         } else if verdicts.has_resigned(self.id(), self.membership().minority()) {
             Fitness::Resigned
-        } else if self.stalled.load(Ordering::Relaxed) || self.excluded.load(Ordering::Relaxed) {
+        } else if self.stalled.load(Ordering::Relaxed)
+            || self.excluded.load(Ordering::Relaxed)
+            || self.disk.is_damaged()
+        {
             Fitness::DiskFault
         } else if verdicts.slow.contains_key(&self.id()) {
             Fitness::Slow

@@ -93,6 +93,7 @@ pub use health::{
     status::{Digest, Status},
 };
 pub use maintenance::disk::{DiskSpace, DiskThreshold};
+pub use maintenance::rebuild_source::{RebuildSource, verify_rebuild_source};
 pub use membership::admin::{change_reply, no_leader_reply, propose};
 pub use membership_service::MembershipService;
 pub use peer_client::{HOPS_MAX, forward_target};

@@ -19,6 +19,7 @@ use crate::{
     convert,
     election::poll::answer_poll,
     health::reports,
+    maintenance::rebuild_source,
     membership::admin,
     peer_client::{ForwardError, forward_to_leader},
     startup::{duplicate, hello::DurableProgress, missing},
@@ -119,6 +120,7 @@ impl MembershipService {
             replaced_cluster: replaced_cluster.map(convert::encode_cluster_id),
             last_log: last_log.map(Into::into),
             draining: context.is_draining(),
+            scrub: rebuild_source::answer(context, request.scrub_age_max_ms),
         }))
     }
 

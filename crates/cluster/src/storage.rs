@@ -3,7 +3,10 @@
 use std::{io, time::Duration};
 
 use trellis_consensus::Membership;
-use trellis_rpc::{ClusterId, pb::ClockCheckpoint};
+use trellis_rpc::{
+    ClusterId,
+    pb::{ClockCheckpoint, ScrubResult},
+};
 use trellis_types::{Epoch, NodeId};
 
 use crate::DiskSpace;
@@ -75,6 +78,15 @@ pub trait Disk: Send + Sync + 'static {
     /// Whether the state keeps the bodies of deleted jobs, until it has copied them into history.
     fn has_deferred_copies(&self) -> bool {
         false
+    }
+    /// Whether damage was found in data that the node has not needed yet.
+    fn is_damaged(&self) -> bool {
+        false
+    }
+    /// Returns the result of a scrub that ended within `age_max`, or else starts one without
+    /// blocking. Returns `None` if this storage cannot be scrubbed.
+    fn request_scrub(&self, _age_max: Duration) -> Option<ScrubResult> {
+        None
     }
     /// How long the oldest pending log write has been waiting, or `None` if no write is pending.
     fn oldest_write_age(&self) -> Option<Duration>;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use trellis_rpc::ClusterId;
-use trellis_types::manual_link;
+use trellis_types::{JobId, manual_link};
 
 /// A data directory cannot be used. The messages are written for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -153,4 +153,11 @@ pub enum IdentityError {
     /// The write failed, and the store has stopped.
     #[error("cannot write the node's identity")]
     Io(#[from] io::Error),
+}
+
+/// Returns the error for reading a body that a salvage has discarded. It does not stop the store.
+pub(crate) fn discarded_body(job: JobId) -> io::Error {
+    io::Error::other(format!(
+        "the damaged body of job {job} was discarded; delete that job"
+    ))
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use crate::scrub_file::ScrubFile;
 use crate::{FailStop, Quarantine, StoreOptions};
 
 /// Records the first failure of a store, after which the log and the state accept no more writes.
@@ -21,6 +22,8 @@ pub(crate) struct FailureLatch {
     on_damage: FailStop,
     /// The directory in which a quarantine file is written. Without one, no file is written.
     data_dir: Option<PathBuf>,
+    /// Records damage that has affected no operation yet, and so does not stop the store.
+    pub(crate) scrub_file: Arc<ScrubFile>,
     reason: Arc<OnceLock<String>>,
     wakers: Arc<Mutex<Vec<Waker>>>,
 }
@@ -33,6 +36,7 @@ impl FailureLatch {
         Self {
             fail_stop: options.fail_stop.clone(),
             on_damage: options.on_damage.clone(),
+            scrub_file: Arc::new(ScrubFile::open(data_dir.as_deref())),
             data_dir,
             reason: Arc::default(),
             wakers: Arc::default(),

@@ -32,11 +32,15 @@ mod log;
 mod member_list;
 mod metrics;
 mod options;
+mod page_cache;
 mod permissions;
 mod quarantine;
 mod recover;
 mod rocks;
 mod rocksdb_manifest;
+mod salvage;
+mod scrub;
+mod scrub_file;
 mod snapshot;
 mod state;
 mod store;
@@ -54,7 +58,7 @@ pub use free_space::free_space;
 pub use identity::{IdentityStore, StoredIdentity};
 pub use log::{LogEngine, LogOp, LogReader, LogStore};
 pub use member_list::{
-    ListedMember, is_only_voter, local_name, write_local_name, write_member_list,
+    ListedMember, is_only_voter, local_name, other_voters, write_local_name, write_member_list,
 };
 pub use metrics::{LogMetrics, StateMetrics};
 pub use options::{FailStop, LogOptions, StateOptions, StoreOptions};
@@ -62,7 +66,10 @@ pub use quarantine::{
     Quarantine, QuarantineKind, has_evidence, is_being_rebuilt, rebuild, rebuild_at_next_start,
 };
 pub use recover::OfflineReplica;
-pub use state::{BackupMetadata, BackupPoint, RocksStateStore};
+pub use salvage::salvage;
+pub use scrub::scrub;
+pub use scrub_file::{ScrubFile, ScrubRecord};
+pub use state::{BackupMetadata, BackupPoint, RocksStateStore, SalvageSummary};
 pub use store::{OpenStore, Store, bind_copy};
 
 #[cfg(test)]

@@ -57,6 +57,16 @@ pub fn is_only_voter(dir: &Path) -> bool {
     }
 }
 
+/// Returns the peer addresses of the other voters in the `members` file in `dir`, or none if the
+/// file cannot be read.
+pub fn other_voters(dir: &Path) -> Vec<String> {
+    let text = fs::read_to_string(dir.join(MEMBERS_FILE)).unwrap_or_default();
+    text.lines()
+        .filter_map(|line| line.strip_suffix(" voter")?.split(' ').nth(1))
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Returns the name of the node that owns `dir`, or `None` if none is recorded.
 pub fn local_name(dir: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(dir.join(NAME_FILE)) {

@@ -46,7 +46,7 @@ pub enum QuarantineKind {
 }
 
 /// The subdirectory to which a rebuild moves the node's files.
-const EVIDENCE_DIR: &str = "evidence";
+pub(crate) const EVIDENCE_DIR: &str = "evidence";
 /// The files and directories that a rebuild moves, apart from the quarantine file.
 const NODE_FILES: [&str; 6] = [
     "FORMAT",

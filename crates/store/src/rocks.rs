@@ -112,3 +112,12 @@ pub(crate) fn io_error(error: Error) -> io::Error {
     };
     io::Error::new(kind, error.into_string())
 }
+
+/// Whether a read failed because the data is damaged or unreadable, and not for a passing reason
+/// such as a lack of file descriptors. RocksDB reports an unreadable sector only as text.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+    ) || error.to_string().contains("Input/output error")
+}

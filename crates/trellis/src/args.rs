@@ -225,18 +225,29 @@ pub(crate) enum Command {
         #[command(flatten)]
         admin: NodeArgs,
     },
-    /// Replace a quarantined node's data from its peers.
+    /// Replace a quarantined or damaged node's data from its peers.
     ///
-    /// Moves the node's data aside. The node then joins the cluster as a new member.
+    /// Has the other voters verify their data, and moves this node's data aside. The node then
+    /// joins the cluster as a new member.
     Rebuild {
         /// Data directory of a stopped or quarantined node. Without this flag, the node at --addr
         /// rebuilds itself.
         #[arg(short = 'b', long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
-        /// Rebuild even if the node has the only copy of its jobs: it is the only voter, or the
-        /// cluster has lost them.
+        /// Rebuild even if the node has the only copy of its jobs: it is the only voter, the
+        /// cluster has lost them, or no other node is intact.
         #[arg(long, requires = "data_dir")]
         force: bool,
+        /// Keep the node, and rewrite its state without the damage. Use this if no other node is
+        /// intact.
+        #[arg(long, requires = "data_dir", conflicts_with = "force")]
+        salvage: bool,
+        /// Take damaged bodies from this copy of another node's data directory. Can be repeated.
+        #[arg(long, value_name = "DIR", requires = "salvage")]
+        bodies_from: Vec<PathBuf>,
+        /// Give up the bodies of these jobs if no copy is intact.
+        #[arg(long, value_name = "ID", value_delimiter = ',', requires = "salvage")]
+        discard: Vec<u64>,
         #[command(flatten)]
         admin: NodeArgs,
     },

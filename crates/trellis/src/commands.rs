@@ -86,9 +86,17 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
         } => drain::drain_and_wait(&admin, seconds),
         Command::Scale { to, admin } => scale::run(&admin, &to),
         Command::Rebuild {
+            data_dir: Some(dir),
+            salvage: true,
+            bodies_from,
+            discard,
+            ..
+        } => rebuild::salvage(&dir, &bodies_from, &discard),
+        Command::Rebuild {
             data_dir,
             force,
             admin,
+            ..
         } => rebuild::run(&admin, data_dir.as_deref(), force),
         Command::Health { wait, admin } => health::run(&admin, wait),
         Command::Idle => idle::run(),

@@ -175,6 +175,9 @@ pub(crate) struct Config {
     pub disk_low_percent: u8,
     /// Maximum advance of cluster time after a restart of all nodes, in hours.
     pub downtime_max_hours: u64,
+    /// Hours between scrubs, in which a node reads all its data to find damage. 0 turns periodic
+    /// scrubs off.
+    pub scrub_period_hours: u64,
     /// Seconds of inactivity before the first TCP keepalive probe to a client. The keepalive
     /// defaults detect a dead client in 30 s.
     pub keepalive_idle_s: u64,
@@ -258,6 +261,7 @@ impl Default for Config {
             disk_low_bytes: 1 << 30,
             disk_low_percent: 10,
             downtime_max_hours: 30 * 24,
+            scrub_period_hours: 7 * 24,
             keepalive_idle_s: 15,
             keepalive_interval_s: 5,
             keepalive_probes: 3,

@@ -14,6 +14,7 @@ mod open;
 pub(crate) mod process;
 mod removed;
 pub(crate) mod runtimes;
+pub(crate) mod scrub;
 pub(crate) mod security;
 mod shutdown;
 pub(crate) mod signals;

@@ -14,6 +14,7 @@ mod groups;
 mod metrics;
 mod protocol;
 mod proxy_protocol;
+mod scrub;
 mod takeover;
 mod tls;
 mod transfer;

@@ -20,7 +20,7 @@ pub(crate) enum Fitness {
     Quarantined,
     /// The voter has recently resigned as the leader.
     Resigned,
-    /// The voter's disk has stalled or is low on space.
+    /// The voter's disk has stalled, is low on space or holds damaged data.
     DiskFault,
     /// The voter runs a release before 0.5.0, and reports that it is unfit without giving a reason.
     /// Such a voter campaigns only after some seconds without a leader.

@@ -9,6 +9,7 @@
 //! Invariant: the last byte is sent only after the verification has succeeded.
 
 use std::{
+    io::ErrorKind,
     pin::pin,
     sync::{
         Arc,
@@ -36,8 +37,8 @@ const READ_AHEAD_PARTS: usize = 4;
 /// from that position, at no more than the configured rate.
 ///
 /// The task sets `all_read` after the last chunk. It ends early if the returned receiver is
-/// dropped, and a read error stops the process. The task adds one to `verifications` for as long as
-/// it verifies the snapshot.
+/// dropped, or if the snapshot is damaged, which the store reports. Any other read error stops the
+/// process. The task adds one to `verifications` for as long as it verifies the snapshot.
 pub(crate) fn read_parts(
     vote: RaftVote,
     snapshot: Arc<dyn Snapshot>,
@@ -80,6 +81,7 @@ pub(crate) fn read_parts(
                         Some(file_index as usize) == last_file && offset + 1 == file.len;
                     match timeout(keepalive_interval, &mut verification).await {
                         Ok(Ok(())) => is_verified = true,
+                        Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => return,
                         Ok(Err(error)) => {
                             return fail_stop(format_args!("verifying a snapshot: {error}"));
                         }
@@ -101,6 +103,7 @@ pub(crate) fn read_parts(
                     Ok(_) => {
                         return fail_stop(format_args!("snapshot file {} is truncated", file.name));
                     }
+                    Err(error) if error.kind() == ErrorKind::InvalidData => return,
                     Err(error) => return fail_stop(format_args!("reading a snapshot: {error}")),
                 };
                 let length = data.len() as u64;
@@ -246,15 +249,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_verification_stops_the_node_and_the_transfer() {
+    async fn a_failed_verification_ends_the_transfer_and_damage_does_not_stop_the_node() {
         let (reasons, mut reason) = mpsc::unbounded_channel();
         crate::set_fail_stop_hook(move |text| drop(reasons.send(text.to_owned())));
         let (mut parts, end_verification) = start_transfer(Duration::from_secs(3_600)).await;
         end_verification
-            .send(Err(io::Error::other("damaged")))
+            .send(Err(io::ErrorKind::InvalidData.into()))
             .unwrap();
         assert_eq!(next_chunk(&mut parts).await, None);
-        assert_eq!(reason.try_recv().unwrap(), "verifying a snapshot: damaged");
+        assert!(reason.try_recv().is_err());
+
+        let (mut parts, end_verification) = start_transfer(Duration::from_secs(3_600)).await;
+        end_verification
+            .send(Err(io::Error::other("no memory")))
+            .unwrap();
+        assert_eq!(next_chunk(&mut parts).await, None);
+        assert_eq!(
+            reason.try_recv().unwrap(),
+            "verifying a snapshot: no memory"
+        );
     }
 
     #[tokio::test]

@@ -117,6 +117,11 @@ impl LogStore {
         self.context.stalled_for()
     }
 
+    /// Returns the engine, for reads whose failure must not stop the store.
+    pub(crate) fn engine(&self) -> &dyn LogEngine {
+        self.context.engine.as_ref()
+    }
+
     /// Returns the last index that is synced to this node's disk.
     pub fn synced_index(&self) -> Option<u64> {
         self.context.watermarks.synced_index()

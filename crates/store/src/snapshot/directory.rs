@@ -9,13 +9,14 @@ use parking_lot::{Mutex, MutexGuard};
 use trellis_consensus::{Snapshot, SnapshotFile};
 
 use super::incoming::{IncomingSnapshot, StagedSnapshot, TempSnapshotDir};
+use super::linked_copy::link_flushed_state;
 use super::manifest::{Manifest, checksum_file, is_immutable, is_scratch};
 use super::rate_limiter::RateLimiter;
 use super::stored::{StoredSnapshot, data_path_of};
 use crate::data_dir;
 use crate::failure::FailureLatch;
 use crate::free_space::free_space;
-use crate::state::{Generation, read_position_at};
+use crate::state::{Generation, read_position_at, verify_checksums};
 
 /// The `snapshots` directory. One snapshot is current, and older ones remain only while they are
 /// being read.
@@ -173,6 +174,27 @@ impl SnapshotDir {
             older.retire();
         }
         Ok(stored)
+    }
+
+    /// Verifies the files of the open database in `state`, and then those of the current snapshot.
+    /// It opens a linked copy of the database, so that none of RocksDB's caches hides damage.
+    pub(crate) fn scrub(&self, state: &Path, limiter: &mut RateLimiter) -> io::Result<()> {
+        let copy = TempSnapshotDir::create(self.new_temp_path())?;
+        link_flushed_state(state, copy.path()?)?;
+        for entry in fs::read_dir(copy.path()?)? {
+            crate::page_cache::evict(&entry?.path());
+        }
+        verify_checksums(copy.path()?, &mut |bytes| limiter.throttle(bytes)).map_err(|error| {
+            // Name the file that the operator can find, instead of its temporary link.
+            let linked = copy.path().unwrap_or(state).to_string_lossy();
+            let message = error
+                .to_string()
+                .replace(&*linked, &state.to_string_lossy());
+            io::Error::new(error.kind(), message)
+        })?;
+        drop(copy);
+        self.current()
+            .map_or(Ok(()), |snapshot| snapshot.scrub(limiter))
     }
 
     fn new_temp_path(&self) -> PathBuf {

@@ -14,6 +14,7 @@
 
 mod directory;
 mod incoming;
+mod linked_copy;
 mod manifest;
 mod rate_limiter;
 mod stored;

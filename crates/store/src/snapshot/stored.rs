@@ -4,15 +4,18 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use trellis_consensus::{Membership, Position, Snapshot, SnapshotFile};
 
-use super::manifest::Manifest;
+use super::manifest::{Manifest, checksum_file};
+use super::rate_limiter::RateLimiter;
 use crate::failure::FailureLatch;
 use crate::state::verify_checksums;
+use crate::{codec, page_cache, rocks};
 
 /// A complete snapshot on disk. After [`Self::retire`], dropping the last reference deletes its
 /// directory.
@@ -25,6 +28,8 @@ pub(crate) struct StoredSnapshot {
     progress: Mutex<ReadProgress>,
     /// Whether [`Snapshot::verify`] has succeeded. It is locked while that runs.
     are_values_verified: Mutex<bool>,
+    /// The damage that a transfer has found. Later transfers fail without reading the files again.
+    damage: OnceLock<String>,
 }
 
 /// The position in a file that is read from start to end, and the checksum up to there.
@@ -44,14 +49,50 @@ impl StoredSnapshot {
             failure: failure.clone(),
             progress: Mutex::default(),
             are_values_verified: Mutex::new(false),
+            damage: OnceLock::new(),
         }
+    }
+
+    /// Records damage without stopping the store. A snapshot is sent when another node is missing,
+    /// so the majority may need this one.
+    fn on_damage(&self, reason: String) -> io::Error {
+        if self.damage.set(reason.clone()).is_ok() {
+            tracing::error!(why = reason, "this node cannot send its damaged snapshot");
+            self.failure
+                .scrub_file
+                .update(|record| record.damage = Some(reason.clone()));
+        }
+        codec::invalid_data(reason)
+    }
+
+    fn check_known_damage(&self) -> io::Result<()> {
+        self.damage
+            .get()
+            .map_or(Ok(()), |reason| Err(codec::invalid_data(reason)))
+    }
+
+    /// Compares the files with the checksums in the manifest, as a transfer would.
+    pub(super) fn scrub(&self, limiter: &mut RateLimiter) -> io::Result<()> {
+        for file in &self.manifest.files {
+            let path = data_path_of(&self.dir).join(&file.name);
+            page_cache::evict(&path);
+            if !path.try_exists()?
+                || checksum_file(&path, true, limiter)? != (file.len, file.crc32c)
+            {
+                return Err(codec::invalid_data(format!(
+                    "{} does not match the snapshot's manifest",
+                    path.display()
+                )));
+            }
+        }
+        self.check_known_damage()
     }
 
     /// Verifies the checksum of a file while it is sent from start to end. Chunks that are out of
     /// sequence are ignored.
     ///
     /// The receiver would reject a damaged file on every attempt (fault 35). The snapshot shares
-    /// its tables with this node's state, so a mismatch quarantines this node.
+    /// its tables with this node's state, so a mismatch marks this node as damaged.
     fn verify_chunk(&self, file: &SnapshotFile, offset: u64, chunk: &[u8]) -> io::Result<()> {
         let mut progress = self.progress.lock();
         if offset == 0 {
@@ -67,7 +108,7 @@ impl StoredSnapshot {
         progress.crc = crc32c::crc32c_append(progress.crc, chunk);
         if progress.offset == file.len && progress.crc != file.crc32c {
             let (name, crc) = (&file.name, file.crc32c);
-            return Err(self.failure.stop_on_damage(format_args!(
+            return Err(self.on_damage(format!(
                 "{name} of the snapshot in {} has checksum {:08x} instead of {crc:08x}",
                 self.dir.display(),
                 progress.crc,
@@ -153,10 +194,15 @@ impl Snapshot for StoredSnapshot {
     /// Verifies RocksDB's own checksums, once for all transfers.
     fn verify(&self) -> io::Result<()> {
         let mut is_verified = self.are_values_verified.lock();
+        self.check_known_damage()?;
         if !*is_verified {
-            verify_checksums(&data_path_of(&self.dir)).map_err(|error| {
-                let action = format_args!("cannot read the snapshot in {}", self.dir.display());
-                self.failure.stop_on_error(action, &error)
+            verify_checksums(&data_path_of(&self.dir), &mut |_| {}).map_err(|error| {
+                let action = format!("cannot read the snapshot in {}", self.dir.display());
+                if rocks::is_damage(&error) {
+                    self.on_damage(format!("{action}: {error}"))
+                } else {
+                    self.failure.stop_on_error(action, &error)
+                }
             })?;
             *is_verified = true;
         }

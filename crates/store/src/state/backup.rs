@@ -119,6 +119,15 @@ impl RocksStateStore {
                     return Err(read_failed(&error));
                 }
             };
+            // A restore would reject a backup that lacks a body.
+            if let Some(job) = &job
+                && job.body_bytes > 0
+                && body.is_empty()
+            {
+                let error = crate::error::discarded_body(job.id);
+                backup.abort(error.to_string());
+                return Err(error);
+            }
             limiter.throttle(row.len() + body.len());
             backup.add(row, job.as_ref(), body)?;
             if count % ROWS_PER_CHECK == 0

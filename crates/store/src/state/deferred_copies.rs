@@ -23,10 +23,11 @@ use rocksdb::{DB, IteratorMode, ReadOptions, WriteBatch};
 use trellis_queue::Key;
 use trellis_rpc::{
     codec::history::{self, RecordId},
-    pb::{DeferredCopy, RecordLocation},
+    pb::{DeferredCopy, HistoryRecord, RecordLocation},
 };
 use trellis_types::JobId;
 
+use super::loading::read_body;
 use super::schema::{
     BODIES_CF, COPY_PREFIX, HISTORY_CF, META_CF, copy_key, decode_job_key, locate_row,
 };
@@ -237,15 +238,29 @@ fn completed_record(db: &DB, job: JobId, location: RecordLocation) -> io::Result
     let Some(value) = stored.strip_prefix(INCOMPLETE) else {
         return Ok(None);
     };
-    let body = required_body(job, get(db, BODIES_CF, job.0.to_be_bytes())?)?;
-    Ok(Some(history::with_body(value, body)))
+    let body = required_body(job, read_body(db, job)?)?;
+    Ok(Some(with_stored_body(value, body)))
+}
+
+/// Adds a stored body to the history record `value`. If a salvage has discarded the body, the
+/// record says that it keeps none, so that the message cannot be resent as an empty one.
+pub(super) fn with_stored_body(value: &[u8], body: Bytes) -> Vec<u8> {
+    if body.is_empty()
+        && let Ok(mut record) = HistoryRecord::decode(value)
+    {
+        if let Some(exit) = &mut record.exit {
+            exit.keeps_body = false;
+        }
+        return record.encode_to_vec();
+    }
+    history::with_body(value, body)
 }
 
 fn record_key(job: JobId, RecordLocation { segment, position }: RecordLocation) -> Vec<u8> {
     history::key(segment, None, RecordId { job, position })
 }
 
-fn markers(
+pub(super) fn markers(
     db: &DB,
     ids: Range<u64>,
     mode: IteratorMode<'static>,

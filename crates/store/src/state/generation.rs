@@ -27,7 +27,7 @@ use trellis_types::JobId;
 use super::blob_gc::BlobStats;
 use super::deferred_copies::DeferredCopies;
 use super::dirty_set::PersistedIds;
-use super::loading::{load_state, read_position};
+use super::loading::{load_state, read_body, read_position};
 use super::read_view::ReadView;
 use super::schema::{
     APPLIED_KEY, BLOCKED_RESERVES_CF, BODIES_CF, DIGEST_KEY, FAMILIES, HISTORY_CF, MEMBERSHIP_KEY,
@@ -306,11 +306,9 @@ impl Generation {
     }
 
     /// Reads the body of `job`, or returns `None` if it is not stored. Empty bodies are never
-    /// stored.
+    /// stored, so an empty value marks a body that a salvage has discarded.
     pub(crate) fn body(&self, job: JobId) -> io::Result<Option<Bytes>> {
-        let bodies = &rocks::family(&self.db, BODIES_CF)?;
-        let found = self.db.get_cf(bodies, job.0.to_be_bytes());
-        Ok(found.map_err(rocks::io_error)?.map(Bytes::from))
+        Ok(read_body(&self.db, job)?.map(Bytes::from))
     }
 
     /// Creates a RocksDB checkpoint in the new directory `path`. It is durable, includes all

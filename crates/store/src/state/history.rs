@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, atomic::Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
 use trellis_consensus::HistorySource;
 use trellis_queue::Machine;
@@ -19,8 +20,9 @@ use trellis_rpc::pb::RecordLocation;
 use trellis_types::JobId;
 
 use super::context::StateContext;
-use super::deferred_copies::{INCOMPLETE, required_body};
+use super::deferred_copies::{INCOMPLETE, required_body, with_stored_body};
 use super::generation::Generation;
+use super::loading::body_error;
 use super::schema::{BODIES_CF, HISTORY_CF};
 use super::window::WriteWindow;
 use crate::codec;
@@ -73,10 +75,13 @@ impl Generation {
                 self.copied_bytes
                     .fetch_add(body.len() as u64, Ordering::Relaxed);
             }
+            let is_discarded = pending.needs_read() && !is_deferred && body.is_empty();
             history::encode(stored, body, |key, value| {
                 let is_index_entry = value.is_empty();
                 if is_deferred && !is_index_entry {
                     batch.put_cf(family, key, [INCOMPLETE, &value].concat());
+                } else if is_discarded && !is_index_entry {
+                    batch.put_cf(family, key, with_stored_body(&value, Bytes::new()));
                 } else {
                     batch.put_cf(family, key, value);
                 }
@@ -127,8 +132,8 @@ impl Generation {
                 .ok_or_else(|| codec::invalid_data("invalid history key"))?;
             let body = snapshot
                 .get_cf(&rocks::family(&self.db, BODIES_CF)?, id.job.0.to_be_bytes())
-                .map_err(rocks::io_error)?;
-            Ok(history::with_body(value, required_body(id.job, body)?))
+                .map_err(|error| body_error(id.job, error))?;
+            Ok(with_stored_body(value, required_body(id.job, body)?))
         };
         let mut entries = snapshot.raw_iterator_cf_opt(&family, options);
         entries.seek(keys.start);

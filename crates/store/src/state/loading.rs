@@ -5,11 +5,13 @@ use std::path::Path;
 
 use rocksdb::{DB, IteratorMode, Options, ReadOptions};
 use trellis_consensus::{LoadedState, Membership, Position, UnsupportedLevelError};
-use trellis_queue::{Machine, Row};
+use trellis_queue::{JobRow, Machine, Row};
 use trellis_rpc::codec::decode_row;
+use trellis_types::JobId;
 
 use super::schema::{
-    APPLIED_KEY, DIGEST_KEY, FAMILIES, MEMBERSHIP_KEY, META_CF, META_ROW_KEY, ROW_FAMILIES,
+    APPLIED_KEY, BODIES_CF, DIGEST_KEY, FAMILIES, JOBS_CF, MEMBERSHIP_KEY, META_CF, META_ROW_KEY,
+    ROW_FAMILIES,
 };
 use crate::codec;
 use crate::rocks;
@@ -33,26 +35,67 @@ fn verify_rows(db: &DB) -> io::Result<()> {
 }
 
 /// Reads every value of the state in the directory `path`, including bodies and history, so that
-/// RocksDB verifies their checksums.
+/// RocksDB verifies their checksums. `on_read` receives the size of each entry.
 ///
 /// # Errors
 ///
 /// `InvalidData` if a file is damaged.
-pub(crate) fn verify_checksums(path: &Path) -> io::Result<()> {
-    let options = read_only_options();
-    let names = DB::list_cf(&options, path).map_err(rocks::open_error)?;
-    let db = DB::open_cf_for_read_only(&options, path, &names, false).map_err(rocks::open_error)?;
+pub(crate) fn verify_checksums(path: &Path, on_read: &mut dyn FnMut(usize)) -> io::Result<()> {
+    let (db, names) = open_all_read_only(path)?;
     for name in &names {
         let mut read_options = ReadOptions::default();
         read_options.fill_cache(false);
         let mut values = db.raw_iterator_cf_opt(&rocks::family(&db, name)?, read_options);
         values.seek_to_first();
-        while values.valid() {
+        while let Some((key, value)) = values.item() {
+            on_read(key.len() + value.len());
             values.next();
         }
-        values.status().map_err(rocks::io_error)?;
+        if name == BODIES_CF && values.status().is_err() {
+            // An iterator does not say at which key it failed, but a single read names its job.
+            for_each_job(&db, |job| {
+                on_read(job.body_bytes as usize);
+                read_body(&db, job.id).map(drop)
+            })?;
+        }
+        values.status().map_err(rocks::open_error)?;
     }
     Ok(())
+}
+
+/// Opens the state in `path` including its history, and also returns the names of its families.
+pub(super) fn open_all_read_only(path: &Path) -> io::Result<(DB, Vec<String>)> {
+    let options = read_only_options();
+    let names = DB::list_cf(&options, path).map_err(rocks::open_error)?;
+    let db = DB::open_cf_for_read_only(&options, path, &names, false).map_err(rocks::open_error)?;
+    Ok((db, names))
+}
+
+pub(super) fn for_each_job(
+    db: &DB,
+    mut visit: impl FnMut(&JobRow) -> io::Result<()>,
+) -> io::Result<()> {
+    for item in db.iterator_cf(&rocks::family(db, JOBS_CF)?, IteratorMode::Start) {
+        let (_, row) = item.map_err(rocks::io_error)?;
+        if let Row::Job(job) = decode_row(&row).map_err(codec::invalid_data)? {
+            visit(&job)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reads the stored body of `job`. An error names the job.
+pub(super) fn read_body(db: &DB, job: JobId) -> io::Result<Option<Vec<u8>>> {
+    let found = db.get_cf(&rocks::family(db, BODIES_CF)?, job.0.to_be_bytes());
+    found.map_err(|error| body_error(job, error))
+}
+
+pub(super) fn body_error(job: JobId, error: rocksdb::Error) -> io::Error {
+    let error = rocks::io_error(error);
+    io::Error::new(
+        error.kind(),
+        format!("the body of job {job} is unreadable: {error}"),
+    )
 }
 
 /// Like [`verify_state`], but calls `inspect` while the database is still open.

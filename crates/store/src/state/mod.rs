@@ -53,6 +53,7 @@ mod loading;
 mod pin_counts;
 mod pins;
 mod read_view;
+mod salvage;
 mod schema;
 mod store;
 mod window;
@@ -60,6 +61,7 @@ mod window_queue;
 mod writer;
 
 pub use backup::{BackupMetadata, BackupPoint};
+pub use salvage::SalvageSummary;
 pub use store::RocksStateStore;
 
 pub(crate) use current_file::CurrentFile;
@@ -67,4 +69,5 @@ pub(crate) use generation::Generation;
 #[cfg(test)]
 pub(crate) use loading::verify_state_and_inspect;
 pub(crate) use loading::{read_position_at, verify_checksums, verify_state};
+pub(crate) use salvage::copy_readable;
 pub(crate) use window::WriteWindow;

@@ -169,6 +169,9 @@ impl BodySource for DiskPin {
                 self.job
             )));
         }
+        if matches!(&stored, Ok(Some(body)) if body.is_empty()) {
+            return Err(crate::error::discarded_body(self.job));
+        }
         let body = stored.and_then(|body| match body {
             Some(body) if body.len() == self.gauge_guard.bytes as usize => Ok(body),
             Some(body) => Err(bad_body_error(

@@ -34,7 +34,8 @@ use crate::failure::FailureLatch;
 use crate::free_space::free_space;
 use crate::metrics::StateMetrics;
 use crate::options::StateOptions;
-use crate::snapshot::{IncomingSnapshot, SnapshotDir};
+use crate::scrub_file::ScrubFile;
+use crate::snapshot::{IncomingSnapshot, RateLimiter, SnapshotDir};
 use crate::watermarks::Watermarks;
 
 /// The space that must remain free after a snapshot is received, because the log keeps growing
@@ -215,6 +216,18 @@ impl RocksStateStore {
         self.context.rebuild_snapshot()?;
         self.context.generation().compact()?;
         self.context.rebuild_snapshot()
+    }
+
+    /// Returns the schedule and the finding of the scrub.
+    pub fn scrub_file(&self) -> &ScrubFile {
+        &self.context.failure.scrub_file
+    }
+
+    /// Verifies the files of the state and of the current snapshot.
+    pub(crate) fn scrub(&self, limiter: &mut RateLimiter) -> io::Result<()> {
+        // The reference keeps an install from deleting the directory.
+        let generation = self.context.generation();
+        self.context.snapshots.scrub(generation.db.path(), limiter)
     }
 
     pub fn metrics(&self) -> &StateMetrics {

@@ -25,7 +25,7 @@ fn set_history(node: &mut Replica, history: Option<Seconds>) {
 }
 
 /// Returns a directory whose store caches no bodies, and closes windows only on demand.
-fn uncached_dir() -> TestDir {
+pub(super) fn uncached_dir() -> TestDir {
     TestDir::with(|options| {
         options.state.window_duration = Duration::from_secs(3600);
         options.state.body_cache_bytes = 0;
@@ -33,7 +33,7 @@ fn uncached_dir() -> TestDir {
     })
 }
 
-fn replica_with_history(dir: &TestDir) -> Replica {
+pub(super) fn replica_with_history(dir: &TestDir) -> Replica {
     let mut node = Replica::new(dir);
     node.apply(&trellis_queue::Entry {
         timestamp: Timestamp(2),
@@ -49,7 +49,7 @@ fn put_and_delete(node: &mut Replica, body: &'static str) {
 }
 
 /// Returns the bodies in all history records, sorted by message ID.
-fn history_bodies(node: &Replica) -> Vec<(JobId, Bytes)> {
+pub(super) fn history_bodies(node: &Replica) -> Vec<(JobId, Bytes)> {
     let history = node.store.state.bodies().history(&node.machine);
     let mut bodies = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {

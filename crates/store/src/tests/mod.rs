@@ -12,6 +12,7 @@ mod openraft_suite;
 mod queues;
 mod replay;
 mod replica;
+mod scrub;
 mod snapshot;
 mod state_files;
 mod state_store;

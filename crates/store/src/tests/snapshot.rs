@@ -221,7 +221,7 @@ fn the_receiver_rejects_damaged_rows_that_the_sender_did_not_verify() {
 /// The receiver reads no bodies, and the transfer's checksums are valid, so only the sender can
 /// detect this.
 #[test]
-fn a_node_with_a_damaged_body_stops_instead_of_sending_it() {
+fn a_node_with_a_damaged_body_reports_it_instead_of_sending_it() {
     for is_in_blob_file in [false, true] {
         let (source, target) = (window_per_entry_dir(), window_per_entry_dir());
         let mut node = populated_replica(&source);
@@ -243,7 +243,16 @@ fn a_node_with_a_damaged_body_stops_instead_of_sending_it() {
         let other = Replica::new(&target);
         let rejection = send(snapshot.as_ref(), other.store.state.as_ref(), |_, _| {});
         assert_eq!(rejection.err().unwrap().kind(), io::ErrorKind::InvalidData);
-        assert!(source.failures()[0].contains("cannot read the snapshot"));
+        let damage = node.store.state.scrub_file().get().damage;
+        assert!(
+            damage.as_ref().unwrap().contains("the body of job"),
+            "{damage:?}"
+        );
+        assert_eq!(source.failures(), [""; 0]);
+        assert_eq!(
+            crate::ScrubFile::open(Some(&source.path())).get().damage,
+            damage
+        );
         assert_eq!(target.failures(), [""; 0]);
     }
 }

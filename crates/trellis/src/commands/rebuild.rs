@@ -1,29 +1,42 @@
 //! `trellis rebuild`: moves a node's data aside, so that it joins its cluster as a new member.
 
-use std::path::Path;
+use std::{
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 
 use serde_json::json;
 use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
-use trellis_types::manual_link;
+use trellis_node::{Environment, cluster::verify_rebuild_source};
+use trellis_types::{JobId, manual_link};
 
 use crate::{
+    args::ServeArgs,
+    config::settings::load_settings,
     exit::{Exit, Failure},
-    serve::{process::restrict_umask, storage},
+    serve::{
+        process::restrict_umask,
+        scrub::{STILL_VERIFYING, permit_rebuild},
+        security::PortSecurity,
+        storage,
+    },
 };
+
+/// How long to wait for the scrubs of the other nodes. This is enough for about 600 GiB.
+const VERIFY_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Runs `trellis rebuild`. With `data_dir` it moves the data aside itself, and otherwise it asks
 /// the running node to do so.
 pub(super) fn run(admin: &NodeArgs, data_dir: Option<&Path>, force: bool) -> Result<(), Failure> {
     let Some(dir) = data_dir else {
-        let response = admin.connect()?.post("/v1/rebuild", &json!({}))?;
-        return print_result(response);
+        return ask_node(admin);
     };
     if trellis_store::is_only_voter(dir) && !force {
         return Err(Failure::new(
             Exit::Failed,
             format!(
                 "the node in {} is the only voter of its cluster and has the only copy of its jobs, so a new member \
-                 would start empty; pass --force to move them aside anyway",
+                 would start empty; pass --force to move them aside anyway, or --salvage to keep them",
                 dir.display()
             ),
         ));
@@ -39,12 +52,72 @@ pub(super) fn run(admin: &NodeArgs, data_dir: Option<&Path>, force: bool) -> Res
             ),
         ));
     }
+    let note = if force {
+        "no other node was verified".to_owned()
+    } else {
+        verify_source(dir)?
+    };
     restrict_umask();
     let evidence = trellis_store::rebuild(dir).map_err(storage::open_failure)?;
     print(&format!(
         "moved the data to {}; when restarted with initial_members or join, this node joins its cluster as a new \
-         member\n",
+         member; {note}\n",
         evidence.display()
     ));
+    Ok(())
+}
+
+fn ask_node(admin: &NodeArgs) -> Result<(), Failure> {
+    let client = admin.connect()?;
+    let deadline = Instant::now() + VERIFY_TIME_MAX;
+    loop {
+        match print_result(client.post("/v1/rebuild", &json!({}))?) {
+            Err(failure)
+                if failure.message.contains(STILL_VERIFYING) && Instant::now() < deadline =>
+            {
+                print(&format!("{STILL_VERIFYING}\n"));
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Has the other voters of the node in `dir` verify their data. Returns a note for the operator.
+fn verify_source(dir: &Path) -> Result<String, Failure> {
+    // The command needs the node's settings only for peer TLS, and also runs without them.
+    let security = load_settings(&ServeArgs::default())
+        .and_then(|(_, settings)| PortSecurity::open(&settings));
+    let network = match security {
+        Ok(security) => security.network,
+        Err(_) => Environment::default().network,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
+    let verifying = verify_rebuild_source(network, trellis_store::other_voters(dir));
+    runtime
+        .block_on(async { tokio::time::timeout(VERIFY_TIME_MAX, verifying).await })
+        .map_err(|_| format!("{STILL_VERIFYING}; pass --force to rebuild without them"))
+        .and_then(|source| permit_rebuild(source, dir))
+        .map_err(|refusal| Failure::new(Exit::Failed, refusal))
+}
+
+/// Runs `trellis rebuild --salvage`.
+pub(super) fn salvage(dir: &Path, donors: &[PathBuf], discard: &[u64]) -> Result<(), Failure> {
+    restrict_umask();
+    let discard: Vec<JobId> = discard.iter().copied().map(JobId).collect();
+    let summary = trellis_store::salvage(dir, donors, &discard).map_err(storage::open_failure)?;
+    print(&format!(
+        "salvaged the state, and moved the old one to {}\nbodies taken from other nodes: {}\ngaps in history: {}\n",
+        dir.join("evidence").display(),
+        summary.repaired,
+        summary.history_gaps
+    ));
+    for job in summary.discarded {
+        print(&format!(
+            "discarded the body of job {job}; delete that job once the node is ready\n"
+        ));
+    }
     Ok(())
 }

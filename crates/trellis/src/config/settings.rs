@@ -88,6 +88,8 @@ pub(crate) struct Settings {
     pub disk_low: (u64, u8),
     /// The maximum advance of cluster time after a restart of all nodes.
     pub downtime_max: Duration,
+    /// The time between scrubs, or zero for no periodic scrubs.
+    pub scrub_period: Duration,
     /// TCP keepalive for client sockets: the idle time, the interval between probes, and the number
     /// of probes.
     pub keepalive: (Duration, Duration, u32),
@@ -405,6 +407,14 @@ impl Settings {
                 in_range(
                     "downtime_max_hours",
                     config.downtime_max_hours,
+                    0,
+                    24 * 3650,
+                )? * 3600,
+            ),
+            scrub_period: Duration::from_secs(
+                in_range(
+                    "scrub_period_hours",
+                    config.scrub_period_hours,
                     0,
                     24 * 3650,
                 )? * 3600,

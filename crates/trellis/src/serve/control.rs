@@ -12,16 +12,22 @@ use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
+use trellis_api::assessment::WarningKind;
 use trellis_http::AdminActions;
-use trellis_node::{Node, cluster::FatalError};
+use trellis_node::{
+    Node,
+    cluster::{FatalError, verify_rebuild_source},
+};
 use trellis_push::Push;
+use trellis_rpc::Network;
 use trellis_service::wait_for_sessions;
-use trellis_store::{Quarantine, is_only_voter, rebuild, rebuild_at_next_start};
+use trellis_store::{Quarantine, is_only_voter, other_voters, rebuild, rebuild_at_next_start};
 use trellis_types::manual_link;
 
 use super::{
     open::{NO_PEERS_ERROR, has_configured_peers},
     removed,
+    scrub::{STILL_VERIFYING, permit_rebuild},
     signals::{SignalAction, Signals},
     storage,
     systemd::SystemdNotifier,
@@ -91,6 +97,10 @@ pub(super) async fn run_until_stopped(
 /// respond.
 const REBUILD_EXIT_DELAY: Duration = Duration::from_millis(300);
 
+/// How long one request for a rebuild waits for the scrubs of the other nodes. They continue after
+/// it is refused.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(50);
+
 /// How long a drain waits for the WebSocket sessions of workers to close.
 const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -107,6 +117,8 @@ pub(super) struct NodeControl {
     pub(super) settings: Arc<Settings>,
     /// The reason for the quarantine, while it prevents opening the data directory.
     pub(super) quarantine: watch::Receiver<Option<String>>,
+    /// Reaches the peers even while there is no node.
+    pub(super) network: Arc<dyn Network>,
     /// Notified when a rebuild has been scheduled for the next start, so that the process exits.
     pub(super) rebuild_requested: Arc<Notify>,
 }
@@ -150,7 +162,46 @@ impl NodeControl {
         wait_for_sessions(WEBSOCKET_CLOSE_TIMEOUT).await;
     }
 
-    /// Rebuilds a quarantined node, and returns a message for the operator.
+    /// Has the other voters verify their data. Returns a note for the operator, or the refusal.
+    async fn verify_source(&self) -> Result<String, String> {
+        let dir = &self.settings.data_dir;
+        let verifying = verify_rebuild_source(Arc::clone(&self.network), other_voters(dir));
+        match timeout(VERIFY_TIMEOUT, verifying).await {
+            Ok(source) => permit_rebuild(source, dir),
+            Err(_) => Err(format!(
+                "{STILL_VERIFYING}; repeat the request at once, or stop this node and run `trellis rebuild --force \
+                 --data-dir {}`",
+                dir.display()
+            )),
+        }
+    }
+
+    /// Returns why the running node needs a rebuild: it is quarantined, or has found damage.
+    fn rebuild_reason(&self) -> Option<String> {
+        let status = self.node_slot.get()?.cluster().status();
+        let mut warnings = status.assessment.warnings.into_iter();
+        let damage = warnings
+            .find(|warning| warning.is(WarningKind::DataDamaged) && warning.node == status.name);
+        status.quarantined.or(damage.map(|warning| warning.cause))
+    }
+
+    /// Whether the cluster keeps its majority while the running node is rebuilt.
+    async fn may_stop(&self) -> bool {
+        let Some(node) = self.node_slot.get() else {
+            return true;
+        };
+        let status = node.cluster().status();
+        if status.quarantined.is_some() {
+            return true;
+        }
+        let voters = node.cluster().assess().await.voters;
+        !voters.is_empty()
+            && voters
+                .iter()
+                .all(|voter| voter.name != status.name || voter.may_stop)
+    }
+
+    /// Rebuilds a quarantined or damaged node, and returns a message for the operator.
     ///
     /// If storage is not open, the data is moved at once. Otherwise the rebuild is scheduled for
     /// the next start, and the process exits.
@@ -162,7 +213,7 @@ impl NodeControl {
         if is_only_voter(&dir) {
             return Err(format!(
                 "this node is the only voter of its cluster and has the only copy of its jobs; to continue without \
-                 them, stop it and run `trellis rebuild --force --data-dir {}`",
+                 them, stop it and run `trellis rebuild --force --data-dir {}`; to keep them, use --salvage instead",
                 dir.display()
             ));
         }
@@ -175,22 +226,35 @@ impl NodeControl {
             ));
         }
         if self.quarantine.borrow().is_some() {
+            let note = self.verify_source().await?;
+            // A repeated request may have rebuilt the node during the verification.
+            if matches!(Quarantine::read(&dir), Ok(None)) {
+                return Err("this node is no longer quarantined".to_owned());
+            }
             let moved = tokio::task::spawn_blocking(move || rebuild(&dir)).await;
             let evidence = moved
                 .map_err(|error| error.to_string())?
                 .map_err(|error| storage::open_failure(error).message)?;
             return Ok(format!(
-                "moved the data to {}; this node is rejoining as a new member",
+                "moved the data to {}; this node is rejoining as a new member; {note}",
                 evidence.display()
             ));
         }
-        let node_status = self.node_slot.get().map(|node| node.cluster().status());
-        let Some(reason) = node_status.and_then(|status| status.quarantined) else {
+        let Some(reason) = self.rebuild_reason() else {
             return Err(format!(
                 "this node is not quarantined; to rebuild it anyway, stop it and run `trellis rebuild --data-dir {}`",
                 dir.display()
             ));
         };
+        let note = self.verify_source().await?;
+        if !self.may_stop().await {
+            return Err(format!(
+                "no majority counts without this node ({}); to rebuild it anyway, stop it and run `trellis rebuild \
+                 --data-dir {}`",
+                manual_link("docs/operations/damaged-data.md"),
+                dir.display()
+            ));
+        }
         let scheduled =
             tokio::task::spawn_blocking(move || rebuild_at_next_start(&dir, &reason)).await;
         let evidence = scheduled
@@ -199,7 +263,7 @@ impl NodeControl {
         self.rebuild_requested.notify_one();
         Ok(format!(
             "this process is exiting; when its supervisor restarts it, it moves its data to {} and joins as a new \
-             member",
+             member; {note}",
             evidence.display()
         ))
     }

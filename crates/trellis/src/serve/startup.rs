@@ -24,6 +24,7 @@ use super::{
     open::{check_can_rejoin, open_store, will_open_empty},
     process::PidFile,
     runtimes,
+    scrub::Scrubber,
     security::PortSecurity,
     signals::{Signals, wait_for_stop_signal},
     storage::{DiskIdentity, Volume},
@@ -57,6 +58,7 @@ pub(super) async fn run(
         drain_timeout: settings.drain_timeout,
         settings: Arc::clone(&settings),
         quarantine: quarantine.clone(),
+        network: Arc::clone(&security.network),
         rebuild_requested: Arc::default(),
     });
     let backups = BackupSource::new(&settings.data_dir);
@@ -137,7 +139,15 @@ pub(super) async fn run(
     log.metrics().register(&mut registry);
     state.metrics().register(&mut registry);
 
+    let scrubber = Scrubber::new(
+        &settings,
+        identity_store.get().node,
+        log.clone(),
+        Arc::clone(&state),
+        &mut registry,
+    );
     let volume = Volume {
+        scrubber: Arc::clone(&scrubber),
         dir: settings.data_dir.clone(),
         log: log.clone(),
         state: Arc::clone(&state),
@@ -164,6 +174,9 @@ pub(super) async fn run(
     // A single-node cluster can serve at once, but must not report readiness before the client port
     // is open.
     node.set_listening(false);
+    node.cluster().add_inspector(scrubber.clone());
+    tokio::spawn(Arc::clone(&scrubber).hand_over_while_damaged(node.cluster().clone()));
+    tokio::spawn(scrubber.run());
     node.cluster().add_inspector(security.inspector);
     node.data_plane().metrics().register(&mut registry);
     let push_metrics = PushMetrics::default();

@@ -5,13 +5,14 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use trellis_consensus::Membership;
 use trellis_node::cluster::{Disk, DiskSpace, Identity, IdentityChange, IdentityRecord};
-use trellis_rpc::pb::ClockCheckpoint;
+use trellis_rpc::pb::{ClockCheckpoint, ScrubResult};
 use trellis_store::{
     IdentityError, IdentityStore, ListedMember, LogStore, OpenError, Quarantine, RocksStateStore,
     free_space, read_clock_checkpoint, write_clock_checkpoint, write_member_list,
 };
 use trellis_types::{NodeId, manual_link};
 
+use super::scrub::Scrubber;
 use crate::exit::{Exit, Failure};
 
 /// Implements [`Identity`] with the record in the data directory.
@@ -63,6 +64,7 @@ pub(super) struct Volume {
     pub(super) dir: PathBuf,
     pub(super) log: LogStore,
     pub(super) state: Arc<RocksStateStore>,
+    pub(super) scrubber: Arc<Scrubber>,
     /// The reason in the directory's quarantine file when the store was opened, if it had one.
     pub(super) quarantine_reason: Option<String>,
 }
@@ -91,6 +93,14 @@ impl Disk for Volume {
 
     fn has_deferred_copies(&self) -> bool {
         self.state.has_deferred_copies()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.scrubber.damage().is_some()
+    }
+
+    fn request_scrub(&self, age_max: Duration) -> Option<ScrubResult> {
+        Some(self.scrubber.request(age_max))
     }
 
     fn oldest_write_age(&self) -> Option<Duration> {

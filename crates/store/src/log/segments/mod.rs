@@ -56,6 +56,7 @@ mod pool;
 mod reader;
 mod record;
 mod recovery;
+mod scrub;
 mod sector;
 mod segment;
 #[cfg(test)]
@@ -64,5 +65,6 @@ mod tests;
 mod torn_write;
 
 pub(crate) use engine::SegmentLog;
+pub(crate) use scrub::verify_sectors;
 #[cfg(feature = "tamper")]
 pub(crate) use torn_write::inject_torn_write;

@@ -1,0 +1,268 @@
+//! Schedules this node's scrubs, and acts on what scrubs find.
+//!
+//! Damage never stops the node here, because the majority may need it. The node raises a warning,
+//! and leaves the leadership to an intact voter, which can send snapshots.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
+use tokio::sync::{oneshot, watch};
+use trellis_api::assessment::{Warning, WarningKind};
+use trellis_consensus::time;
+use trellis_node::{
+    ClusterHandle,
+    cluster::{Inspector, RebuildSource},
+};
+use trellis_rpc::pb::ScrubResult;
+use trellis_store::{LogStore, RocksStateStore};
+use trellis_types::{NodeId, manual_link};
+
+use crate::config::settings::Settings;
+
+/// Other timers have the same period, so the checks add no wakeup to an idle node.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest time between periodic scrubs. One that could not complete is repeated after it.
+const PAUSE_MIN: Duration = Duration::from_secs(600);
+/// A transfer of leadership pauses writes, so a failed one is not repeated at once.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
+/// The scrub's thread yields the CPU to the threads that serve clients.
+const SCRUB_NICE: i32 = 10;
+
+/// The refusal of a rebuild after which `trellis rebuild` asks again.
+pub(crate) const STILL_VERIFYING: &str = "the other nodes are still verifying their data";
+
+#[derive(Default)]
+struct Progress {
+    /// Whether a scrub was requested outside the schedule, and has not ended yet.
+    is_requested: bool,
+    /// When the last scrub of this process ended, and why it did not succeed.
+    last: Option<(Instant, Option<String>)>,
+}
+
+pub(super) struct Scrubber {
+    dir: PathBuf,
+    period: Duration,
+    node: NodeId,
+    log: LogStore,
+    state: Arc<RocksStateStore>,
+    progress: watch::Sender<Progress>,
+    succeeded_at: Gauge,
+}
+
+impl Scrubber {
+    pub(super) fn new(
+        settings: &Settings,
+        node: NodeId,
+        log: LogStore,
+        state: Arc<RocksStateStore>,
+        registry: &mut Registry,
+    ) -> Arc<Self> {
+        let record = state.scrub_file().get();
+        let succeeded_at: Gauge = Gauge::default();
+        succeeded_at.set(record.succeeded_at as i64);
+        registry.register(
+            "scrub_last_success_timestamp_seconds",
+            "When a scrub last found this node's data intact, or 0 if none has",
+            succeeded_at.clone(),
+        );
+        Arc::new(Self {
+            dir: settings.data_dir.clone(),
+            period: settings.scrub_period,
+            node,
+            log,
+            state,
+            progress: watch::Sender::new(Progress {
+                // The operator may have repaired the files while the node was stopped.
+                is_requested: record.damage.is_some(),
+                last: None,
+            }),
+            succeeded_at,
+        })
+    }
+
+    pub(super) fn damage(&self) -> Option<String> {
+        self.state.scrub_file().get().damage
+    }
+
+    /// Returns the result of a scrub that ended within `age_max`, or else requests one.
+    pub(super) fn request(&self, age_max: Duration) -> ScrubResult {
+        let last = self.progress.borrow().last.clone();
+        if let Some((ended_at, problem)) = last
+            && ended_at.elapsed() <= age_max
+        {
+            return ScrubResult {
+                is_pending: false,
+                problem: self.damage().or(problem),
+            };
+        }
+        self.progress
+            .send_modify(|progress| progress.is_requested = true);
+        ScrubResult {
+            is_pending: true,
+            problem: None,
+        }
+    }
+
+    /// Scrubs whenever that is due or requested. Never returns.
+    pub(super) async fn run(self: Arc<Self>) {
+        if self.state.scrub_file().get().scheduled_from == 0 {
+            // A first scrub at once would run on all nodes together after an upgrade.
+            let state = Arc::clone(&self.state);
+            let begin = move || {
+                state
+                    .scrub_file()
+                    .update(|record| record.scheduled_from = unix_seconds())
+            };
+            // This fails only while the process is exiting.
+            let _ = tokio::task::spawn_blocking(begin).await;
+        }
+        loop {
+            tokio::time::sleep_until(time::next_tick(CHECK_INTERVAL)).await;
+            if !self.is_due() {
+                continue;
+            }
+            // The scrub gets its own thread, because a thread cannot raise its priority again.
+            let (sender, ended) = oneshot::channel();
+            let scrubber = Arc::clone(&self);
+            // If the thread does not start, the dropped sender reports that below.
+            let _ = std::thread::Builder::new()
+                .name("scrub".into())
+                .spawn(move || {
+                    let _ = rustix::process::nice(SCRUB_NICE);
+                    let _ = sender.send(scrubber.scrub());
+                });
+            let problem = ended
+                .await
+                .unwrap_or_else(|_| Some("cannot start a thread".to_owned()));
+            match &problem {
+                None => tracing::info!("the scrub found this node's data intact"),
+                Some(why) => tracing::error!(%why, "the scrub has failed"),
+            }
+            self.progress.send_replace(Progress {
+                is_requested: false,
+                last: Some((Instant::now(), problem)),
+            });
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        let progress = self.progress.borrow();
+        let has_paused = progress
+            .last
+            .as_ref()
+            .is_none_or(|(ended_at, _)| ended_at.elapsed() >= PAUSE_MIN);
+        let cycle_at = |seconds| cycle(seconds, self.period, self.node);
+        // Any other cycle counts, so that a clock that was once far ahead does not end the scrubs.
+        let is_new_cycle =
+            cycle_at(unix_seconds()) != cycle_at(self.state.scrub_file().get().scheduled_from);
+        progress.is_requested || (has_paused && is_new_cycle)
+    }
+
+    /// Runs one scrub and records its result. Returns why it did not succeed.
+    fn scrub(&self) -> Option<String> {
+        let damage = match trellis_store::scrub(&self.dir, &self.log, &self.state) {
+            Ok(damage) => damage,
+            Err(error) => return Some(format!("the scrub could not complete: {error}")),
+        };
+        let now = unix_seconds();
+        self.state.scrub_file().update(|record| {
+            record.scheduled_from = now;
+            record.damage.clone_from(&damage);
+            if damage.is_none() {
+                record.succeeded_at = now;
+                self.succeeded_at.set(now as i64);
+            }
+        });
+        damage
+    }
+
+    /// Transfers the leadership to a voter that counts, whenever this node leads with damaged
+    /// data. Never returns.
+    pub(super) async fn hand_over_while_damaged(self: Arc<Self>, cluster: ClusterHandle) {
+        loop {
+            tokio::time::sleep_until(time::next_tick(CHECK_INTERVAL)).await;
+            if self.damage().is_none() {
+                continue;
+            }
+            let status = cluster.status();
+            let successor = status
+                .assessment
+                .voters
+                .iter()
+                .find(|voter| voter.counts && voter.name != status.name);
+            if status.leads
+                && let Some(successor) = successor
+            {
+                if let Err(error) = cluster.transfer_leader(Some(successor.node.as_str())).await {
+                    tracing::warn!(refused = %error, "this node has damaged data, but cannot transfer leadership");
+                }
+                tokio::time::sleep(HANDOVER_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Inspector for Scrubber {
+    fn warnings(&self) -> Vec<Warning> {
+        let Some(damage) = self.damage() else {
+            return Vec::new();
+        };
+        let next_step = format!(
+            "run `trellis rebuild` on this node, or salvage it if no other node is intact ({})",
+            manual_link("docs/operations/damaged-data.md")
+        );
+        vec![Warning::new(WarningKind::DataDamaged, damage, next_step)]
+    }
+}
+
+/// Decides whether the node in `dir` may be rebuilt from `source`. Returns a note for the
+/// operator, or the refusal.
+pub(crate) fn permit_rebuild(source: RebuildSource, dir: &Path) -> Result<String, String> {
+    match source {
+        RebuildSource::Intact(name) => Ok(format!("verified the data of {name}")),
+        // The procedures for a restore and a recovery rebuild nodes while all are stopped.
+        RebuildSource::Unknown => Ok(
+            "no other node could be verified, so keep the old data until this node is ready"
+                .to_owned(),
+        ),
+        RebuildSource::Damaged(problems) => Err(format!(
+            "found no intact node to copy from ({problems}); salvage one node first ({}), or stop this one and run \
+             `trellis rebuild --force --data-dir {}`",
+            manual_link("docs/operations/damaged-data.md"),
+            dir.display()
+        )),
+    }
+}
+
+/// Numbers the periods since 1970, or returns `None` for a period of zero. A node scrubs at the
+/// start of each. Its random ID shifts them, so that nodes scrub at different times: with a period
+/// of 100 s, those of node 130 start at 70 s, 170 s and so on.
+fn cycle(seconds: u64, period: Duration, node: NodeId) -> Option<u64> {
+    let shift = node.0.checked_rem(period.as_secs())?;
+    Some(seconds.saturating_add(shift) / period.as_secs())
+}
+
+fn unix_seconds() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.map_or(0, |elapsed| elapsed.as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_scrubs_once_per_period_at_its_own_time() {
+        let starts = |period: u64, node: u64| -> Vec<u64> {
+            let at = |seconds: u64| cycle(seconds, Duration::from_secs(period), NodeId(node));
+            (1..200).filter(|&now| at(now) != at(now - 1)).collect()
+        };
+        assert_eq!(starts(100, 130), [70, 170]);
+        assert_eq!(starts(100, 95), [5, 105]);
+        assert!(starts(0, 95).is_empty());
+    }
+}
