@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 
 use trellis_api::{permissions::Permission, tokens::Access};
 use trellis_queue::managed::{MessageView, Phase};
-use trellis_types::{Seconds, TubeName};
+use trellis_types::{Priority, Seconds, TubeName, limits};
 
 use crate::auth::access::Caller;
 
@@ -31,19 +31,18 @@ impl Visibility {
             Some(source) if !self.includes(&view.queue) => source,
             _ => return Cow::Borrowed(view),
         };
-        // Hide the error if the message has been delivered from the dead-letter queue. Only the
-        // latest error is stored, so it may come from that queue's worker.
-        let error = if view.attempt == source.attempt {
-            view.error.clone()
+        // A message stores only its latest error and priority, which a later delivery may change.
+        let (error, priority) = if view.attempt == source.attempt {
+            (view.error.clone(), view.priority)
         } else {
-            String::new()
+            (String::new(), Priority(limits::MESSAGE_PRIORITY_DEFAULT))
         };
         // Every field is listed, so that adding one forces a decision on whether to redact it.
         Cow::Owned(MessageView {
             job: view.job,
             queue: view.queue.clone(),
             created: view.created,
-            priority: view.priority,
+            priority,
             key: view.key.clone(),
             labels: view.labels.clone(),
             dead_letter: Some(source.clone()),
