@@ -78,6 +78,8 @@ pub struct ClockReading {
     pub wall_ms: u64,
     /// The checkpoint on the node's disk, from which it measures a downtime.
     pub checkpoint: Option<ClockCheckpoint>,
+    /// The node's calendar time, which a starting node needs if it can read only two clocks.
+    pub calendar_ms: Option<u64>,
 }
 
 /// This node's estimate of cluster time, and the latest clock readings of its peers.
@@ -197,11 +199,13 @@ impl ClusterClock {
     fn reading_at(&self, now: Instant, wall_ms: u64) -> ClockReading {
         let last_ping = self.samples.lock().last_ping;
         let checkpoint = *self.checkpoint.lock();
+        let calendar_ms = self.wall_clocks.lock().previous_at(now);
         ClockReading {
             cluster_time: self.estimate_at(now),
             last_ping,
             wall_ms,
             checkpoint,
+            calendar_ms,
         }
     }
 
@@ -260,6 +264,12 @@ impl ClusterClock {
         received_at: Instant,
     ) {
         self.record_wall_clock(node, reading.wall_ms, received_at);
+        if let Some(wall_ms) = reading.calendar_ms {
+            self.wall_clocks.lock().inherit(WallReading {
+                wall_ms,
+                at: received_at,
+            });
+        }
         let mut readings = self.peer_readings.lock();
         if readings
             .get(&node)
@@ -345,6 +355,7 @@ impl From<ClockReading> for pb::Clock {
             last_ping: reading.last_ping.0,
             wall_ms: reading.wall_ms,
             checkpoint: reading.checkpoint,
+            calendar_ms: reading.calendar_ms,
         }
     }
 }
@@ -356,6 +367,7 @@ impl From<pb::Clock> for ClockReading {
             last_ping: Timestamp(clock.last_ping),
             wall_ms: clock.wall_ms,
             checkpoint: clock.checkpoint,
+            calendar_ms: clock.calendar_ms,
         }
     }
 }

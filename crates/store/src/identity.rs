@@ -287,3 +287,38 @@ fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
         replaced_cluster: cluster(&record.replaced_cluster)?,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use trellis_rpc::pb::ClockCheckpoint;
+
+    use super::*;
+    use crate::{Store, StoreOptions, read_clock_checkpoint, write_clock_checkpoint};
+
+    #[test]
+    fn a_start_of_an_earlier_release_invalidates_the_clock_checkpoint() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Store::open(dir.path(), StoreOptions::default()).unwrap();
+        drop(open());
+        let checkpoint = ClockCheckpoint {
+            cluster_time: 5,
+            wall_ms: 9,
+        };
+        write_clock_checkpoint(dir.path(), checkpoint).unwrap();
+        let store = open();
+        assert_eq!(read_clock_checkpoint(dir.path()), Some(checkpoint));
+
+        let earlier = IdentityRecord {
+            node: store.identity.node.0,
+            ..IdentityRecord::default()
+        };
+        let rewrite = LogOp::SetValue {
+            name: VALUE_NAME,
+            value: earlier.encode_to_vec(),
+        };
+        store.identity_store.state.engine.write(&[rewrite]).unwrap();
+        drop(store);
+        drop(open());
+        assert_eq!(read_clock_checkpoint(dir.path()), None);
+    }
+}

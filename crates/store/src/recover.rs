@@ -176,6 +176,8 @@ impl OfflineReplica {
             [entry, Entry::from_payload(last_position, payload)].map(|entry| entry.to_bytes());
         let mut ops = vec![identity.to_log_op()];
         ops.extend(forced_commit_ops(last_position, &frames));
+        // This node may have been down during a clock step, and no majority is left to outvote it.
+        crate::clock_file::remove(&self.dir)?;
         self.engine.write(&ops)?;
         self.end_quarantine()?;
         Ok(cluster)

@@ -51,6 +51,16 @@ impl WallClocks {
         }
     }
 
+    /// Returns the previous result, advanced to `now`.
+    pub(super) fn previous_at(&self, now: Instant) -> Option<u64> {
+        self.previous.map(|previous| previous.advanced_to(now))
+    }
+
+    /// Continues from a peer's result, unless this node has one of its own.
+    pub(super) fn inherit(&mut self, result: WallReading) {
+        self.previous.get_or_insert(result);
+    }
+
     /// Returns calendar time at the instant of `own`, this node's reading.
     ///
     /// If readings are missing, several clocks could be the median. With two of three, for example,
@@ -68,7 +78,7 @@ impl WallClocks {
 
         let clocks = self.peers.len() + 1;
         let majority = clocks / 2 + 1;
-        let previous = self.previous.map(|previous| previous.advanced_to(now));
+        let previous = self.previous_at(now);
         let closest = |candidates: &[u64]| {
             let distance = |time: &u64| time.abs_diff(previous.unwrap_or(hint_ms));
             candidates

@@ -49,7 +49,7 @@ fn a_new_leader_continues_from_the_freshest_estimate() {
                 cluster_time: Some(Timestamp(52_100)),
                 last_ping: Timestamp(52_000),
                 wall_ms: 9,
-                checkpoint: None,
+                ..ClockReading::default()
             },
             after_base(&clock, 1_000),
         ),
@@ -134,4 +134,19 @@ fn a_cold_start_does_not_take_the_lag_of_cluster_time_for_downtime() {
         wall_ms: wall_ms - 3_000,
     }));
     assert_eq!(start_after(50_000), 63_000);
+}
+
+#[test]
+fn a_starting_node_with_two_readings_keeps_the_calendar_of_its_peer() {
+    let true_ms = 90 * to_ms(DAY);
+    let clock = ClusterClock::new(WallClock::new(move || true_ms));
+    clock.set_peers([NodeId(1), NodeId(2)].into());
+    let slow_peer = ClockReading {
+        wall_ms: true_ms - 600_000,
+        calendar_ms: Some(true_ms),
+        ..ClockReading::default()
+    };
+    clock.record_reading(NodeId(1), slow_peer);
+    clock.on_ping(Timestamp(50_000), None, clock.base);
+    assert_eq!(clock.calendar_ms(), true_ms);
 }

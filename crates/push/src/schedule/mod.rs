@@ -56,6 +56,10 @@ pub struct Schedule {
     /// When a missed run was last detected, in seconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missed_at: Option<i64>,
+    /// The due time of the last run before the clocks were set back by more than a day. It keeps
+    /// that run from being repeated when they are set forward again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    due_before_step: Option<i64>,
     /// A URL that was saved with this schedule and may not have been set on its queue yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_url: Option<String>,
@@ -151,6 +155,7 @@ impl Schedule {
             next,
             last: None,
             missed_at: None,
+            due_before_step: None,
             pending_url: None,
             others: Map::new(),
         })
@@ -188,6 +193,7 @@ impl Schedule {
             self.next = previous.next;
         }
         (self.last, self.missed_at) = (previous.last, previous.missed_at);
+        self.due_before_step = previous.due_before_step;
     }
 
     /// Whether a run is more than a minute overdue, or a missed run was detected within the last

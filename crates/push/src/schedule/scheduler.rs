@@ -203,14 +203,14 @@ fn due_update(schedule: &Schedule, now: i64) -> Option<ScheduleUpdate> {
     // not missed, and must not be repeated.
     if is_missed
         && matches!(schedule.timing, Timing::Cron { .. })
-        && let Some(last) = schedule
-            .last
-            .as_ref()
-            .filter(|last| (due..=now).contains(&last.due))
+        && let Some(last_due) = schedule
+            .due_before_step
+            .filter(|last_due| (due..=now).contains(last_due))
     {
         return Some(ScheduleUpdate {
             schedule: Schedule {
-                next: after(last.due)?,
+                next: after(last_due)?,
+                due_before_step: None,
                 ..schedule.clone()
             },
             sends_message: false,
@@ -266,14 +266,12 @@ fn with_corrected_next(schedule: &Schedule, now: i64) -> Option<Schedule> {
         return None;
     }
     let last = schedule.last.as_ref().map_or(now, |last| last.due);
-    let from = if last > now + CLOCK_AHEAD_MAX_S {
-        now
-    } else {
-        now.max(last)
-    };
+    let is_far_back = last > now + CLOCK_AHEAD_MAX_S;
+    let from = if is_far_back { now } else { now.max(last) };
     let correct_next = schedule.timing.next_after(from).ok()?;
     (correct_next != Some(next)).then(|| Schedule {
         next: correct_next,
+        due_before_step: is_far_back.then_some(last).or(schedule.due_before_step),
         ..schedule.clone()
     })
 }
@@ -380,10 +378,8 @@ pub(crate) async fn send_now(
         idempotency_key,
         ..send
     });
-    // A manual run does not stand in for a regular one that is overdue.
-    let before_next = schedule.next.map_or(now, |next| now.min(next - 1));
     let last = LastRun {
-        due: schedule.last.as_ref().map_or(before_next, |last| last.due),
+        due: schedule.last.as_ref().map_or(now, |last| last.due),
         at: now,
         sent: true,
         missed: 0,
@@ -503,6 +499,7 @@ mod tests {
         for step in [10 * MINUTE, 90 * 24 * 60 * MINUTE] {
             let set_back =
                 with_corrected_next(&schedule, ran_at - step).unwrap_or_else(|| schedule.clone());
+            let (_, set_back) = simulate(set_back, ran_at - step, ran_at - step + MINUTE);
             let (sent, corrected) = simulate(set_back, ran_at + 10, ran_at + 20);
             assert_eq!((sent, corrected.next), (0, Some(ran_at + MINUTE)));
         }
