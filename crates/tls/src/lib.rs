@@ -19,6 +19,7 @@ mod socket;
 mod stream;
 
 pub use certificates::crypto_provider;
+pub use certificates::describe::OWN_CERTIFICATE;
 pub use certificates::pem::normalize_pem;
 pub use client::{ClientTls, connect_blocking, handshake_failure};
 pub use handshake_pool::HandshakePool;

@@ -237,8 +237,9 @@ fn parse(body: serde_json::Value) -> Result<Option<StatusSummary>, Failure> {
     })
 }
 
+/// Awaited members do not fail the check, because on Kubernetes an upgrade is what starts them.
 fn prevents_restart(warning: &Warning) -> bool {
-    warning.is(WarningKind::ReloadFailed) || warning.is(WarningKind::MembersAwaited)
+    warning.is(WarningKind::ReloadFailed)
 }
 
 /// Returns why the nodes should not be restarted. A tolerance of 0 is no reason by itself, because
@@ -389,7 +390,7 @@ mod tests {
     fn a_warning_either_fails_the_check_or_is_printed() {
         for (kind, fails) in [
             (WarningKind::ReloadFailed, true),
-            (WarningKind::MembersAwaited, true),
+            (WarningKind::MembersAwaited, false),
             (WarningKind::ClockDiffers, false),
         ] {
             let mut assessment = assessment_of(&cluster(3));

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use trellis_api::assessment::{Assessment, Warning, WarningKind};
 use trellis_consensus::{Consensus, Member, Membership, RaftMetrics, time};
 use trellis_rpc::{TLS_FAILURE, pb::SelfCheck};
+use trellis_tls::OWN_CERTIFICATE;
 use trellis_types::{NodeId, manual_link};
 
 use super::{
@@ -55,7 +56,7 @@ pub(super) fn assess(context: &ClusterContext, consensus: &Consensus, trial: &Tr
         .collect();
     Assessment {
         warnings: collector.warnings(&membership),
-        ..verdict::decide(evidence, &membership, context.active_leader())
+        ..verdict::decide(&evidence, &membership, context.active_leader())
     }
 }
 
@@ -279,16 +280,22 @@ fn refused_certificates(
             .as_ref()
             .filter(|error| error.starts_with(TLS_FAILURE))?;
         let target = membership.members.get(&NodeId(probe.node))?;
+        let (holder, verifier) = if error.contains(OWN_CERTIFICATE) {
+            (member, target)
+        } else {
+            (target, member)
+        };
         let warning = Warning::new(
             WarningKind::CertificateRefused,
-            format!("{} {error}", member.name),
+            format!("connecting to {}, {} {error}", target.name, member.name),
             format!(
-                "correct this node's certificate, or ca.crt on {} ({})",
-                member.name,
+                "correct the certificate of {}, or ca.crt on {} ({})",
+                holder.name,
+                verifier.name,
                 manual_link("docs/operations/tls.md")
             ),
         );
-        Some(warning.on(&target.name))
+        Some(warning.on(&holder.name))
     });
     failures.collect()
 }

@@ -33,19 +33,17 @@ type Voters = BTreeMap<NodeId, Evidence>;
 
 /// Returns the assessment, without warnings.
 pub(super) fn decide(
-    mut voters: Voters,
+    evidence: &Voters,
     membership: &Membership,
     leader: Option<NodeId>,
 ) -> Assessment {
-    while let Some((node, condition)) = least_connected(&voters, leader) {
-        voters
-            .entry(node)
-            .and_modify(|voter| voter.condition = condition);
-    }
+    let voters = discount_unconnected(evidence.clone(), leader);
     let counting = healthy(&voters);
     let verdict_on = |(node, voter): (&NodeId, &Evidence)| {
-        let mut others = counting.clone();
+        // If only the connection between two voters fails, either of them may stop.
+        let mut others = evidence.clone();
         others.remove(node);
+        let others = healthy(&discount_unconnected(others, leader));
         VoterVerdict {
             node: node.to_string(),
             name: voter.name.clone(),
@@ -91,6 +89,16 @@ pub(super) fn decide(
         voters: verdicts,
         warnings: Vec::new(),
     }
+}
+
+/// Changes the condition of voters until the remaining healthy ones can all connect to each other.
+fn discount_unconnected(mut voters: Voters, leader: Option<NodeId>) -> Voters {
+    while let Some((node, condition)) = least_connected(&voters, leader) {
+        voters
+            .entry(node)
+            .and_modify(|voter| voter.condition = condition);
+    }
+    voters
 }
 
 fn names_where(voters: &Voters, is_wanted: impl Fn(&Evidence) -> bool) -> String {
@@ -165,7 +173,7 @@ mod tests {
             voters: vec![ids().collect()],
             ..Membership::default()
         };
-        let assessment = decide(voters.collect(), &membership, Some(NodeId(1)));
+        let assessment = decide(&voters.collect(), &membership, Some(NodeId(1)));
         let stoppable = assessment.voters.into_iter().filter(|voter| voter.may_stop);
         (
             assessment.failure_tolerance,
@@ -206,7 +214,7 @@ mod tests {
                 evidence.connections.get_or_insert_default().extend(results);
             })
         };
-        assert_eq!(with_failures(&[(2, 3)]), (Some(0), "3".to_owned()));
+        assert_eq!(with_failures(&[(2, 3)]), (Some(0), "23".to_owned()));
         assert_eq!(with_failures(&[(2, 1), (3, 1)]), (Some(0), "1".to_owned()));
         assert_eq!(
             with_failures(&[(1, 2), (2, 3), (3, 1)]),

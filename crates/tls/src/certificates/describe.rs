@@ -6,6 +6,9 @@ use x509_parser::{
     public_key::PublicKey,
 };
 
+/// A failed handshake's error contains this text if the other side has refused our certificate.
+pub const OWN_CERTIFICATE: &str = "this side's certificate";
+
 /// The maximum number of a certificate's names that a log message lists.
 const LOGGED_NAMES_MAX: usize = 4;
 
@@ -208,7 +211,7 @@ pub(crate) fn handshake_error(error: &std::io::Error) -> (String, bool) {
             };
             (
                 format!(
-                    "the other side {verb} this side's certificate ({alert:?}); see its log for details"
+                    "the other side {verb} {OWN_CERTIFICATE} ({alert:?}); see its log for details"
                 ),
                 false,
             )
