@@ -59,6 +59,8 @@ pub struct Warning {
 pub enum WarningKind {
     /// A scrub has found damage in the node's state or log.
     DataDamaged,
+    /// The node's scrubs keep failing to complete, so damage would go unnoticed.
+    ScrubIncomplete,
     /// Peers refuse the node's certificate, or would at the next connection.
     CertificateRefused,
     /// A certificate is close to its expiry, or past it.
@@ -78,6 +80,7 @@ impl WarningKind {
     pub fn name(self) -> &'static str {
         match self {
             Self::DataDamaged => "data_damaged",
+            Self::ScrubIncomplete => "scrub_incomplete",
             Self::CertificateRefused => "certificate_refused",
             Self::CertificateRenewalOverdue => "certificate_renewal_overdue",
             Self::ReloadFailed => "reload_failed",

@@ -227,7 +227,7 @@ pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
     }
 }
 
-fn check_format(dir: &Path, text: &str) -> Result<u32, OpenError> {
+pub(crate) fn check_format(dir: &Path, text: &str) -> Result<u32, OpenError> {
     let found = text
         .trim()
         .strip_prefix("trellis ")

@@ -9,14 +9,16 @@ use std::{fs, io};
 
 use trellis_types::JobId;
 
-use crate::log::verify_sectors;
 use crate::quarantine::{EVIDENCE_DIR, Quarantine, QuarantineKind, is_being_rebuilt};
 use crate::scrub_file::ScrubFile;
+use crate::snapshot::data_path_of;
 use crate::state::{CurrentFile, SalvageSummary, copy_readable};
-use crate::{OpenError, data_dir};
+use crate::store::verify_log;
+use crate::{OpenError, StoreOptions, data_dir};
 
-/// Salvages the node in `dir`. A damaged body is taken from one of the data directories `donors`,
-/// or else dropped if `discard` names its job. An interrupted salvage can be repeated.
+/// Salvages the node in `dir`. A damaged body is taken from its snapshots or from one of the data
+/// directories `donors`, or else dropped if `discard` names its job. An interrupted salvage can be
+/// repeated.
 ///
 /// # Errors
 ///
@@ -24,6 +26,7 @@ use crate::{OpenError, data_dir};
 /// The node is then unchanged.
 pub fn salvage(
     dir: &Path,
+    options: StoreOptions,
     donors: &[PathBuf],
     discard: &[JobId],
 ) -> Result<SalvageSummary, OpenError> {
@@ -34,15 +37,25 @@ pub fn salvage(
     }
     let _lock = data_dir::lock(dir)?;
     data_dir::open_format(dir)?;
-    replace_state(dir, donors, discard).map_err(|source| OpenError::Io {
+    replace_state(dir, options, donors, discard).map_err(|source| OpenError::Io {
         action: "cannot salvage the node in",
         dir: dir.to_owned(),
         source,
     })
 }
 
-fn replace_state(dir: &Path, donors: &[PathBuf], discard: &[JobId]) -> io::Result<SalvageSummary> {
-    verify_sectors(&dir.join("log"), &mut |_| {})?;
+fn replace_state(
+    dir: &Path,
+    options: StoreOptions,
+    donors: &[PathBuf],
+    discard: &[JobId],
+) -> io::Result<SalvageSummary> {
+    let snapshots = dir.join("snapshots");
+    fs::create_dir_all(&snapshots)?;
+    let mut snapshot_paths = Vec::new();
+    for entry in fs::read_dir(&snapshots)? {
+        snapshot_paths.push(data_path_of(&entry?.path()));
+    }
     let mut donor_paths = Vec::new();
     for donor in donors {
         let state = donor.join("state");
@@ -50,6 +63,7 @@ fn replace_state(dir: &Path, donors: &[PathBuf], discard: &[JobId]) -> io::Resul
     }
     let state = dir.join("state");
     let old = read_current(&state)?;
+    verify_log(dir, options, old)?;
     let new = CurrentFile {
         generation: old.generation + 1,
         ..old
@@ -57,21 +71,24 @@ fn replace_state(dir: &Path, donors: &[PathBuf], discard: &[JobId]) -> io::Resul
     let old_path = old.generation_path(&state);
     let new_path = new.generation_path(&state);
     data_dir::remove_dir_if_exists(&new_path)?;
-    let summary = copy_readable(&old_path, &new_path, &donor_paths, discard).inspect_err(|_| {
-        // If this fails, the next salvage removes the directory.
-        let _ = data_dir::remove_dir_if_exists(&new_path);
-    })?;
+    let summary = copy_readable(&old_path, &new_path, &snapshot_paths, &donor_paths, discard)
+        .inspect_err(|_| {
+            // If this fails, the next salvage removes the directory.
+            let _ = data_dir::remove_dir_if_exists(&new_path);
+        })?;
     data_dir::sync_dir(&state)?;
 
-    // The snapshot shares the damaged files. The node builds a new one when it needs it.
-    data_dir::remove_dir_if_exists(&dir.join("snapshots"))?;
     let evidence = dir.join(EVIDENCE_DIR);
     fs::create_dir_all(&evidence)?;
     data_dir::sync_dir(dir)?;
     new.write(&state)?;
     let suffix: u32 = rand::random();
     fs::rename(old_path, evidence.join(format!("state-{suffix:08x}")))?;
+    // The snapshots may share the damaged files. They move only now, because a salvage that is
+    // interrupted earlier needs them again. The node builds a new one when it needs it.
+    fs::rename(snapshots, evidence.join(format!("snapshots-{suffix:08x}")))?;
     data_dir::sync_dir(&evidence)?;
+    data_dir::sync_dir(dir)?;
 
     ScrubFile::open(Some(dir)).update(|record| record.damage = None);
     if Quarantine::read(dir)?.is_some_and(|found| found.kind == QuarantineKind::Damaged) {

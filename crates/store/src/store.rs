@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use trellis_rpc::ClusterId;
 
+use crate::codec;
 use crate::data_dir::{self, DirLock};
 use crate::failure::FailureLatch;
 use crate::free_space::free_space;
@@ -13,7 +14,7 @@ use crate::identity::{IdentityStore, StoredIdentity};
 use crate::log::{LogEngine, LogStore, SegmentLog};
 use crate::permissions;
 use crate::quarantine;
-use crate::state::{CurrentFile, RocksStateStore};
+use crate::state::{CurrentFile, RocksStateStore, read_applied_index};
 use crate::watermarks::Watermarks;
 use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions};
 
@@ -139,9 +140,11 @@ impl Store {
         )
         .map_err(state_error)?;
         let current = CurrentFile::read(&state_dir).map_err(state_error)?;
-        check_log_matches_state(&log, &state, current).map_err(|detail| OpenError::LogDamaged {
-            dir: dir.to_owned(),
-            detail,
+        check_log_matches_state(&log, state.durable_index(), current).map_err(|detail| {
+            OpenError::LogDamaged {
+                dir: dir.to_owned(),
+                detail,
+            }
         })?;
 
         Ok(OpenStore {
@@ -153,6 +156,27 @@ impl Store {
             lock: StoreLock { _lock: lock },
         })
     }
+}
+
+/// Validates the log of the locked directory `dir` as a start does, but quarantines nothing.
+pub(crate) fn verify_log(
+    dir: &Path,
+    options: StoreOptions,
+    current: CurrentFile,
+) -> io::Result<()> {
+    let applied = read_applied_index(&current.generation_path(&dir.join("state")))?;
+    let options = options.scaled_to_volume(free_space(dir)?.total);
+    let failure = FailureLatch::new(&options, None);
+    let verified = SegmentLog::open(&dir.join("log"), &options.log).and_then(|engine| {
+        if IdentityStore::is_new(&engine)? {
+            return Err(codec::invalid_data("it is empty although a state exists"));
+        }
+        let watermarks = Arc::new(Watermarks::new());
+        let log = LogStore::open(Arc::new(engine), options.log, failure, watermarks)?;
+        check_log_matches_state(&log, applied, Some(current)).map_err(codec::invalid_data)
+    });
+    verified
+        .map_err(|error| io::Error::new(error.kind(), format!("the raft log is unusable: {error}")))
 }
 
 /// Fails if a quarantine forbids opening the directory, and returns the reason of one that allows
@@ -220,10 +244,10 @@ fn to_open_error(dir: &Path, action: &'static str, error: io::Error, part: Store
 /// afterwards.
 fn check_log_matches_state(
     log: &LogStore,
-    state: &RocksStateStore,
+    applied: Option<u64>,
     current: Option<CurrentFile>,
 ) -> Result<(), String> {
-    let (applied, last) = (state.durable_index(), log.last_index());
+    let last = log.last_index();
     let installed = current.and_then(|current| current.installed_index);
     if applied > last.max(installed) {
         return Err(format!(

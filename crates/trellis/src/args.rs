@@ -234,6 +234,10 @@ pub(crate) enum Command {
         /// rebuilds itself.
         #[arg(short = 'b', long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
+        /// Configuration file of the node. With peer TLS, --data-dir needs it to reach the other
+        /// voters.
+        #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
+        config: Option<PathBuf>,
         /// Rebuild even if the node has the only copy of its jobs: it is the only voter, the
         /// cluster has lost them, or no other node is intact.
         #[arg(long, requires = "data_dir")]

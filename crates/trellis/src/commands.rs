@@ -94,10 +94,11 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
         } => rebuild::salvage(&dir, &bodies_from, &discard),
         Command::Rebuild {
             data_dir,
+            config,
             force,
             admin,
             ..
-        } => rebuild::run(&admin, data_dir.as_deref(), force),
+        } => rebuild::run(&admin, data_dir.as_deref(), config, force),
         Command::Health { wait, admin } => health::run(&admin, wait),
         Command::Idle => idle::run(),
         Command::Token { what } => token::run(what),

@@ -37,6 +37,11 @@ pub trait LogEngine: Send + Sync + 'static {
 
     /// Returns an error if background work, such as creating a spare segment, has failed.
     fn check_health(&self) -> io::Result<()>;
+
+    /// Returns `InvalidData` if a file that the next start needs is missing.
+    fn check_files(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// One operation of an atomic write to the log.

@@ -22,3 +22,4 @@ mod stored;
 pub(crate) use directory::SnapshotDir;
 pub(crate) use incoming::{IncomingSnapshot, StagedSnapshot};
 pub(crate) use rate_limiter::RateLimiter;
+pub(crate) use stored::data_path_of;

@@ -163,7 +163,7 @@ impl StoredSnapshot {
 }
 
 /// Returns the subdirectory with the RocksDB files of the snapshot in `dir`.
-pub(super) fn data_path_of(dir: &Path) -> PathBuf {
+pub(crate) fn data_path_of(dir: &Path) -> PathBuf {
     dir.join("data")
 }
 

@@ -256,6 +256,36 @@ pub(super) fn with_stored_body(value: &[u8], body: Bytes) -> Vec<u8> {
     history::with_body(value, body)
 }
 
+/// Returns the body that an incomplete record of `db` awaits, if `donor` has the same record.
+/// Comparing the records rejects a donor from another cluster, as a deleted job has no checksum.
+pub(super) fn awaited_body(
+    db: &DB,
+    donor: &DB,
+    job: JobId,
+    location: RecordLocation,
+) -> io::Result<Option<Vec<u8>>> {
+    let read = |from: &DB| -> io::Result<Option<HistoryRecord>> {
+        if from.cf_handle(HISTORY_CF).is_none() {
+            return Ok(None);
+        }
+        let stored = get(from, HISTORY_CF, record_key(job, location))?;
+        Ok(stored.and_then(|value| {
+            HistoryRecord::decode(value.strip_prefix(INCOMPLETE).unwrap_or(&value[..])).ok()
+        }))
+    };
+    let Some(mut record) = read(donor)? else {
+        return Ok(None);
+    };
+    let body = std::mem::take(&mut record.body);
+    if read(db)? != Some(record) {
+        Ok(None)
+    } else if body.is_empty() {
+        read_body(donor, job)
+    } else {
+        Ok(Some(body.to_vec()))
+    }
+}
+
 fn record_key(job: JobId, RecordLocation { segment, position }: RecordLocation) -> Vec<u8> {
     history::key(segment, None, RecordId { job, position })
 }

@@ -121,6 +121,12 @@ pub(crate) fn read_position_at(path: &Path) -> io::Result<(Position, Membership)
     Ok((applied, membership))
 }
 
+/// Returns the index of the last entry that the state in the directory `path` has applied.
+pub(crate) fn read_applied_index(path: &Path) -> io::Result<Option<u64>> {
+    let (applied, _) = read_position(&open_read_only(path)?)?;
+    Ok(applied.map(|position| position.index))
+}
+
 fn open_read_only(path: &Path) -> io::Result<DB> {
     DB::open_cf_for_read_only(&read_only_options(), path, FAMILIES, false)
         .map_err(rocks::open_error)

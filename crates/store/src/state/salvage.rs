@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use rocksdb::{DB, Direction, IteratorMode, WriteBatch};
 use trellis_types::JobId;
 
-use super::deferred_copies::markers;
+use super::deferred_copies::{awaited_body, markers};
 use super::generation::Generation;
 use super::loading::{for_each_job, open_all_read_only, read_body, verify_checksums, verify_state};
 use super::schema::{BODIES_CF, HISTORY_CF};
@@ -18,7 +18,7 @@ use crate::{StoreOptions, rocks};
 /// What a salvage did about the damage that it found.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct SalvageSummary {
-    /// The number of bodies that were taken from another node.
+    /// The number of bodies that were taken from a snapshot or another node.
     pub repaired: u64,
     /// The jobs that have lost their bodies, and that the operator must delete.
     pub discarded: Vec<JobId>,
@@ -27,21 +27,26 @@ pub struct SalvageSummary {
 }
 
 /// Copies the database in `from` to the new directory `to`, and verifies the copy. `donors` are
-/// the databases of other nodes.
+/// the databases of other nodes, and `snapshots` those of this node's snapshots.
 pub(crate) fn copy_readable(
     from: &Path,
     to: &Path,
+    snapshots: &[PathBuf],
     donors: &[PathBuf],
     discard: &[JobId],
 ) -> io::Result<SalvageSummary> {
     let (source, families) = open_all_read_only(from)?;
+    let mut snapshot_dbs = Vec::new();
+    for path in snapshots {
+        snapshot_dbs.extend(unless_damaged(open_all_read_only(path))?.map(|(db, _)| db));
+    }
     let mut donor_dbs = Vec::new();
     for path in donors {
         donor_dbs.push(open_all_read_only(path)?.0);
     }
     // Only generation 1 is created if it is missing. The number is not stored.
     let target = Generation::open(to, 1, &StoreOptions::default().state)?;
-    let mut summary = copy_bodies(&source, &target.db, &donor_dbs, discard)?;
+    let mut summary = copy_bodies(&source, &target.db, &snapshot_dbs, &donor_dbs, discard)?;
     for name in &families {
         if name == HISTORY_CF {
             let created = target.db.create_cf(HISTORY_CF, &target.history_options);
@@ -64,6 +69,7 @@ pub(crate) fn copy_readable(
 fn copy_bodies(
     source: &DB,
     target: &DB,
+    snapshots: &[DB],
     donors: &[DB],
     discard: &[JobId],
 ) -> io::Result<SalvageSummary> {
@@ -74,7 +80,12 @@ fn copy_bodies(
             return Ok(());
         }
         let key = job.id.0.to_be_bytes();
-        for (index, db) in [source].into_iter().chain(donors).enumerate() {
+        for (index, db) in [source]
+            .into_iter()
+            .chain(snapshots)
+            .chain(donors)
+            .enumerate()
+        {
             // The checksum also rejects a donor from another cluster.
             if let Some(body) = unless_damaged(read_body(db, job.id))?.flatten()
                 && body.len() == job.body_bytes as usize
@@ -100,9 +111,18 @@ fn copy_bodies(
     }
     // The bodies of deleted jobs that history has yet to copy.
     for item in markers(source, 0..u64::MAX, IteratorMode::Start)? {
-        let (job, _) = item?;
+        let (job, marker) = item?;
         if read_body(target, job)?.is_none() {
-            let body = unless_damaged(read_body(source, job))?.flatten();
+            let mut body = unless_damaged(read_body(source, job))?.flatten();
+            if body.is_none() {
+                let own = snapshots.iter().map(|db| read_body(db, job));
+                let others = donors.iter().flat_map(|donor| {
+                    let records = marker.records.iter();
+                    records.map(move |location| awaited_body(source, donor, job, *location))
+                });
+                body = first_intact(own.chain(others))?;
+                summary.repaired += u64::from(body.is_some());
+            }
             summary.history_gaps += u64::from(body.is_none());
             put(
                 target,
@@ -113,6 +133,20 @@ fn copy_bodies(
         }
     }
     Ok(summary)
+}
+
+fn first_intact(
+    copies: impl Iterator<Item = io::Result<Option<Vec<u8>>>>,
+) -> io::Result<Option<Vec<u8>>> {
+    for copy in copies {
+        // An empty body is one that a salvage has discarded.
+        if let Some(body) = unless_damaged(copy)?.flatten()
+            && !body.is_empty()
+        {
+            return Ok(Some(body));
+        }
+    }
+    Ok(None)
 }
 
 /// Copies the history around its damaged places, and returns their number.
@@ -173,6 +207,8 @@ fn later_keys(key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 fn unless_damaged<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if rocks::is_damage(&error) => Ok(None),
+        // RocksDB opens a blob file only when it is read, and reports a missing one only as text.
+        Err(error) if error.to_string().contains("No such file or directory") => Ok(None),
         result => result.map(Some),
     }
 }

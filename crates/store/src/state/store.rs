@@ -223,6 +223,12 @@ impl RocksStateStore {
         &self.context.failure.scrub_file
     }
 
+    /// Returns how many snapshots have replaced the state since it was opened.
+    pub fn completed_installs(&self) -> u64 {
+        let queue = self.context.queue.lock();
+        queue.install_count - u64::from(queue.installing)
+    }
+
     /// Verifies the files of the state and of the current snapshot.
     pub(crate) fn scrub(&self, limiter: &mut RateLimiter) -> io::Result<()> {
         // The reference keeps an install from deleting the directory.

@@ -10,7 +10,7 @@ use trellis_types::JobId;
 use super::history::{history_bodies, replica_with_history, uncached_dir};
 use super::replica::*;
 use super::*;
-use crate::{salvage, scrub};
+use crate::{scrub, state::SalvageSummary};
 
 const TABLE_BODY_BYTES: usize = 200;
 const BLOB_BODY_BYTES: usize = 30_000;
@@ -42,6 +42,28 @@ fn damage_body(dir: &TestDir, job: u64) {
         }
     }
     panic!("no file contains the body of job {job}");
+}
+
+fn salvage(
+    dir: &TestDir,
+    donors: &[PathBuf],
+    discard: &[JobId],
+) -> Result<SalvageSummary, OpenError> {
+    crate::salvage(&dir.path(), dir.options.clone(), donors, discard)
+}
+
+/// Returns the first log segment that has been written to.
+fn live_segment(dir: &TestDir) -> PathBuf {
+    let files = list_files(&dir.path().join("log"));
+    let mut paths = files.into_iter().map(|(path, _)| path);
+    paths
+        .find(|path| {
+            fs::read(path)
+                .unwrap_or_default()
+                .iter()
+                .any(|byte| *byte != 0)
+        })
+        .unwrap()
 }
 
 fn finding(dir: &TestDir, node: &Replica) -> Option<String> {
@@ -99,7 +121,7 @@ fn a_salvage_takes_damaged_bodies_from_another_node() {
         if bytes == BLOB_BODY_BYTES {
             damage_body(&donor, 3);
         }
-        let summary = salvage(&dir.path(), &[donor.path()], &[JobId(2)]).unwrap();
+        let summary = salvage(&dir, &[donor.path()], &[JobId(2)]).unwrap();
         assert!(summary.discarded.is_empty(), "{summary:?}");
         let node = Replica::load(dir.open());
         assert_eq!(node.machine.digest(), digest);
@@ -122,9 +144,9 @@ fn a_job_without_an_intact_body_can_be_discarded_alone_with_history() {
     crate::Quarantine::damaged("a body")
         .write(&dir.path())
         .unwrap();
-    let refusal = format!("{:?}", salvage(&dir.path(), &[], &[]));
+    let refusal = format!("{:?}", salvage(&dir, &[], &[]));
     assert!(refusal.contains("--discard 2"), "{refusal}");
-    assert_eq!(salvage(&dir.path(), &[], &[job]).unwrap().discarded, [job]);
+    assert_eq!(salvage(&dir, &[], &[job]).unwrap().discarded, [job]);
 
     let mut node = Replica::load(dir.open());
     assert_eq!(node.machine.digest(), digest);
@@ -154,8 +176,81 @@ fn a_salvage_keeps_the_history_around_a_damaged_record() {
     node.snapshot();
     drop(node);
     damage_body(&dir, 2);
-    assert_eq!(salvage(&dir.path(), &[], &[]).unwrap().history_gaps, 1);
+    assert_eq!(salvage(&dir, &[], &[]).unwrap().history_gaps, 1);
     let kept = history_bodies(&Replica::load(dir.open()));
     let jobs: Vec<u64> = kept.iter().map(|(job, _)| job.0).collect();
     assert_eq!(jobs, [1, 3]);
+}
+
+#[test]
+fn a_scrub_finds_a_missing_or_invalid_file_that_a_start_needs() {
+    let dir = uncached_dir();
+    let node = node_with_jobs(&dir, TABLE_BODY_BYTES);
+    for name in ["FORMAT", "state/CURRENT"] {
+        let path = dir.path().join(name);
+        let content = fs::read(&path).unwrap();
+        fs::write(&path, "garbage").unwrap();
+        assert!(finding(&dir, &node).unwrap().contains("invalid content"));
+        fs::remove_file(&path).unwrap();
+        assert!(finding(&dir, &node).unwrap().contains(name));
+        fs::write(&path, content).unwrap();
+    }
+    fs::remove_file(live_segment(&dir)).unwrap();
+    assert!(finding(&dir, &node).unwrap().contains("segment is missing"));
+}
+
+#[test]
+fn a_salvage_refuses_a_log_that_a_start_would_refuse() {
+    for is_deleted in [false, true] {
+        let dir = uncached_dir();
+        drop(node_with_jobs(&dir, TABLE_BODY_BYTES));
+        let path = live_segment(&dir);
+        if is_deleted {
+            fs::remove_file(path).unwrap();
+        } else {
+            let mut content = fs::read(&path).unwrap();
+            content[..512].fill(0);
+            fs::write(path, content).unwrap();
+        }
+        let refusal = format!("{:?}", salvage(&dir, &[], &[]));
+        assert!(refusal.contains("the raft log"), "{refusal}");
+        assert!(!dir.path().join("evidence").exists());
+    }
+}
+
+#[test]
+fn a_salvage_takes_a_body_from_its_own_snapshot_and_keeps_that_as_evidence() {
+    let original = uncached_dir();
+    drop(node_with_jobs(&original, BLOB_BODY_BYTES));
+    // In a copy, as after a compaction, the snapshot shares no file with the state.
+    let dir = original.crash_image();
+    damage_body(&dir, 2);
+    assert_eq!(salvage(&dir, &[], &[]).unwrap().repaired, 1);
+    let evidence = list_files(&dir.path().join("evidence"));
+    assert!(evidence.iter().any(|(path, _)| path.ends_with("manifest")));
+}
+
+#[test]
+fn a_salvage_takes_a_body_that_history_awaits_from_another_node() {
+    for has_donor_copied in [false, true] {
+        let dir = uncached_dir();
+        let mut node = node_with_jobs(&dir, BLOB_BODY_BYTES);
+        node.store.state.pause_copier();
+        node.apply_commands(vec![delete(JobId(2))]);
+        node.snapshot();
+        drop(node);
+        let donor = dir.crash_image();
+        if has_donor_copied {
+            let other = Replica::load(donor.open());
+            eventually(
+                || other.store.state.has_deferred_copies(),
+                |is_pending| !*is_pending,
+            );
+            other.store.state.generation().flush().unwrap();
+        }
+        damage_body(&dir, 2);
+        assert_eq!(salvage(&dir, &[donor.path()], &[]).unwrap().repaired, 1);
+        let kept = history_bodies(&Replica::load(dir.open()));
+        assert_eq!(kept, [(JobId(2), Bytes::from(body(2, BLOB_BODY_BYTES)))]);
+    }
 }

@@ -83,6 +83,7 @@ fn a_snapshot_installed_elsewhere_is_the_same_state() {
     assert_eq!(loaded.applied, Some(snapshot.position()));
     assert_eq!(loaded.machine.digest(), node.machine.digest());
     loaded.machine.check().unwrap();
+    assert_eq!(other.store.state.completed_installs(), 1);
     let current = other.store.state.current_snapshot().unwrap().unwrap();
     assert_eq!(current.files(), snapshot.files());
     assert_eq!(

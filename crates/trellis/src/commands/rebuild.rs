@@ -8,6 +8,7 @@ use std::{
 use serde_json::json;
 use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
 use trellis_node::{Environment, cluster::verify_rebuild_source};
+use trellis_store::StoreOptions;
 use trellis_types::{JobId, manual_link};
 
 use crate::{
@@ -27,7 +28,12 @@ const VERIFY_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 
 /// Runs `trellis rebuild`. With `data_dir` it moves the data aside itself, and otherwise it asks
 /// the running node to do so.
-pub(super) fn run(admin: &NodeArgs, data_dir: Option<&Path>, force: bool) -> Result<(), Failure> {
+pub(super) fn run(
+    admin: &NodeArgs,
+    data_dir: Option<&Path>,
+    config: Option<PathBuf>,
+    force: bool,
+) -> Result<(), Failure> {
     let Some(dir) = data_dir else {
         return ask_node(admin);
     };
@@ -55,7 +61,7 @@ pub(super) fn run(admin: &NodeArgs, data_dir: Option<&Path>, force: bool) -> Res
     let note = if force {
         "no other node was verified".to_owned()
     } else {
-        verify_source(dir)?
+        verify_source(dir, config)?
     };
     restrict_umask();
     let evidence = trellis_store::rebuild(dir).map_err(storage::open_failure)?;
@@ -83,19 +89,25 @@ fn ask_node(admin: &NodeArgs) -> Result<(), Failure> {
 }
 
 /// Has the other voters of the node in `dir` verify their data. Returns a note for the operator.
-fn verify_source(dir: &Path) -> Result<String, Failure> {
+fn verify_source(dir: &Path, config: Option<PathBuf>) -> Result<String, Failure> {
+    let args = ServeArgs {
+        config,
+        data_dir: Some(dir.to_owned()),
+        ..ServeArgs::default()
+    };
     // The command needs the node's settings only for peer TLS, and also runs without them.
-    let security = load_settings(&ServeArgs::default())
-        .and_then(|(_, settings)| PortSecurity::open(&settings));
+    let security = load_settings(&args).and_then(|(_, settings)| PortSecurity::open(&settings));
     let network = match security {
         Ok(security) => security.network,
+        Err(failure) if args.config.is_some() => return Err(failure),
         Err(_) => Environment::default().network,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    let verifying = verify_rebuild_source(network, trellis_store::other_voters(dir));
+    let verifying =
+        verify_rebuild_source(network, trellis_store::other_voters(dir), Duration::ZERO);
     runtime
         .block_on(async { tokio::time::timeout(VERIFY_TIME_MAX, verifying).await })
         .map_err(|_| format!("{STILL_VERIFYING}; pass --force to rebuild without them"))
@@ -107,9 +119,10 @@ fn verify_source(dir: &Path) -> Result<String, Failure> {
 pub(super) fn salvage(dir: &Path, donors: &[PathBuf], discard: &[u64]) -> Result<(), Failure> {
     restrict_umask();
     let discard: Vec<JobId> = discard.iter().copied().map(JobId).collect();
-    let summary = trellis_store::salvage(dir, donors, &discard).map_err(storage::open_failure)?;
+    let summary = trellis_store::salvage(dir, StoreOptions::default(), donors, &discard)
+        .map_err(storage::open_failure)?;
     print(&format!(
-        "salvaged the state, and moved the old one to {}\nbodies taken from other nodes: {}\ngaps in history: {}\n",
+        "salvaged the state, and moved the old one to {}\nbodies taken from other copies: {}\ngaps in history: {}\n",
         dir.join("evidence").display(),
         summary.repaired,
         summary.history_gaps

@@ -5,11 +5,11 @@ use std::{
     future::Future,
     pin::Pin,
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Mutex, Notify, watch},
     time::timeout,
 };
 use trellis_api::assessment::WarningKind;
@@ -27,7 +27,7 @@ use trellis_types::manual_link;
 use super::{
     open::{NO_PEERS_ERROR, has_configured_peers},
     removed,
-    scrub::{STILL_VERIFYING, permit_rebuild},
+    scrub::{STILL_VERIFYING, Verification, permit_rebuild},
     signals::{SignalAction, Signals},
     storage,
     systemd::SystemdNotifier,
@@ -119,6 +119,7 @@ pub(super) struct NodeControl {
     pub(super) quarantine: watch::Receiver<Option<String>>,
     /// Reaches the peers even while there is no node.
     pub(super) network: Arc<dyn Network>,
+    pub(super) verification: Arc<Mutex<Verification>>,
     /// Notified when a rebuild has been scheduled for the next start, so that the process exits.
     pub(super) rebuild_requested: Arc<Notify>,
 }
@@ -165,9 +166,13 @@ impl NodeControl {
     /// Has the other voters verify their data. Returns a note for the operator, or the refusal.
     async fn verify_source(&self) -> Result<String, String> {
         let dir = &self.settings.data_dir;
-        let verifying = verify_rebuild_source(Arc::clone(&self.network), other_voters(dir));
+        let waited = self.verification.lock().await.resume(Instant::now());
+        let verifying = verify_rebuild_source(Arc::clone(&self.network), other_voters(dir), waited);
         match timeout(VERIFY_TIMEOUT, verifying).await {
-            Ok(source) => permit_rebuild(source, dir),
+            Ok(source) => {
+                *self.verification.lock().await = Verification::default();
+                permit_rebuild(source, dir)
+            }
             Err(_) => Err(format!(
                 "{STILL_VERIFYING}; repeat the request at once, or stop this node and run `trellis rebuild --force \
                  --data-dir {}`",

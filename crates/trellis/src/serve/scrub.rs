@@ -31,6 +31,10 @@ const PAUSE_MIN: Duration = Duration::from_secs(600);
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// The scrub's thread yields the CPU to the threads that serve clients.
 const SCRUB_NICE: i32 = 10;
+/// This many incomplete scrubs in a row raise a warning. A single one may have a passing cause.
+const INCOMPLETE_WARNING_MIN: u32 = 2;
+/// A request for a rebuild continues the verification of one that began at most this long ago.
+const RESUME_GAP_MAX: Duration = Duration::from_secs(600);
 
 /// The refusal of a rebuild after which `trellis rebuild` asks again.
 pub(crate) const STILL_VERIFYING: &str = "the other nodes are still verifying their data";
@@ -41,6 +45,61 @@ struct Progress {
     is_requested: bool,
     /// When the last scrub of this process ended, and why it did not succeed.
     last: Option<(Instant, Option<String>)>,
+    /// The number of scrubs in a row that could not complete.
+    incomplete: u32,
+    /// The number of snapshots that had been installed when the last scrub began.
+    installs: u64,
+}
+
+impl Progress {
+    /// `outcome` is the damage that the scrub has found, or why it could not complete.
+    fn finish(&mut self, outcome: Result<Option<String>, String>, installs: u64) {
+        *self = Self {
+            is_requested: false,
+            incomplete: if outcome.is_ok() {
+                0
+            } else {
+                self.incomplete + 1
+            },
+            last: Some((Instant::now(), outcome.unwrap_or_else(Some))),
+            installs,
+        };
+    }
+
+    fn is_due(&self, is_new_cycle: bool, is_damaged: bool, installs: u64) -> bool {
+        let has_paused = self
+            .last
+            .as_ref()
+            .is_none_or(|(ended_at, _)| ended_at.elapsed() >= PAUSE_MIN);
+        // An install replaces the state but not the log, so only a scrub can end the warning.
+        let may_be_repaired = is_damaged && installs != self.installs;
+        self.is_requested
+            || may_be_repaired
+            || (has_paused && (is_new_cycle || self.incomplete > 0))
+    }
+
+    fn warning(&self) -> Option<Warning> {
+        let cause = self.last.as_ref()?.1.as_deref()?;
+        let next_step = "remove the cause; the node repeats the scrub every ten minutes";
+        (self.incomplete >= INCOMPLETE_WARNING_MIN)
+            .then(|| Warning::new(WarningKind::ScrubIncomplete, cause, next_step))
+    }
+}
+
+/// The times of the first and the latest request of a rebuild that awaits the other nodes' scrubs.
+#[derive(Default)]
+pub(super) struct Verification(Option<(Instant, Instant)>);
+
+impl Verification {
+    /// Records a request, and returns how long the rebuild has waited.
+    pub(super) fn resume(&mut self, now: Instant) -> Duration {
+        let first = match self.0 {
+            Some((first, latest)) if now.duration_since(latest) <= RESUME_GAP_MAX => first,
+            _ => now,
+        };
+        self.0 = Some((first, now));
+        now.duration_since(first)
+    }
 }
 
 pub(super) struct Scrubber {
@@ -78,7 +137,7 @@ impl Scrubber {
             progress: watch::Sender::new(Progress {
                 // The operator may have repaired the files while the node was stopped.
                 is_requested: record.damage.is_some(),
-                last: None,
+                ..Progress::default()
             }),
             succeeded_at,
         })
@@ -125,6 +184,7 @@ impl Scrubber {
             if !self.is_due() {
                 continue;
             }
+            let installs = self.state.completed_installs();
             // The scrub gets its own thread, because a thread cannot raise its priority again.
             let (sender, ended) = oneshot::channel();
             let scrubber = Arc::clone(&self);
@@ -135,39 +195,34 @@ impl Scrubber {
                     let _ = rustix::process::nice(SCRUB_NICE);
                     let _ = sender.send(scrubber.scrub());
                 });
-            let problem = ended
+            let outcome = ended
                 .await
-                .unwrap_or_else(|_| Some("cannot start a thread".to_owned()));
-            match &problem {
-                None => tracing::info!("the scrub found this node's data intact"),
-                Some(why) => tracing::error!(%why, "the scrub has failed"),
+                .unwrap_or_else(|_| Err("the scrub cannot start a thread".to_owned()));
+            match &outcome {
+                Ok(None) => tracing::info!("the scrub found this node's data intact"),
+                Ok(Some(why)) | Err(why) => tracing::error!(%why, "the scrub has failed"),
             }
-            self.progress.send_replace(Progress {
-                is_requested: false,
-                last: Some((Instant::now(), problem)),
-            });
+            self.progress
+                .send_modify(|progress| progress.finish(outcome, installs));
         }
     }
 
     fn is_due(&self) -> bool {
-        let progress = self.progress.borrow();
-        let has_paused = progress
-            .last
-            .as_ref()
-            .is_none_or(|(ended_at, _)| ended_at.elapsed() >= PAUSE_MIN);
         let cycle_at = |seconds| cycle(seconds, self.period, self.node);
         // Any other cycle counts, so that a clock that was once far ahead does not end the scrubs.
         let is_new_cycle =
             cycle_at(unix_seconds()) != cycle_at(self.state.scrub_file().get().scheduled_from);
-        progress.is_requested || (has_paused && is_new_cycle)
+        let is_damaged = self.damage().is_some();
+        let installs = self.state.completed_installs();
+        self.progress
+            .borrow()
+            .is_due(is_new_cycle, is_damaged, installs)
     }
 
-    /// Runs one scrub and records its result. Returns why it did not succeed.
-    fn scrub(&self) -> Option<String> {
-        let damage = match trellis_store::scrub(&self.dir, &self.log, &self.state) {
-            Ok(damage) => damage,
-            Err(error) => return Some(format!("the scrub could not complete: {error}")),
-        };
+    /// Runs one scrub and records its result. Returns the damage, or why it could not complete.
+    fn scrub(&self) -> Result<Option<String>, String> {
+        let damage = trellis_store::scrub(&self.dir, &self.log, &self.state)
+            .map_err(|error| format!("the scrub could not complete: {error}"))?;
         let now = unix_seconds();
         self.state.scrub_file().update(|record| {
             record.scheduled_from = now;
@@ -177,7 +232,7 @@ impl Scrubber {
                 self.succeeded_at.set(now as i64);
             }
         });
-        damage
+        Ok(damage)
     }
 
     /// Transfers the leadership to a voter that counts, whenever this node leads with damaged
@@ -209,7 +264,7 @@ impl Scrubber {
 impl Inspector for Scrubber {
     fn warnings(&self) -> Vec<Warning> {
         let Some(damage) = self.damage() else {
-            return Vec::new();
+            return self.progress.borrow().warning().into_iter().collect();
         };
         let next_step = format!(
             "run `trellis rebuild` on this node, or salvage it if no other node is intact ({})",
@@ -229,6 +284,12 @@ pub(crate) fn permit_rebuild(source: RebuildSource, dir: &Path) -> Result<String
             "no other node could be verified, so keep the old data until this node is ready"
                 .to_owned(),
         ),
+        RebuildSource::Unanswered(address) => Err(format!(
+            "cannot verify the node at {address}, which accepts connections but does not answer; try again once it is \
+             ready (with peer TLS, --data-dir needs --config FILE), or stop this node and run \
+             `trellis rebuild --force --data-dir {}`",
+            dir.display()
+        )),
         RebuildSource::Damaged(problems) => Err(format!(
             "found no intact node to copy from ({problems}); salvage one node first ({}), or stop this one and run \
              `trellis rebuild --force --data-dir {}`",
@@ -254,6 +315,40 @@ fn unix_seconds() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn repeated_requests_continue_a_verification_until_it_is_abandoned() {
+        let start = Instant::now();
+        let mut verification = Verification::default();
+        for waited in (0..1000).step_by(50).map(Duration::from_secs) {
+            assert_eq!(verification.resume(start + waited), waited);
+        }
+        assert!(
+            verification
+                .resume(start + Duration::from_secs(3600))
+                .is_zero()
+        );
+    }
+
+    #[test]
+    fn scrubs_that_keep_failing_raise_a_warning_until_one_completes() {
+        let mut progress = Progress::default();
+        for warns in [false, true, true] {
+            progress.finish(Err("no space".to_owned()), 0);
+            assert_eq!(progress.warning().is_some(), warns);
+        }
+        progress.finish(Ok(None), 0);
+        assert_eq!(progress.warning(), None);
+    }
+
+    #[test]
+    fn a_damaged_node_scrubs_again_after_an_install() {
+        let mut progress = Progress::default();
+        progress.finish(Ok(Some("a bad block".to_owned())), 1);
+        assert!(!progress.is_due(false, true, 1));
+        assert!(progress.is_due(false, true, 2));
+        assert!(!progress.is_due(false, false, 2));
+    }
 
     #[test]
     fn each_node_scrubs_once_per_period_at_its_own_time() {

@@ -59,6 +59,7 @@ pub(super) async fn run(
         settings: Arc::clone(&settings),
         quarantine: quarantine.clone(),
         network: Arc::clone(&security.network),
+        verification: Arc::default(),
         rebuild_requested: Arc::default(),
     });
     let backups = BackupSource::new(&settings.data_dir);

@@ -372,6 +372,20 @@ impl LogEngine for SegmentLog {
     fn check_health(&self) -> io::Result<()> {
         self.pool.check_health()
     }
+
+    fn check_files(&self) -> io::Result<()> {
+        // The references keep the pool from deleting the files.
+        let live = self.appender.lock().live_segments.clone();
+        for (segment, _) in live {
+            if !segment.path.try_exists()? {
+                return Err(codec::invalid_data(format!(
+                    "{} is missing",
+                    segment.name()
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns the payload size in bytes and the number of sectors of a write with `records`.
