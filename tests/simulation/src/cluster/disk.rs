@@ -42,6 +42,14 @@ impl SimDisk {
         }
     }
 
+    /// Returns a healthy disk that holds `log` and the clock checkpoint of this one.
+    pub(super) fn reopen(&self, log: MemoryLog) -> Self {
+        Self {
+            clock_checkpoint: Mutex::new(self.clock_checkpoint()),
+            ..Self::new(log)
+        }
+    }
+
     /// Sets whether entries count as large and only a short tail of the log is kept.
     pub(super) fn set_frequent_snapshots(&self, enabled: bool) {
         self.frequent_snapshots.store(enabled, Ordering::Relaxed);

@@ -64,7 +64,7 @@ impl DataDir {
         let log = self.log.crash_keeping(kept_appends);
         Self {
             identity: self.identity.clone(),
-            disk: Arc::new(SimDisk::new(log.clone())),
+            disk: Arc::new(self.disk.reopen(log.clone())),
             log,
             state: self.state.crash(),
         }
@@ -77,7 +77,7 @@ impl DataDir {
         let log = self.log.copy();
         Self {
             identity: Arc::new(self.identity.copy()),
-            disk: Arc::new(SimDisk::new(log.clone())),
+            disk: Arc::new(self.disk.reopen(log.clone())),
             log,
             state: self.state.crash(),
         }
@@ -296,9 +296,14 @@ impl Host {
 
     /// Returns the node's status, or `None` unless it has booted.
     pub(super) fn status(&self) -> Option<Status> {
+        self.with_node(|node| node.cluster().status())
+    }
+
+    /// Calls `read` under the node's own monotonic clock. Returns `None` unless it has booted.
+    pub(super) fn with_node<T>(&self, read: impl FnOnce(&Node) -> T) -> Option<T> {
         let node = self.node()?;
         let _runtime_guard = self.process.as_ref()?.runtime.enter();
-        Some(node.cluster().status())
+        Some(read(&node))
     }
 
     /// Returns whether the process is not frozen and its health check reports it as ready.

@@ -3,10 +3,11 @@
 
 use std::{io, sync::Arc};
 
-use trellis_cluster::{Identity, IdentityChange, testing::MemoryIdentity};
+use trellis_cluster::{Disk as _, Identity, IdentityChange, testing::MemoryIdentity};
 use trellis_consensus::{Member, Membership, Position, StateStore, testing::MemoryState};
+use trellis_node::Node;
 use trellis_queue::{Change, FEATURE_LEVEL, Machine, MetaRow, ReplacedCluster, Row};
-use trellis_rpc::ClusterId;
+use trellis_rpc::{ClusterId, pb::ClockCheckpoint};
 use trellis_types::{NodeId, Timestamp};
 
 use super::{
@@ -35,6 +36,9 @@ impl World {
         if !backup_is_complete {
             return Ok(false);
         }
+        let Some(checkpoint) = self.hosts[leader].with_node(backup_times).flatten() else {
+            return Ok(false);
+        };
         let backup = self.hosts[leader].dir.state.clone();
         for host_index in 0..node_count {
             self.kill(host_index, true, 0);
@@ -58,6 +62,7 @@ impl World {
         machine.discard_history();
         let dir = &mut self.hosts[0].dir;
         dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.get().node));
+        dir.disk.write_clock_checkpoint(checkpoint)?;
         let index = loaded.applied.map_or(0, |applied| applied.index) + 1;
         self.install_state(1, index, &machine, &backup)?;
         Ok(true)
@@ -117,6 +122,14 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Returns the two times in the header of a backup, from which a restored node measures its age.
+fn backup_times(node: &Node) -> Option<ClockCheckpoint> {
+    Some(ClockCheckpoint {
+        cluster_time: node.data_plane().cluster_time()?.0,
+        wall_ms: node.data_plane().wall_ms(),
+    })
 }
 
 fn with_meta(machine: &Machine, change: impl Fn(&mut MetaRow)) -> io::Result<Machine> {
