@@ -28,6 +28,7 @@ pub enum Invariant {
     I22,
     I23,
     I24,
+    I25,
     G4,
     G5,
     G7,
@@ -64,6 +65,9 @@ impl Invariant {
 
     /// The invariants that are checked if the run requires progress during faults.
     pub const PROGRESS: [Self; 2] = [Self::I22, Self::I23];
+
+    /// The invariants that are checked only if the run has clock faults.
+    pub const CLOCKS: [Self; 1] = [Self::I25];
 
     /// The invariants that are checked in every history.
     pub const CORE: [Self; 17] = [
@@ -114,6 +118,7 @@ impl Invariant {
             Self::I24 => {
                 "a failed node's reservations last for the node lease, and can be taken over"
             }
+            Self::I25 => "every node shows the date of most clocks within seconds",
             Self::G4 => "no node acknowledges an operation for a group without a majority",
             Self::G5 => "a worker waiting in several groups gets ready jobs from any of them",
             Self::G7 => "a job ID identifies the group that owns its tube",

@@ -1,21 +1,12 @@
 //! Checks I12: cluster time never runs backward or ahead of real time.
 
-use std::collections::BTreeSet;
-
 use trellis_types::{GroupId, JobId};
 
 use crate::{
     Coverage, Finding, Invariant, Run, display,
-    history::{Call, MILLI, Nanos, NodeEvent, Reply, SECOND},
+    history::{Call, MILLI, Nanos, Reply, SECOND},
     partition::Partition,
 };
-
-/// The most by which cluster time may jump ahead after all nodes of a group were down.
-///
-/// A failover over a slow network makes cluster time lag by the delay of its messages. A cold start
-/// recovers that lag from the wall clocks in one step (design 4.4). This bound is far below any
-/// injected clock error.
-const COLD_START_STEP_MAX: Nanos = 2 * SECOND;
 
 /// Checks cluster time as seen in status samples, in the ages of jobs and in reserve timeouts.
 pub(super) fn check(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Vec<Finding> {
@@ -86,24 +77,6 @@ fn format_sample(run: &Run, sample: &crate::run::Sample) -> String {
     )
 }
 
-/// Whether the last running node of the group was killed between `from` and `to`.
-fn was_down(run: &Run, group: GroupId, from: Nanos, to: Nanos) -> bool {
-    let mut running = BTreeSet::new();
-    let events = run.node_events.iter();
-    events
-        .filter(|(_, node, _)| run.groups.group_of(node) == Some(group))
-        .any(|(time, node, event)| match event {
-            NodeEvent::Started => {
-                running.insert(node);
-                false
-            }
-            NodeEvent::Killed => {
-                running.remove(node) && running.is_empty() && (from..to).contains(time)
-            }
-            NodeEvent::DiskFailed => false,
-        })
-}
-
 /// Checks that the age in each `stats-job` reply matches the real time since the job's put.
 fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Option<Finding> {
     let (early, late) = (run.early(), run.late());
@@ -132,10 +105,7 @@ fn check_ages(run: &Run, partition: &Partition, coverage: &mut Coverage) -> Opti
             let group = JobId(job.params.id).group();
             let stalls = run.stalls_of(&[group]);
             let next_second_due = stalls.postpone(put_at.saturating_add(age_max));
-            let is_too_old = age_min > elapsed_max
-                && (age_min - elapsed_max > COLD_START_STEP_MAX
-                    || !was_down(run, group, put.invoked_at, op.completed_at));
-            if is_too_old || next_second_due.saturating_add(late) < op.invoked_at {
+            if age_min > elapsed_max || next_second_due.saturating_add(late) < op.invoked_at {
                 let description = format!(
                     "job {} is {} s old, but between {:.3} s and {:.3} s have passed since its put",
                     job.params.id,

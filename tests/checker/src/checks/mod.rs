@@ -14,6 +14,7 @@ mod progress;
 mod proxy;
 mod quiescence;
 mod replies;
+mod true_time;
 
 use std::collections::BTreeSet;
 
@@ -107,6 +108,15 @@ fn inconclusive_reasons(run: &Run, coverage: &Coverage) -> Vec<String> {
             run.scenarios.len() as u64,
         );
     }
+    if !run.clock_events.is_empty() {
+        for label in true_time::REQUIRED {
+            require(
+                label,
+                coverage.conditions.get(label).copied().unwrap_or(0),
+                1,
+            );
+        }
+    }
     reasons
 }
 
@@ -127,6 +137,7 @@ fn check_conditions(
     findings.extend(disk::check(run, coverage));
     findings.extend(nodes::check(run, coverage));
     findings.extend(clock::check(run, partition, coverage));
+    findings.extend(true_time::check(run, coverage));
     findings.extend(quiescence::check(run, partition, coverage));
     findings.extend(managed::check(run, coverage));
     if run.groups.is_sharded() {

@@ -10,6 +10,7 @@
 
 mod body;
 mod call;
+pub mod clocks;
 pub mod managed;
 mod reader;
 mod record;

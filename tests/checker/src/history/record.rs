@@ -5,6 +5,7 @@ use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
     Call, JobStats, Nanos, Reply, TubeStats,
+    clocks::ClockEvent,
     managed::{Event, ManagedLoad},
 };
 
@@ -120,6 +121,8 @@ pub enum Record {
         scenario: u32,
         event: Event,
     },
+    /// An event of a run with clock faults.
+    Clock { t: Nanos, event: ClockEvent },
 }
 
 /// Describes a run, and sets the tolerances and requirements for checking it.
@@ -211,7 +214,7 @@ pub struct GroupLayout {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeBounds {
     /// How early a timer may fire. This covers clock drift and rounding and, if all nodes may start
-    /// together, the delay of the messages that carry their wall clocks.
+    /// together, the error with which they measure their downtime.
     pub early_ms: u64,
     /// How long after its deadline a reply may still show a timer as pending. This covers a tick
     /// and a change of leader. The time for which the log was stalled is added to it.
@@ -314,8 +317,8 @@ impl Header {
             seed,
             commit: String::new(),
             profile: profile.to_owned(),
-            // Nodes that start together set cluster time from each other's wall clocks. On a busy
-            // machine, the messages that carry those can be slow.
+            // Nodes that start together measure their downtime from clock checkpoints. On a busy
+            // machine, those can be inaccurate or out of date.
             bounds: TimeBounds {
                 early_ms: 1_000,
                 ..TimeBounds::default()

@@ -59,6 +59,7 @@ impl Run {
             final_states: Vec::new(),
             faults_in_effect: 0,
             scenarios: BTreeMap::new(),
+            clock_events: Vec::new(),
             groups,
             stalls: BTreeMap::new(),
         };
@@ -183,6 +184,7 @@ impl Run {
                         remainder: left,
                     });
                 }
+                Record::Clock { t, event } => run.clock_events.push((t, event)),
                 Record::Final(state) => run.final_states.push(state),
                 Record::Managed { t, scenario, event } => {
                     run.scenarios.entry(scenario).or_default().push((t, event))

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, HashMap};
 use trellis_types::GroupId;
 
 use crate::groups::GroupMap;
-use crate::history::{Call, FinalState, Header, MILLI, Nanos, NodeEvent, SECOND, managed::Event};
+use crate::history::{
+    Call, FinalState, Header, MILLI, Nanos, NodeEvent, SECOND, clocks::ClockEvent, managed::Event,
+};
 use crate::operation::{Connection, Operation};
 use crate::stalls::{GroupStalls, LogStalls};
 use crate::workload::schedule::SCHEDULE;
@@ -50,6 +52,8 @@ pub struct Run {
     pub faults_in_effect: u64,
     /// The events of the managed workload, by scenario.
     pub(crate) scenarios: BTreeMap<u32, Vec<(Nanos, Event)>>,
+    /// The events of a run with clock faults, in order of time.
+    pub(crate) clock_events: Vec<(Nanos, ClockEvent)>,
     pub(crate) groups: GroupMap,
     stalls: BTreeMap<GroupId, LogStalls>,
 }

@@ -123,7 +123,7 @@ fn cluster_time_that_runs_backward_or_ahead_is_detected() {
     aged(0).assert_violates(I12);
     aged(3).assert_passes();
 
-    // Cluster time may jump ahead only after all nodes were down at once, and only by a little.
+    // No restart excuses a jump, even if all nodes were down at once.
     let restarted = |age, second_killed| {
         let mut fixture = aged(age);
         for (node, killed) in [("n1", 500), ("n2", second_killed)] {
@@ -134,9 +134,9 @@ fn cluster_time_that_runs_backward_or_ahead_is_detected() {
         }
         fixture
     };
-    restarted(4, 600).assert_passes();
+    restarted(3, 600).assert_passes();
     restarted(4, 1_500).assert_violates(I12);
-    restarted(6, 600).assert_violates(I12);
+    restarted(4, 600).assert_violates(I12);
 }
 
 #[test]

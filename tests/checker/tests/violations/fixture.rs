@@ -4,7 +4,7 @@ use trellis_checker::{
     HistoryError, Verdict, check,
     history::{
         Body, Call, ClosedBy, FaultStage, FinalState, Header, JobState, JobStats, MILLI, NodeEvent,
-        Record, Reply, Requirements, TimeBounds, TubeStats, VERSION,
+        Record, Reply, Requirements, TimeBounds, TubeStats, VERSION, clocks::ClockEvent,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName};
@@ -411,6 +411,12 @@ impl Fixture {
         if let Some(Record::Final(state)) = self.records.last_mut() {
             state.others_up_to.push(last);
         }
+        self
+    }
+
+    pub(crate) fn clock_event(&mut self, at: u64, event: ClockEvent) -> &mut Self {
+        let t = at * MILLI;
+        self.records.push(Record::Clock { t, event });
         self
     }
 
