@@ -56,6 +56,10 @@ struct ClusterArgs {
     /// Run a schedule of overlapping faults for every seed, instead of for one in six
     #[arg(long)]
     schedule: bool,
+    /// Inject clock faults for every seed, instead of for one in twelve. Such a run has a fixed
+    /// number of events, and ignores --seconds
+    #[arg(long, conflicts_with = "schedule")]
+    clocks: bool,
     /// Continue after a seed has failed
     #[arg(long)]
     all: bool,
@@ -170,6 +174,7 @@ fn simulate_cluster(args: ClusterArgs) -> ExitCode {
             commit,
             keep_going: args.all,
             forces_schedule: args.schedule,
+            forces_clocks: args.clocks,
             results: args.results,
         };
         return if run_series(&series) {
@@ -215,7 +220,13 @@ fn rerun_deterministically(seed: u64) -> ExitCode {
 
 fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
     let seconds = args.seconds;
-    let options = if args.schedule { " SIM=--schedule" } else { "" };
+    let options = if args.schedule {
+        " SIM=--schedule"
+    } else if args.clocks {
+        " SIM=--clocks"
+    } else {
+        ""
+    };
     println!(
         "seed {seed} of commit {commit}; replay: make sim SEED={seed} SECONDS={seconds}{options}"
     );
@@ -225,6 +236,7 @@ fn simulate_seed(args: &ClusterArgs, seed: u64, commit: String) -> ExitCode {
         seconds,
         commit,
         forces_schedule: args.schedule,
+        forces_clocks: args.clocks,
     };
     let outcome = match run_seed(&config, &history) {
         Ok(outcome) => outcome,

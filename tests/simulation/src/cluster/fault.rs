@@ -111,6 +111,26 @@ impl Fault {
         Self::PowerCut,
     ];
 
+    /// The faults that accompany clock faults. They keep the names of the voters, whose clocks the
+    /// checker follows, and do not require the other nodes to keep running.
+    pub(super) const BESIDE_CLOCKS: [Self; 15] = [
+        Self::Kill,
+        Self::KillTwo,
+        Self::PowerCut,
+        Self::PowerCutOfAll,
+        Self::Freeze,
+        Self::Isolate,
+        Self::OneWay,
+        Self::Bridge,
+        Self::DegradedLinks,
+        Self::SlowDisk,
+        Self::FailedSync,
+        Self::FrequentSnapshots,
+        Self::TransferLeader,
+        Self::Drain,
+        Self::Wipe,
+    ];
+
     /// Chooses a random fault according to the weights.
     pub(super) fn choose(random: &mut StdRng) -> Self {
         let total_weight: u32 = FAULTS.iter().map(|(_, weight, ..)| weight).sum();

@@ -101,6 +101,8 @@ pub(super) struct Host {
     pub(super) initial_members: Vec<String>,
     pub(super) join: Vec<String>,
     pub(super) node_lease: Duration,
+    /// The most by which a cold start advances timers.
+    pub(super) max_downtime: Duration,
     /// The job limit of the next process. A real node derives it from its memory.
     pub(super) jobs_max: u64,
     /// How much faster the monotonic clock runs than simulated time, in parts per million. It may
@@ -110,13 +112,15 @@ pub(super) struct Host {
     pub(super) wall_offset_ms: Arc<AtomicI64>,
     /// Whether the process is paused, as by `SIGSTOP`.
     pub(super) frozen: bool,
+    /// Whether the whole host is paused. Unlike in a freeze, its monotonic clock stands still.
+    pub(super) suspended: bool,
     pub(super) process: Option<Process>,
 }
 
 /// A node process. Dropping its runtime kills it.
 pub(super) struct Process {
     runtime: Runtime,
-    /// The simulated time at which the process started.
+    /// The simulated time at which the process started, plus the time of all suspensions since.
     started_at_ms: u64,
     clock_start: Instant,
     /// How far the runtime's clock has been advanced since `clock_start`.
@@ -203,6 +207,7 @@ impl Host {
             disk: self.dir.disk.clone(),
             settings: NodeSettings {
                 node_lease: self.node_lease,
+                max_downtime: self.max_downtime,
                 // Shorter than the time for which some workers keep a job.
                 drain_timeout: Duration::from_secs(2),
                 ..NodeSettings::default()
@@ -224,9 +229,14 @@ impl Host {
     }
 
     /// Runs the process up to the simulated time `now`, adjusted for its clock drift. Does nothing
-    /// while it is frozen.
+    /// while it is frozen or suspended.
     pub(super) fn step(&mut self, now: u64) {
-        if self.frozen {
+        if self.suspended
+            && let Some(process) = &mut self.process
+        {
+            process.started_at_ms += 1;
+        }
+        if self.frozen || self.suspended {
             return;
         }
         let clock_ms = {

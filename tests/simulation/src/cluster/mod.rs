@@ -29,6 +29,7 @@
 
 mod active_fault;
 mod clients;
+mod clocks;
 mod deposed_leader;
 mod disk;
 mod duplication;
@@ -40,6 +41,7 @@ mod nemesis;
 mod net;
 mod peer_network;
 mod proxy;
+mod recovery;
 mod restore;
 mod run;
 mod schedule;

@@ -28,13 +28,7 @@ impl Nemesis {
     /// Ends the faults whose time is up and starts a new one if it is due. The caller runs this
     /// every simulated millisecond.
     pub(super) fn tick(&mut self, world: &mut World) {
-        let ended: Vec<_> = self
-            .active_faults
-            .extract_if(.., |active| active.ends_at_ms <= world.now)
-            .collect();
-        for active in ended {
-            self.end_fault(world, active);
-        }
+        self.end_due_faults(world);
         if world.now < self.restore_deadline_ms {
             self.try_restore(world);
         } else if self.single_faults.is_some() {
@@ -49,6 +43,23 @@ impl Nemesis {
                 self.start_fault(world);
             }
         }
+    }
+
+    /// Ends the faults whose time is up.
+    pub(super) fn end_due_faults(&mut self, world: &mut World) {
+        let ended: Vec<_> = self
+            .active_faults
+            .extract_if(.., |active| active.ends_at_ms <= world.now)
+            .collect();
+        for active in ended {
+            self.end_fault(world, active);
+        }
+    }
+
+    /// Starts a random fault in a run with [clock faults](super::clocks).
+    pub(super) fn start_fault_beside_clocks(&mut self, world: &mut World) {
+        let index = self.random.random_range(0..Fault::BESIDE_CLOCKS.len());
+        self.inject(world, Fault::BESIDE_CLOCKS[index]);
     }
 
     /// Ends all active faults and makes sure that every initial member has a process.

@@ -33,12 +33,13 @@ use trellis_testkit::recording::{
 
 use super::{
     clients::{client_context, node_names},
-    deposed_leader, duplication,
+    clocks, deposed_leader, duplication,
     lasting::LastingFault,
     logging,
     nemesis::Nemesis,
     net::Net,
     proxy,
+    recovery::{RECOVERY_TIMEOUT_MS, all_are_voters, all_converged, all_ready},
     schedule::{self, Injected},
     variant::Variant,
     world::World,
@@ -46,10 +47,6 @@ use super::{
 
 /// How long the initial members may take to become ready.
 const BOOTSTRAP_TIMEOUT_MS: u64 = 30_000;
-
-/// How long the cluster may take to recover after the faults end. This includes replacing a member
-/// that lost its disk.
-const RECOVERY_TIMEOUT_MS: u64 = 60_000;
 
 /// For this long after recovery, a put may still be refused, or the checker may excuse a takeover.
 const SETTLING_MS: u64 = 10_000;
@@ -87,11 +84,17 @@ pub struct RunConfig {
     pub commit: String,
     /// Whether to run a schedule of overlapping faults, even if the seed selects other faults.
     pub forces_schedule: bool,
+    /// Whether to inject clock faults, even if the seed selects other faults.
+    pub forces_clocks: bool,
 }
 
 impl RunConfig {
     fn has_schedule(&self) -> bool {
-        self.forces_schedule || Variant::of(self.seed).has_schedule
+        self.forces_schedule || (Variant::of(self.seed).has_schedule && !self.forces_clocks)
+    }
+
+    fn has_clock_faults(&self) -> bool {
+        self.forces_clocks || (Variant::of(self.seed).has_clock_faults && !self.forces_schedule)
     }
 }
 
@@ -166,7 +169,7 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         (profile.clients, profile.think_time_ms, scenarios) = (6, 400, 2);
         node_lease = NodeSettings::default().node_lease;
     }
-    let header = Header {
+    let mut header = Header {
         version: VERSION,
         suite: "sim".to_owned(),
         seed,
@@ -174,8 +177,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         profile: profile.name.clone(),
         bounds: TimeBounds {
             lease_ms: u64::try_from(node_lease.as_millis()).unwrap_or(u64::MAX),
-            // After a cold start, cluster time comes from the nodes' wall clocks, whose readings
-            // arrive with a delay.
+            // A cold start can overestimate the downtime by the 250 ms of drift that a clock
+            // checkpoint ignores.
             early_ms: 400,
             late_ms: 1_000,
             releases_at_once: earlier_level
@@ -201,6 +204,9 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
             recovery_ms: 0,
         }),
     };
+    if config.has_clock_faults() {
+        clocks::adapt_header(&mut header);
+    }
     let load = Load::new(&header, node_count, earlier_level.unwrap_or(FEATURE_LEVEL));
     let out = File::create(history_path).map_err(describe_error)?;
     let net = Net::new(seed);
@@ -214,14 +220,21 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
     }
     let proxy = proxy::start(&world);
     let mut injected = Injected::default();
-    let complete = run_phases(config, &mut world, &load, &mut injected);
+    let complete = if config.has_clock_faults() {
+        injected.fault_counts = clocks::run(&mut world, seed);
+        true
+    } else {
+        run_phases(config, &mut world, &load, &mut injected)
+    };
     clients.recorder.finish().map_err(describe_error)?;
     let verdict = if complete {
         let records = history::read_file(history_path).map_err(describe_error)?;
         let mut verdict = check(records).map_err(|error| error.to_string())?;
-        let lasting = LastingFault::for_seed(seed).filter(|_| !config.has_schedule());
-        let unjudged = lasting.and_then(|fault| fault.missing_judgment(&verdict.coverage));
-        verdict.unmet_requirements.extend(unjudged);
+        if !config.has_schedule() && !config.has_clock_faults() {
+            let lasting = LastingFault::for_seed(seed);
+            let unjudged = lasting.and_then(|fault| fault.missing_judgment(&verdict.coverage));
+            verdict.unmet_requirements.extend(unjudged);
+        }
         Some(verdict)
     } else {
         None
@@ -446,58 +459,9 @@ fn record_final_states(world: &mut World) -> bool {
     true
 }
 
-fn all_ready(world: &mut World) -> bool {
-    (0..world.clients.nodes.len()).all(|index| world.hosts[index].is_ready())
-}
-
-/// Returns whether the leader reports exactly the initial members, all as voters. The extra node is
-/// ignored.
-fn all_are_voters(world: &World, extra_host: Option<usize>) -> bool {
-    let Some(status) = world
-        .leader()
-        .and_then(|leader| world.hosts[leader].status())
-    else {
-        return false;
-    };
-    let is_extra_node =
-        |name: &str| extra_host.is_some_and(|extra_host| world.hosts[extra_host].name == name);
-    let others = status
-        .members
-        .iter()
-        .filter(|member| !is_extra_node(&member.name));
-    let voters: Vec<&String> = others
-        .filter(|member| member.voter)
-        .map(|member| &member.name)
-        .collect();
-    let members = status
-        .members
-        .iter()
-        .filter(|member| !is_extra_node(&member.name));
-    voters.len() == world.clients.nodes.len()
-        && members.count() == voters.len()
-        && world
-            .clients
-            .nodes
-            .iter()
-            .all(|name| voters.contains(&name))
-}
-
-/// Returns whether all initial members report the same applied index and digest.
-fn all_converged(world: &mut World) -> bool {
-    let states: Vec<_> = (0..world.clients.nodes.len())
-        .filter_map(|index| world.hosts[index].status())
-        .map(|status| (status.applied, status.digest.map(|digest| digest.value)))
-        .collect();
-    states.len() == world.clients.nodes.len()
-        && states
-            .iter()
-            .all(|state| state.1.is_some() && *state == states[0])
-}
-
 /// Records `reason` and the state of all nodes as a violation. Returns false for the caller to pass
 /// on.
 fn abort_run(world: &mut World, reason: &str) -> bool {
-    let message = format!("{reason}\n{}", world.describe_nodes());
-    world.violations.push(message);
+    world.abort(reason);
     false
 }

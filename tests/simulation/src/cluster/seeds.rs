@@ -52,6 +52,8 @@ pub struct SeedSeries {
     /// Whether every run uses a schedule of overlapping faults, even if its seed selects other
     /// faults.
     pub forces_schedule: bool,
+    /// Whether every run injects clock faults, even if its seed selects other faults.
+    pub forces_clocks: bool,
 }
 
 /// The combined results of the seeds that have finished.
@@ -100,6 +102,11 @@ pub fn run_series(series: &SeedSeries) -> bool {
         return false;
     };
     print_totals(&totals, start.elapsed());
+    let all_passed = totals.failed.is_empty() && totals.inconclusive.is_empty();
+    if series.forces_clocks {
+        // These runs send no webhooks, and have too little load to reach every election state.
+        return all_passed;
+    }
     let lacks_batches = totals.passed >= SEEDS_TO_EXPECT_A_BATCH && totals.batched_webhooks == 0;
     if lacks_batches {
         println!("INCONCLUSIVE: no seed sent webhooks in a batch");
@@ -116,10 +123,7 @@ pub fn run_series(series: &SeedSeries) -> bool {
     if let Some(state) = missing_state {
         println!("INCONCLUSIVE: no election reached the state {state}");
     }
-    totals.failed.is_empty()
-        && totals.inconclusive.is_empty()
-        && !lacks_batches
-        && missing_state.is_none()
+    all_passed && !lacks_batches && missing_state.is_none()
 }
 
 fn run_and_record(series: &SeedSeries, seed: u64, totals: &Mutex<Totals>, start: Instant) -> bool {
@@ -213,6 +217,7 @@ fn run_in_child(series: &SeedSeries, seed: u64) -> Result<(Outcome, String), Str
         .args(["--seconds", &series.seconds.to_string()])
         .args(["--commit", &series.commit])
         .args(series.forces_schedule.then_some("--schedule"))
+        .args(series.forces_clocks.then_some("--clocks"))
         .arg("--histories")
         .arg(&series.history_dir)
         .arg("--outcome")

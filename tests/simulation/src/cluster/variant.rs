@@ -26,16 +26,21 @@ pub(super) struct Variant {
     /// Whether the run uses a [schedule of overlapping faults](super::schedule) instead of the
     /// usual long-lasting fault followed by random faults.
     pub(super) has_schedule: bool,
+    /// Whether the run has [clock faults](super::clocks) and their own workload. Of the other
+    /// options, only the number of nodes and the feature level then apply.
+    pub(super) has_clock_faults: bool,
     pub(super) duplicates_messages: bool,
 }
 
 impl Variant {
     pub(super) fn of(seed: u64) -> Self {
-        let (has_single_faults, has_deposed_leader) = (seed % 6 == 1, seed % 6 == 3);
+        let has_single_faults = seed % 6 == 1;
+        let has_deposed_leader = seed % 12 == 3;
+        let has_clock_faults = seed % 12 == 9;
         let has_schedule = seed % 6 == 5;
         let is_every_third_of_its_kind = seed / 6 % 3 == 2;
         let has_five_nodes = seed.is_multiple_of(6)
-            || ((has_single_faults || has_deposed_leader || has_schedule)
+            || ((has_single_faults || has_deposed_leader || has_clock_faults || has_schedule)
                 && is_every_third_of_its_kind);
         // Level 1 is excluded, because it has no managed queues.
         let earlier_levels = 2..FEATURE_LEVEL;
@@ -54,6 +59,7 @@ impl Variant {
             has_deposed_leader,
             has_single_faults,
             has_schedule,
+            has_clock_faults,
             duplicates_messages: seed.is_multiple_of(2),
         }
     }
@@ -66,7 +72,8 @@ mod tests {
     #[test]
     fn the_default_seeds_run_each_variant_with_three_and_with_five_nodes() {
         let variants: Vec<_> = (1..=50).map(Variant::of).collect();
-        let kinds: [fn(&Variant) -> bool; 6] = [
+        let kinds: [fn(&Variant) -> bool; 7] = [
+            |variant| variant.has_clock_faults,
             |variant| variant.has_schedule,
             |variant| variant.has_single_faults,
             |variant| variant.has_deposed_leader,
@@ -81,7 +88,9 @@ mod tests {
             }
         }
         for level in 2..FEATURE_LEVEL {
-            let starts_there = |variant: &Variant| variant.earlier_level == Some(level);
+            let starts_there = |variant: &Variant| {
+                variant.earlier_level == Some(level) && !variant.has_clock_faults
+            };
             assert!(variants.iter().any(starts_there), "level {level}");
         }
     }

@@ -21,6 +21,7 @@ use tokio::{
     time::Instant,
 };
 use trellis_checker::history::{FaultStage, NodeEvent, Record};
+use trellis_node::NodeSettings;
 use trellis_types::Timestamp;
 
 use super::{
@@ -117,10 +118,12 @@ impl World {
             initial_members,
             join,
             node_lease: self.node_lease,
+            max_downtime: NodeSettings::default().max_downtime,
             jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,
             drift_ppm,
             wall_offset_ms: Arc::new(AtomicI64::new(wall_offset_ms)),
             frozen: false,
+            suspended: false,
             process: None,
         });
         self.hosts.len() - 1
@@ -304,7 +307,11 @@ impl World {
                 self.kill(index, true, 0);
                 continue;
             }
-            let status = host.status().filter(|_| !host.frozen);
+            let status = if host.frozen || host.suspended {
+                None
+            } else {
+                host.status()
+            };
             let is_ready = status.as_ref().is_some_and(|status| status.ready);
             self.clients.set_ready(index, is_ready);
             let Some(status) = status else {
@@ -380,6 +387,12 @@ impl World {
             .collect()
     }
 
+    /// Records `reason` and the state of all nodes as a violation.
+    pub(super) fn abort(&mut self, reason: &str) {
+        let message = format!("{reason}\n{}", self.describe_nodes());
+        self.violations.push(message);
+    }
+
     /// Describes each node's status in one line, for the report of a failed run.
     pub(super) fn describe_nodes(&self) -> String {
         let describe = |host: &Host| match host.status() {
@@ -404,7 +417,7 @@ impl World {
         lines.join("\n")
     }
 
-    /// Moves the host's wall clock forward by `ms`.
+    /// Moves the host's wall clock forward by `ms`, or back if that is negative.
     pub(super) fn step_wall_clock(&self, index: usize, ms: i64) {
         self.hosts[index]
             .wall_offset_ms

@@ -22,6 +22,9 @@ const LARGE_PACKETS_LOST: u32 = 62;
 const PAUSES: u32 = 63;
 const ALL_DISKS_SLOW: u32 = 64;
 
+/// The numbers of the clock faults: steps, suspensions, and restarts of all nodes.
+const CLOCK_FAULTS: [u32; 3] = [73, 74, 75];
+
 /// A finished run of one seed.
 struct Run {
     seed: u64,
@@ -189,6 +192,14 @@ fn seed_17_overlaps_faults_on_five_nodes() {
     let run = Run::passing(17);
     run.assert_had_five_nodes();
     run.assert_judged_a_schedule();
+}
+
+#[test]
+fn seed_21_steps_clocks_suspends_hosts_and_restarts_all_nodes() {
+    let run = Run::passing(21);
+    for fault in CLOCK_FAULTS {
+        run.assert_had(fault);
+    }
 }
 
 #[test]

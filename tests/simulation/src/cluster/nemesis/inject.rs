@@ -22,6 +22,11 @@ impl Nemesis {
             }
             None => Fault::choose(&mut self.random),
         };
+        self.inject(world, fault);
+    }
+
+    /// Starts `fault` on a random victim, unless its preconditions do not hold.
+    pub(super) fn inject(&mut self, world: &mut World, fault: Fault) {
         let Some(victim) = self.choose_victim(world) else {
             return;
         };
@@ -190,9 +195,8 @@ impl Nemesis {
             }
             Fault::WallStep => {
                 let victim = *self.skewed_host.get_or_insert(victim);
-                // Clocks step only forward. In a cold start of two nodes, a clock that is behind
-                // would be the lower median, and cluster time would jump to catch up at the next
-                // cold start. The nodes could not detect this.
+                // A backward step just before a cold start of two nodes may make timers late, which
+                // the checks of the usual workload do not allow. Runs with clock faults cover it.
                 let steps_ms = [3_600_000, 30_000, 10_000, 600_000];
                 let step = steps_ms.choose(&mut self.random).copied().unwrap_or(1);
                 world.step_wall_clock(victim, step);

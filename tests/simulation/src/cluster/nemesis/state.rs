@@ -24,8 +24,8 @@ pub(in crate::cluster) struct Nemesis {
     pub(super) lost_disks: usize,
     /// The host of the node that [`Fault::AddNode`] added.
     pub(super) extra_host: Option<usize>,
-    /// The only host whose wall clock may be stepped. A cold start uses the lower median of a
-    /// majority's wall clocks, so it tolerates one that is ahead.
+    /// The only host whose wall clock may be stepped. A cold start counts the downtime that a
+    /// majority has measured, so it tolerates one forward step at any time.
     pub(super) skewed_host: Option<usize>,
     /// Copies of disks, by host index, that were taken when [`Fault::Kill`] killed the process.
     pub(super) stale_disks: BTreeMap<usize, DataDir>,
@@ -58,7 +58,7 @@ impl Nemesis {
         self.extra_host
     }
 
-    pub(super) fn has_active_fault(&self, index: usize) -> bool {
+    pub(in crate::cluster) fn has_active_fault(&self, index: usize) -> bool {
         self.active_faults
             .iter()
             .any(|active| active.hosts.contains(&index))

@@ -15,6 +15,7 @@ mod http;
 mod keys;
 mod limits;
 mod long_leases;
+mod long_timers;
 mod operator;
 mod other_tubes;
 mod producer;
@@ -43,6 +44,7 @@ use super::{Environment, RunContext};
 use context::ScenarioContext;
 
 pub use super::webhook::{Endpoint, Responder, Webhook, WebhookResponse};
+pub use long_timers::LongTimers;
 pub(super) use receiver::listen;
 
 /// How long the running scenarios may take to complete after the last fault.
