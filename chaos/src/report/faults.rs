@@ -114,6 +114,9 @@ pub(super) const FAULTS: &[FaultDefinition] = &[
     fault(70, "all links carry less than is written", &["spikes_outages_overloads_and_catching_up_demote_nobody"]),
     fault(71, "a schedule of overlapping faults and operations", &["seed_5_overlaps_faults"]),
     fault(72, "a process keeps pausing for less than the leader lease", &["a_follower_that_loses_packets_or_keeps_pausing_is_slow"]),
+    fault(73, "one, most or all wall clocks are stepped by minutes to months", &["seed_21_steps_clocks_suspends_hosts_and_restarts_all_nodes"]),
+    fault_with_caveat(74, "one, most or all hosts are suspended", &["seed_21_steps_clocks_suspends_hosts_and_restarts_all_nodes"], "only the simulation can stop a monotonic clock; unless all hosts are suspended, it does so for seconds"),
+    fault(75, "all nodes restart after an idle period and a downtime of up to months", &["seed_21_steps_clocks_suspends_hosts_and_restarts_all_nodes"]),
 ];
 
 #[cfg(test)]
@@ -149,7 +152,7 @@ mod tests {
         // unused.
         let retired = [26];
         let numbers: Vec<u32> = FAULTS.iter().map(|fault| fault.number).collect();
-        let expected = (1..=72).filter(|number| !retired.contains(number));
+        let expected = (1..=75).filter(|number| !retired.contains(number));
         assert_eq!(numbers, expected.collect::<Vec<_>>());
         // Only the chaos, simulation or disk scenarios cover these faults.
         let without_named_test = [14, 17, 36, 54, 56, 57, 60, 61, 62, 63, 64, 65, 66];

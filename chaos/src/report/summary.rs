@@ -120,6 +120,7 @@ mod tests {
         let invariants = [
             &Invariant::CORE[..],
             &Invariant::PROGRESS,
+            &Invariant::CLOCKS,
             &Invariant::MANAGED,
             &Invariant::SHARDED,
         ];
