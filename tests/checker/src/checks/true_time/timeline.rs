@@ -161,7 +161,11 @@ impl<'a> Timeline<'a> {
                 Change::Process(NodeEvent::DiskFailed) => {}
                 Change::Sampled { is_ready } => {
                     if is_ready {
-                        recovering.remove(node);
+                        if recovering.remove(node) {
+                            // A restart can be too quick to leave a gap between two samples.
+                            member.ready.push(time..time);
+                            member.running.push(time..time);
+                        }
                         add_sample(&mut member.ready, time);
                     }
                     if !recovering.contains(node) {
