@@ -238,3 +238,9 @@ fn a_run_needs_a_date_and_a_clean_downtime_to_pass() {
     assert!(!passes(History::new().restart(1).advanced(1)));
     assert!(!passes(History::new().advanced(0).date(0)));
 }
+
+#[test]
+fn an_unclean_downtime_does_not_excuse_a_timer_that_is_set_back_far() {
+    let history = History::new().restart(2).advanced(2).run(MOST, 3);
+    history.restart(1).advanced(1).assert_violates(I9);
+}

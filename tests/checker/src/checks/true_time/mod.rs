@@ -14,6 +14,9 @@ use crate::{
     },
 };
 
+/// The longest time for which a running node keeps one clock checkpoint.
+const CHECKPOINT_INTERVAL_MS: u64 = 60_000;
+
 /// How wrong a date may be. The API rounds its offset from cluster time to whole seconds.
 const DATE_TOLERANCE_MS: i64 = 2_000;
 
@@ -122,6 +125,13 @@ impl Checker<'_> {
     /// Compares with the previous reading, so that an excused downtime does not hide a later one.
     fn check_not_late(&mut self, id: &str, timer: &Timer, left_ms: u64, time: Nanos) {
         let Some(min) = self.timeline.advance_min(timer.read_at, time) else {
+            // Even a downtime that need not count continues from a recent checkpoint.
+            let outages = self.timeline.outages_in(timer.read_at, time).count() as u64;
+            let setback_ms = left_ms.saturating_sub(timer.left_ms);
+            if setback_ms > outages * CHECKPOINT_INTERVAL_MS + self.run.header.bounds.late_ms {
+                let description = format!("the delay of job {id} grew by {setback_ms} ms");
+                self.report(Invariant::I9, time, description);
+            }
             return;
         };
         if self.timeline.outages_in(timer.read_at, time).count() > 0 {
