@@ -234,10 +234,10 @@ fn majority_at_risk(mut assessment: Assessment, own_id: &str) -> Option<String> 
     let names = names.join(", ");
     Some(match &assessment.note {
         Some(note) if assessment.failure_tolerance.is_none() => {
-            format!("stopping this node may leave no majority: waiting for {names} ({note})")
+            format!("stopping this node may leave no majority ({note}): waiting for {names}")
         }
         _ => format!(
-            "stopping this node would leave no majority: waiting for {names} ({})",
+            "stopping this node would leave no majority ({}): waiting for {names}",
             assessment.problems().join("; ")
         ),
     })

@@ -120,6 +120,10 @@ fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage
         if routes.contains("GET /queues/{queue}/names") {
             client.check_named_job();
         }
+        // These routes came with release 0.5.0.
+        if routes.contains("GET /queues/{queue}/failed-jobs/causes") {
+            client.check_failed_jobs();
+        }
         client.check_tokens();
         client.check_deletion();
         // This check runs last, because release 0.1.0 keeps taking messages briefly after a webhook
@@ -504,6 +508,26 @@ impl CrossGroupClient {
         assert_eq!(message["error"], "bounced", "{message}");
         let ack = json!({"ack": [pulled["messages"][0]["lease_id"]]});
         self.send("POST /queues/{queue}/settle", ack);
+    }
+
+    /// Resolves the failed job that [`Self::check_named_job`] has left.
+    fn check_failed_jobs(&self) {
+        let causes = self.call("GET /queues/{queue}/failed-jobs/causes");
+        assert_lists(&causes["causes"], "cause", "bounced");
+        let id = text(&causes["causes"][0]["example_id"]);
+        let dry_run = json!({"ids": [id], "dry_run": true, "force": true});
+        let retried = self.send("POST /queues/{queue}/failed-jobs/retry", dry_run);
+        assert_eq!(retried["done"], 1, "{retried}");
+        self.call_with_id(
+            "POST /queues/{queue}/messages/{id}/supersede",
+            &id,
+            Value::Null,
+        );
+        let dismissed = self.send(
+            "POST /queues/{queue}/failed-jobs/dismiss",
+            json!({"ids": [id]}),
+        );
+        assert_eq!(dismissed["done"], 0, "{dismissed}");
     }
 
     fn check_deletion(&self) {

@@ -399,7 +399,11 @@ fn a_full_manifest_is_replaced_and_its_successor_is_checked() {
 
     flush(&[b'x'; BLOCK_BYTES]);
     let (_, mut torn) = read_manifest(original.path());
-    torn[synced.len()..(synced.len() + SECTOR_BYTES).next_multiple_of(SECTOR_BYTES)].fill(0);
+    let mut flipped = torn.clone();
+    flipped[100] ^= 1;
+    assert!(check_and_repair(copy_with_manifest(original.path(), &flipped).path()).is_err());
+
+    torn[synced.len().next_multiple_of(BLOCK_BYTES)..].fill(0);
     let crashed = copy_with_manifest(original.path(), &torn);
     check_and_repair(crashed.path()).unwrap();
     let reopened = rocksdb::DB::open(&options, crashed.path()).unwrap();

@@ -4,6 +4,7 @@ use std::fs;
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use trellis_consensus::StateStore as _;
+use trellis_queue::{EntryContent, Feature, LeaderCommand, Setting};
 use trellis_rpc::codec::history::decode;
 use trellis_types::JobId;
 
@@ -235,6 +236,11 @@ fn a_salvage_takes_a_body_that_history_awaits_from_another_node() {
     for has_donor_copied in [false, true] {
         let dir = uncached_dir();
         let mut node = node_with_jobs(&dir, BLOB_BODY_BYTES);
+        let level = Setting::FeatureLevel(Feature::DeferredCopies.level());
+        node.apply(&trellis_queue::Entry {
+            timestamp: node.machine.now(),
+            content: EntryContent::Leader(vec![LeaderCommand::Set(level)]),
+        });
         node.store.state.pause_copier();
         node.apply_commands(vec![delete(JobId(2))]);
         node.snapshot();
