@@ -88,7 +88,9 @@ impl Quarantine {
             QuarantineKind::Ahead => {
                 "do not rebuild this node, which has the only copy; `trellis recover` restores the cluster from it"
             }
-            _ => "`trellis rebuild` moves the data aside and copies it from the other nodes",
+            _ => {
+                "`trellis rebuild` moves the data aside and copies it from the other nodes; without an intact one, use `--salvage`"
+            }
         };
         format!(
             "{}; {remedy} ({})",

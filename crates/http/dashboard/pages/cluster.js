@@ -94,7 +94,7 @@ function Row({ member, assessment, cluster, href }) {
 /** @param {{absent: Member[]}} props */
 function Advice({ absent }) {
   return html`<h2>What to do</h2>
-    <p>Restart the node. It rejoins automatically, even with an empty disk. If it is permanently lost, remove it through another
+    <p>Restart the node with its data. It rejoins automatically. If it is permanently lost, remove it through another
       node of its shard and add a new one:</p>
     <${Command} text=${absent.map(({ name }) => `trellis member remove ${name}`).join('\n')} />`;
 }

@@ -137,7 +137,7 @@ pub(super) fn will_open_empty(dir: &Path) -> bool {
 }
 
 pub(super) const NO_PEERS_ERROR: &str = "configuration: initial_members and join list no other node; a rebuilt node needs the members of the cluster \
-     that it should rejoin";
+     that it should rejoin, and a damaged single node needs `trellis rebuild --salvage` instead";
 
 /// Returns whether `initial_members` or `join` lists another node, through which an empty node can
 /// find its cluster.

@@ -267,7 +267,7 @@ impl Inspector for Scrubber {
             return self.progress.borrow().warning().into_iter().collect();
         };
         let next_step = format!(
-            "run `trellis rebuild` on this node, or salvage it if no other node is intact ({})",
+            "run `trellis rebuild` on the damaged node, or salvage it if no other node is intact ({})",
             manual_link("docs/operations/damaged-data.md")
         );
         vec![Warning::new(WarningKind::DataDamaged, damage, next_step)]

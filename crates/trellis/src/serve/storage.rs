@@ -158,7 +158,7 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
     let mut message = error.to_string();
     if exit == Exit::Damaged {
         message = format!(
-            "{message}; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes ({})",
+            "{message}; this node is quarantined: `trellis rebuild` moves the data aside and copies it from the other nodes; without an intact one, use `--salvage` ({})",
             manual_link("docs/errors/quarantined.md")
         );
     }
