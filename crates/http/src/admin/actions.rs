@@ -10,8 +10,8 @@ use axum::{
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
-use tokio::task::JoinError;
-use trellis_api::admin::Members;
+use tokio::{sync::Mutex, task::JoinError};
+use trellis_api::{admin::Members, assessment::Assessment};
 use trellis_node::cluster::AdminError;
 use trellis_node::{ClusterHandle, Node};
 
@@ -67,6 +67,14 @@ pub(crate) struct StatusQuery {
     probe: bool,
 }
 
+/// Tests the voters for one client at a time. Anyone who may read the status can ask for this, and
+/// many such requests must not crowd out the assessments that a drain is waiting for.
+async fn probe(node: &Node) -> Assessment {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    let _turn = TURN.lock().await;
+    node.cluster().assess().await
+}
+
 pub(crate) async fn status(
     State(state): State<AdminState>,
     Query(query): Query<StatusQuery>,
@@ -75,8 +83,7 @@ pub(crate) async fn status(
         Some(node) => {
             let mut status = json!(node.cluster().status());
             if query.probe {
-                let assessment = node.cluster().assess().await;
-                status["assessment"] = json!(assessment);
+                status["assessment"] = json!(probe(node).await);
             }
             if let Some((group, _)) = node.groups().routing() {
                 status["group"] = json!(group);
