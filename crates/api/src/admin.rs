@@ -106,6 +106,9 @@ pub struct ListedGroup {
     pub cluster: String,
     /// The peer addresses of the group's nodes.
     pub addresses: Vec<String>,
+    /// The group's feature level at the node's latest check, a few seconds ago. It is `None` if the
+    /// group is unreachable, or runs a release that does not report it.
+    pub feature_level: Option<u32>,
 }
 
 /// A placement rule in a [`GroupsOverview`].

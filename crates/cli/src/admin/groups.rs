@@ -138,7 +138,13 @@ fn format_groups(overview: &GroupsOverview, unreachable: &[UnreachableGroup]) ->
             String::new()
         };
         let addresses = listed.addresses.join(", ");
-        text += &format!("group {}  {addresses}{marker}\n", listed.group);
+        let level = listed
+            .feature_level
+            .map_or_else(|| "unknown".to_owned(), |level| level.to_string());
+        text += &format!(
+            "group {}  {addresses}  feature level {level}{marker}\n",
+            listed.group
+        );
     }
     for rule in &overview.rules {
         let owners: Vec<String> = rule.groups.iter().map(ToString::to_string).collect();
@@ -177,14 +183,14 @@ mod tests {
             "group": 1,
             "groups": [
                 { "group": 0, "addresses": ["a:1", "b:1"], "zone": "a" },
-                { "group": 1, "addresses": ["c:1"] },
+                { "group": 1, "addresses": ["c:1"], "feature_level": 6 },
             ],
             "rules": [{ "pattern": "mail*", "groups": [1], "placing": true }],
         });
         let overview = serde_json::from_value(overview).expect("an overview");
         let text = format_groups(&overview, &lost_group_0());
-        let expected = "group 0  a:1, b:1  (unreachable: no node responds)\n\
-                        group 1  c:1  (this node's group)\n\
+        let expected = "group 0  a:1, b:1  feature level unknown  (unreachable: no node responds)\n\
+                        group 1  c:1  feature level 6  (this node's group)\n\
                         mail*  →  1  (being placed)\n\
                         all other tubes  →  0\n";
         assert_eq!(text, expected);

@@ -27,6 +27,7 @@ impl DataPlane {
             // The link service fills these in.
             cluster_high: 0,
             cluster_low: 0,
+            feature_level: None,
             node: incarnation.node.0,
             epoch: incarnation.epoch.0,
             incidents: incidents.total,

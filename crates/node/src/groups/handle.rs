@@ -1,6 +1,6 @@
 //! [`Groups`], through which the rest of the process reaches and administers the other groups.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use tonic::Status;
@@ -24,6 +24,8 @@ pub struct Groups {
     pub(crate) data_plane: DataPlane,
     pub(super) forwarding: Arc<Forwarding>,
     pub(super) unreachable: Arc<Mutex<Vec<UnreachableGroup>>>,
+    /// The feature levels that the other groups reported at the latest check.
+    pub(super) levels: Arc<Mutex<BTreeMap<GroupId, u32>>>,
 }
 
 impl Groups {
@@ -33,6 +35,7 @@ impl Groups {
             data_plane,
             forwarding: Arc::default(),
             unreachable: Arc::default(),
+            levels: Arc::default(),
         }
     }
 
@@ -78,7 +81,8 @@ impl Groups {
 
     /// Lists the groups, and the rules that assign tubes to them.
     pub fn overview(&self) -> GroupsOverview {
-        overview(&self.context)
+        let levels = self.levels.lock().clone();
+        overview(&self.context, levels)
     }
 
     /// Returns the other groups that this node could not reach at its latest check.

@@ -1,6 +1,6 @@
 //! Checks regularly whether this node can reach each other group, for its status and metrics.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::{sleep_until, timeout};
@@ -16,7 +16,8 @@ use super::Groups;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps [`Groups::unreachable`] up to date, once the cluster is sharded.
+/// Keeps [`Groups::unreachable`] and the groups' feature levels up to date, once the cluster is
+/// sharded.
 pub(crate) async fn check_other_groups(groups: Groups) {
     let mut tables = groups.data_plane.0.sharding.subscribe();
     if tables.wait_for(Option::is_some).await.is_err() {
@@ -27,20 +28,30 @@ pub(crate) async fn check_other_groups(groups: Groups) {
         let Some((home, table)) = groups.routing() else {
             continue;
         };
-        let others = (table.groups.iter())
-            .filter(|group| group.number != home && !group.addresses.is_empty());
-        let checks = others.map(|group| check_group(&groups, home, group));
-        let unreachable = join_all(checks.collect::<Vec<_>>()).await;
-        *groups.unreachable.lock() = unreachable.into_iter().flatten().collect();
+        let others: Vec<_> = (table.groups.iter())
+            .filter(|group| group.number != home && !group.addresses.is_empty())
+            .collect();
+        let checks = others.iter().map(|group| check_group(&groups, home, group));
+        let results = join_all(checks.collect::<Vec<_>>()).await;
+        let mut levels = BTreeMap::new();
+        let mut unreachable = Vec::new();
+        for (group, result) in others.iter().zip(results) {
+            match result {
+                Ok(level) => levels.extend(level.map(|level| (group.number, level))),
+                Err(failure) => unreachable.push(failure),
+            }
+        }
+        *groups.levels.lock() = levels;
+        *groups.unreachable.lock() = unreachable;
     }
 }
 
-/// Probes the group's nodes in turn. Returns `None` as soon as one serves clients.
+/// Probes the group's nodes in turn until one serves clients, and returns its feature level.
 async fn check_group(
     groups: &Groups,
     home: GroupId,
     group: &GroupEntry,
-) -> Option<UnreachableGroup> {
+) -> Result<Option<u32>, UnreachableGroup> {
     let number = group.number;
     let mut reason = None;
     for address in groups.addresses(group) {
@@ -62,11 +73,11 @@ async fn check_group(
                         "{address} responds, but serves no clients; the shard may have lost its quorum"
                     )
                 } else {
-                    return None;
+                    return Ok(reply.feature_level);
                 });
             }
             // A node that supports only feature level 2 has no `Probe` call.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return None,
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return Ok(None),
             Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                 reason = Some(format!(
                     "the cluster at {address} does not accept this one as shard {home}; after a restore or recovery, \
@@ -77,7 +88,7 @@ async fn check_group(
         }
     }
     let addresses = group.addresses.join(", ");
-    Some(UnreachableGroup {
+    Err(UnreachableGroup {
         group: number,
         reason: reason.unwrap_or_else(|| format!("no node responds at {addresses}")),
     })

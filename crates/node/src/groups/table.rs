@@ -56,6 +56,20 @@ pub(super) fn current_table(context: &ClusterContext) -> Result<RoutingTable, Ad
         .unwrap_or_else(|| RoutingTable::new(0, vec![local_entry], [])))
 }
 
+/// Whether `table` names this cluster as the group `number`.
+pub(super) fn lists(table: &RoutingTable, number: GroupId, cluster_id: [u64; 2]) -> bool {
+    table
+        .group(number)
+        .is_some_and(|entry| entry.cluster_id == cluster_id)
+}
+
+/// Adds `entry`, or replaces the entry that has its number.
+pub(super) fn set_entry(groups: &mut Vec<GroupEntry>, entry: GroupEntry) {
+    groups.retain(|group| group.number != entry.number);
+    groups.push(entry);
+    groups.sort_by_key(|group| group.number);
+}
+
 pub(super) fn rules(table: &RoutingTable) -> Vec<RoutingRule> {
     table.rules().cloned().collect()
 }

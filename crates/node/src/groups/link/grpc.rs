@@ -71,6 +71,7 @@ impl Link for LinkService {
         Ok(Response::new(pb::ProbeReply {
             cluster_high,
             cluster_low,
+            feature_level: with_machine(&self.0.context, |machine| machine.feature_level()),
             ..self.0.data_plane.probe_reply()
         }))
     }
