@@ -23,7 +23,7 @@ use crate::{
     ClusterHandle,
     health::checks,
     lifecycle::Stage,
-    peer_client,
+    membership::probe::greet,
     timeouts::{DRAIN_WAIT, LOAD_BALANCER_DELAY},
 };
 
@@ -32,9 +32,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a request of the leader checks whether the drain is complete.
 const DRAINED_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How long another voter may take to respond to a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterHandle {
     /// Waits up to `limit` in total until the cluster no longer needs this node and its clients
@@ -104,13 +101,6 @@ impl ClusterHandle {
         tokio::select! {
             _ = join(self.give_up_leadership(), self.drain_clients(limit)) => {}
             () = while_useful => {}
-        }
-    }
-
-    async fn give_up_leadership(&self) {
-        if let Some(consensus) = self.0.consensus.get() {
-            consensus.allow_campaign(false);
-            self.step_down().await;
         }
     }
 
@@ -185,18 +175,9 @@ impl ClusterHandle {
         voters.remove(&context.id());
         let members = membership.members.into_values();
         let voters: Vec<Member> = members.filter(|voter| voters.contains(&voter.id)).collect();
-        let probes = voters.into_iter().map(async |member| {
-            let call = peer_client::hello(
-                &context.peers,
-                member.id,
-                &member.address,
-                PROBE_TIMEOUT,
-                pb::HelloRequest::default(),
-            );
-            // A node that has lost its data responds at the same address with a new ID, and does
-            // not count.
-            call.await.ok().filter(|reply| reply.from == member.id.0)
-        });
+        let probes = voters
+            .into_iter()
+            .map(async |member| greet(context, &member).await.ok());
         join_all(probes).await.into_iter().flatten().collect()
     }
 

@@ -20,6 +20,7 @@ use crate::{
     membership::{
         admin,
         plan::{MembershipError, find_member},
+        view::transfer_view,
     },
 };
 
@@ -100,7 +101,8 @@ impl ClusterHandle {
     /// # Errors
     ///
     /// The leader refuses, for example, if no majority of the remaining voters is live. Without
-    /// `force`, it also refuses to remove a live voter if that leaves two voters.
+    /// `force`, it also refuses to remove a live voter if that leaves two voters, or any voter
+    /// if no other is known to have an intact copy of the data.
     pub async fn remove_member(&self, name_or_id: &str, force: bool) -> Result<String, AdminError> {
         // Send the ID if it is known, because by the time of a retry the name may refer to the
         // member's replacement.
@@ -281,26 +283,39 @@ impl ClusterHandle {
     pub async fn drain(&self) {
         let context = &self.0;
         context.draining.send_replace(true);
-        if let Some(consensus) = context.consensus.get() {
-            consensus.allow_campaign(false);
-            self.step_down().await;
-        }
+        self.give_up_leadership().await;
         if let Some(data_plane) = context.data_plane.get() {
             data_plane.close_frontends().await;
         }
         info!("drained");
     }
 
+    /// Stops campaigning, and transfers leadership now or as soon as a voter can take over.
+    pub(crate) async fn give_up_leadership(&self) {
+        let context = &self.0;
+        context.drain_progress.lock().has_tried_transfer = false;
+        if let Some(consensus) = context.consensus.get() {
+            consensus.allow_campaign(false);
+            self.step_down(consensus).await;
+        }
+        context.drain_progress.lock().has_tried_transfer = true;
+    }
+
     /// Transfers leadership, with up to [`STEP_DOWN_ATTEMPTS`] attempts. Does nothing if this node
-    /// is not the leader or is the only voter.
-    pub(crate) async fn step_down(&self) {
+    /// is not the leader or is the only voter, or if the other voters are draining too.
+    async fn step_down(&self, consensus: &Consensus) {
         let context = &self.0;
         let has_other_voters = context.membership().all_voters().len() > 1;
         for attempt in 1..=STEP_DOWN_ATTEMPTS {
             if context.role().leader_term().is_none() || !has_other_voters {
                 return;
             }
-            match admin::transfer_leadership(context, "").await {
+            let view = transfer_view(context, consensus).await;
+            if view.has_only_draining_candidates() {
+                info!("this node remains the leader, because the other voters are draining too");
+                return;
+            }
+            match admin::transfer_to_best(context, consensus, &view).await {
                 Ok(message) => info!(done = message, "draining"),
                 Err(error) => {
                     if attempt == 1 {

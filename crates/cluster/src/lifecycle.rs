@@ -23,6 +23,9 @@ pub(crate) struct DrainProgress {
     /// Whether the other voters would have no majority without this node. It then remains eligible
     /// as the leader.
     pub(crate) is_needed: bool,
+    /// Whether the drain's own attempts to transfer leadership have ended. A background task then
+    /// makes any further ones.
+    pub(crate) has_tried_transfer: bool,
 }
 
 impl DrainProgress {

@@ -49,6 +49,12 @@ pub(super) async fn poll_voters(
     answers
 }
 
+/// Returns the current fitness of `voter`, or `None` if it does not respond.
+pub(crate) async fn poll_fitness(context: &ClusterContext, voter: &Member) -> Option<Fitness> {
+    let answer = ask(context, voter, pb::GoneRequest::default()).await?;
+    Some(answer.fitness)
+}
+
 async fn ask(context: &ClusterContext, voter: &Member, request: pb::GoneRequest) -> Option<Answer> {
     // Use the same connection as Raft's vote requests, so that a reply shows that this voter is
     // also reachable in an election.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     ClusterContext,
-    membership::{admin, view::cluster_view},
+    membership::{admin, view::transfer_view},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -169,18 +169,18 @@ impl Campaigner<'_> {
     }
 }
 
-/// While this node is draining, hands leadership to another voter if this node gets elected or a
-/// transfer has failed. The transfer at the start of a drain covers neither case.
+/// Hands leadership to a fit voter whenever this node leads after its drain has tried to give it
+/// up. The node may have been elected since, or no voter could take over at the time.
 async fn transfer_while_draining(context: &ClusterContext, consensus: &Consensus) {
     let mut ticks = time::ticker(CHECK_INTERVAL);
-    let mut is_transfer_due = false;
     loop {
         ticks.tick().await;
-        if admin::has_transfer_just_failed(context) || context.role().leader_term().is_none() {
-            is_transfer_due = context.is_draining();
-        } else if is_transfer_due
+        let has_tried_transfer = context.drain_progress.lock().has_tried_transfer;
+        if has_tried_transfer
+            && context.role().leader_term().is_some()
+            && !admin::has_transfer_just_failed(context)
             && context.fitness() != Fitness::Fit
-            && let Some(to) = cluster_view(context, consensus).fit_transferee()
+            && let Some(to) = transfer_view(context, consensus).await.fit_transferee()
             && let Err(error) = admin::transfer_to(context, consensus, to).await
         {
             warn!(refused = %error, "this node is draining, but cannot transfer leadership");

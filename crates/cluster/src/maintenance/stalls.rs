@@ -14,7 +14,7 @@ use crate::{
     ClusterContext,
     health::stall::{ProgressSample, STALL_TIMEOUT, StallDetector},
     lifecycle::Stage,
-    membership::{admin, view::cluster_view},
+    membership::{admin, view::transfer_view},
 };
 
 /// A node counts as stalled for this long afterward, because a disk that takes seconds for every
@@ -94,8 +94,7 @@ async fn step_down_after_stall(
     if consensus.role().borrow().leader_term().is_none() {
         return;
     }
-    let cluster_view = cluster_view(context, consensus);
-    match cluster_view.fit_transferee() {
+    match transfer_view(context, consensus).await.fit_transferee() {
         Some(to) => {
             error!(what = activity, %to, "the leader has stalled; transferring leadership");
             if let Err(error) = admin::transfer_to(context, consensus, to).await {

@@ -38,7 +38,7 @@ use crate::{
     ClusterContext,
     health::member_table::MemberReport,
     lifecycle::Stage,
-    membership::{admin, view::cluster_view},
+    membership::{admin, view::transfer_view},
     timeouts::{DISK_REPORT_AGE_MAX, LIVE_REPORT_AGE_MAX},
 };
 
@@ -65,7 +65,7 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
         compaction: None,
         low_on_disk: false,
         low_disk_periods: BTreeMap::new(),
-        leader_since: None,
+        tenure: Tenure::default(),
         written_membership: None,
         context,
         consensus,
@@ -82,7 +82,7 @@ async fn maintain_storage(context: Arc<ClusterContext>, consensus: Consensus) {
         maintenance.check_disks().await;
         maintenance.update_capacity_limits().await;
         refusal_log.update(&maintenance.consensus);
-        if maintenance.leader_since.is_some() {
+        if maintenance.tenure.start.is_some() {
             history_limiter
                 .update(&maintenance.context, &maintenance.consensus)
                 .await;
@@ -102,13 +102,34 @@ struct Maintenance {
     low_on_disk: bool,
     /// The voters that are low on disk space while a majority has space.
     low_disk_periods: BTreeMap<NodeId, LowDiskPeriod>,
-    /// When this loop first saw the node as a valid leader, or `None` if it is not one.
-    leader_since: Option<Instant>,
+    tenure: Tenure,
     /// The log position of the membership that was last written to the data directory's member
     /// list.
     written_membership: Option<Position>,
     context: Arc<ClusterContext>,
     consensus: Consensus,
+}
+
+/// How long this node has been a valid leader in the current term.
+#[derive(Default)]
+struct Tenure {
+    /// The term, and when the loop first saw this node lead in it. `None` if it does not lead.
+    start: Option<(u64, Instant)>,
+}
+
+impl Tenure {
+    /// A new term restarts the time, because the node may have lost and regained leadership between
+    /// two checks. It has received no reports meanwhile.
+    fn update(&mut self, leader_term: Option<u64>) {
+        if leader_term != self.start.map(|(term, _)| term) {
+            self.start = leader_term.map(|term| (term, time::now()));
+        }
+    }
+
+    fn all_could_report(&self) -> bool {
+        self.start
+            .is_some_and(|(_, since)| time::since(since) >= LIVE_REPORT_AGE_MAX)
+    }
 }
 
 /// The start of a period in which a voter is low on disk space, as this node observed it.
@@ -144,12 +165,17 @@ impl Maintenance {
         let Self {
             context, consensus, ..
         } = self;
-        let is_unfit = context.quarantine_reason.get().is_some()
-            || self.disk_monitor.should_exclude(context.id());
+        let is_quarantined = context.quarantine_reason.get().is_some();
+        let is_unfit = is_quarantined || self.disk_monitor.should_exclude(context.id());
         if !is_unfit || consensus.role().borrow().leader_term().is_none() {
             return;
         }
-        let cluster_view = cluster_view(context, consensus);
+        let cluster_view = transfer_view(context, consensus).await;
+        // A draining voter of an earlier release would hand leadership straight back, unless this
+        // node is quarantined.
+        if !is_quarantined && cluster_view.has_only_draining_candidates() {
+            return;
+        }
         if let Some(to) = cluster_view.transferee(None)
             && let Err(error) = admin::transfer_to(context, consensus, to).await
         {
@@ -253,12 +279,8 @@ impl Maintenance {
         };
         consensus.set_append_quota(grace.unwrap_or(own_budget));
 
-        self.leader_since = context
-            .leader_term()
-            .map(|_| self.leader_since.unwrap_or_else(time::now));
-        let all_could_report = self
-            .leader_since
-            .is_some_and(|since| time::since(since) >= LIVE_REPORT_AGE_MAX);
+        self.tenure.update(context.leader_term());
+        let all_could_report = self.tenure.all_could_report();
         // A voter without a report is assumed to have no disk space, but only after this node has
         // led long enough for every voter to report.
         let unreported = (
@@ -322,10 +344,7 @@ impl Maintenance {
         let Self {
             context, consensus, ..
         } = self;
-        let all_could_report = self
-            .leader_since
-            .is_some_and(|since| time::since(since) >= LIVE_REPORT_AGE_MAX);
-        if !all_could_report {
+        if !self.tenure.all_could_report() {
             return;
         }
         let membership = consensus.membership();
@@ -481,5 +500,24 @@ impl Maintenance {
             peer_needs_snapshot: context.leader_term().is_some()
                 && (needs_snapshot || any_excluded),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_waits_for_reports_again_in_each_term() {
+        let mut tenure = Tenure::default();
+        for term in [1, 3] {
+            tenure.update(Some(term));
+            assert!(!tenure.all_could_report());
+            tokio::time::advance(LIVE_REPORT_AGE_MAX).await;
+            tenure.update(Some(term));
+            assert!(tenure.all_could_report());
+        }
+        tenure.update(None);
+        assert!(!tenure.all_could_report());
     }
 }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 use tracing::{info, warn};
@@ -14,9 +15,15 @@ use trellis_queue::LeaderCommand;
 use trellis_rpc::pb::{self, peer_client::PeerClient};
 use trellis_types::NodeId;
 
-use super::{plan::MembershipError, probe::no_leader_reason, view::cluster_view};
+use super::{
+    plan::{ClusterView, MembershipError},
+    probe::{greet, no_leader_reason},
+    view::{cluster_view, transfer_view},
+};
 use crate::{
-    AdminError, ClusterContext, convert,
+    AdminError, ClusterContext,
+    assessment::current,
+    convert,
     peer_client::{
         self, CallError, ForwardError, NO_RESPONSE, describe_rpc_error, forward_to_leader,
     },
@@ -182,20 +189,9 @@ async fn remove(
     force: bool,
 ) -> Result<pb::ChangeReply, AdminError> {
     let consensus = require_consensus(context)?;
-    let check = || {
-        let cluster_view = cluster_view(context, consensus);
-        let member = cluster_view.find_member(name_or_id)?;
-        cluster_view.check_remove(&member, force)?;
-        if cluster_view.membership.voters.len() > 1 {
-            return Err(AdminError::retryable(
-                "another membership change is in progress",
-            ));
-        }
-        Ok(member)
-    };
     let member = {
         let _guard = context.change_lock.lock().await;
-        check()?
+        check_removal(context, consensus, name_or_id, force).await?
     };
     let Member { id, name, .. } = &member;
     if *id == context.id() {
@@ -216,7 +212,7 @@ async fn remove(
     }
     let _guard = context.change_lock.lock().await;
     let removed = async {
-        check()?;
+        check_removal(context, consensus, name_or_id, force).await?;
         await_commit(consensus.remove(*id)).await
     };
     removed.await.map_err(|mut error| {
@@ -232,6 +228,56 @@ async fn remove(
         warn!(%id, error, "the removed member's ID is not recorded as retired yet");
     }
     Ok(change_reply(Ok(format!("removed {name} ({id})"))))
+}
+
+/// Returns the named member if it may be removed now. The caller holds `change_lock`.
+async fn check_removal(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    name_or_id: &str,
+    force: bool,
+) -> Result<Member, AdminError> {
+    let mut view = cluster_view(context, consensus);
+    let member = view.find_member(name_or_id)?;
+    // A voter that has just stopped still looks live. If the new majority needed it, the removal
+    // would stop the cluster, and could not be undone without that voter.
+    let mut greetings = Vec::new();
+    for other in view.membership.members.values() {
+        if other.id != member.id && other.id != context.id() && view.is_live(other.id) {
+            greetings.push(async move { (other.id, greet(context, other).await.is_ok()) });
+        }
+    }
+    let answers = join_all(greetings).await;
+    for (id, responds) in answers {
+        view.member_views.entry(id).or_default().live = responds;
+    }
+    view.check_remove(&member, force)?;
+    if view.membership.voters.len() > 1 {
+        return Err(AdminError::retryable(
+            "another membership change is in progress",
+        ));
+    }
+    if !force && view.membership.is_voter(member.id) {
+        check_copy_remains(context, &member)?;
+    }
+    Ok(member)
+}
+
+/// Refuses unless a voter other than `member` counts in the assessment.
+fn check_copy_remains(context: &ClusterContext, member: &Member) -> Result<(), AdminError> {
+    let removed = member.id.to_string();
+    let voters = current::get(context).voters;
+    if voters
+        .iter()
+        .any(|voter| voter.counts && voter.node != removed)
+    {
+        return Ok(());
+    }
+    Err(AdminError::retryable(format!(
+        "{} may have the only intact copy of the data, because no other voter is known to be healthy; correct \
+         what `trellis status` reports about the others, or pass `--force`",
+        member.name
+    )))
 }
 
 /// Asks a member to drain, and returns whether it can be removed now.
@@ -265,31 +311,35 @@ async fn drain(
 
 /// Transfers leadership to the named voter or, if `name_or_id` is empty, to the reachable voter
 /// with the least lag.
-pub(crate) async fn transfer_leadership(
-    context: &Arc<ClusterContext>,
-    name_or_id: &str,
-) -> AdminResult {
+async fn transfer_leadership(context: &Arc<ClusterContext>, name_or_id: &str) -> AdminResult {
     let consensus = require_consensus(context)?;
-    let cluster_view = cluster_view(context, consensus);
-    let requested = match name_or_id {
-        "" => None,
-        name => Some(cluster_view.find_member(name)?),
-    };
-    if requested
-        .as_ref()
-        .is_some_and(|member| member.id == context.id())
-    {
-        return Ok(format!("{} is already the leader", context.name()));
+    if name_or_id.is_empty() {
+        let view = transfer_view(context, consensus).await;
+        return transfer_to_best(context, consensus, &view).await;
     }
-    let to = cluster_view
-        .transferee(requested.as_ref().map(|member| member.id))
-        .ok_or_else(|| {
-            AdminError::retryable(match &requested {
-                Some(member) => format!("{} is not a reachable voter", member.name),
-                None => "no other voter is reachable".to_owned(),
-            })
-        })?;
-    transfer_to(context, consensus, to).await
+    let view = cluster_view(context, consensus);
+    let Member { id, name, .. } = view.find_member(name_or_id)?;
+    if id == context.id() {
+        return Ok(format!("{name} is already the leader"));
+    }
+    match view.transferee(Some(id)) {
+        Some(to) => transfer_to(context, consensus, to).await,
+        None => Err(AdminError::retryable(format!(
+            "{name} is not a reachable voter"
+        ))),
+    }
+}
+
+/// Transfers leadership to the best candidate in `view`, even if that one is unfit.
+pub(crate) async fn transfer_to_best(
+    context: &ClusterContext,
+    consensus: &Consensus,
+    view: &ClusterView,
+) -> AdminResult {
+    match view.transferee(None) {
+        Some(to) => transfer_to(context, consensus, to).await,
+        None => Err(AdminError::retryable("no other voter is reachable")),
+    }
 }
 
 /// Whether a leadership transfer failed so recently that [`transfer_to`] refuses to start another.

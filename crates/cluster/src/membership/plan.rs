@@ -50,7 +50,7 @@ pub(crate) struct MemberView {
     pub lag: Option<u64>,
     /// The time since the commit of the oldest entry that the member has not synced, if known.
     pub sync_delay: Option<Duration>,
-    /// The highest feature level that the member's binary supports, if it has reported one.
+    /// The highest feature level that the member's binary supports, if that is known.
     pub level: Option<u32>,
     /// The peer address in the member's current configuration, if it has reported one.
     pub address: Option<String>,
@@ -58,6 +58,9 @@ pub(crate) struct MemberView {
     pub quarantined: bool,
     /// Whether the member is slow, or has reported that it should not lead.
     pub unfit: bool,
+    /// Whether the member is draining, and the cluster does not need it. Only a view for a
+    /// leadership transfer has this.
+    pub draining: bool,
 }
 
 impl MemberView {
@@ -319,25 +322,37 @@ impl ClusterView {
         Ok(())
     }
 
-    /// Chooses the target of a leadership transfer: the voter with the least lag, or `requested` if
-    /// given. The target must acknowledge Raft messages and must not be quarantined. An unfit voter
-    /// is chosen only after the fit voters, and a voter that is seconds behind is chosen last.
-    pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
-        let voters = self.membership.voters.last()?;
+    /// Returns the other voters that acknowledge Raft messages and are not quarantined.
+    pub(crate) fn transfer_candidates(&self) -> Vec<NodeId> {
+        let voters = self.membership.voters.last().into_iter().flatten();
         voters
-            .iter()
-            .filter(|id| **id != self.leader && self.member_view(**id).acknowledges)
-            .filter(|id| !self.member_view(**id).quarantined)
-            .filter(|id| requested.is_none_or(|requested| requested == **id))
+            .copied()
+            .filter(|id| *id != self.leader && self.member_view(*id).acknowledges)
+            .filter(|id| !self.member_view(*id).quarantined)
+            .collect()
+    }
+
+    /// Whether leadership could only go to a draining voter, which would try to pass it on.
+    pub(crate) fn has_only_draining_candidates(&self) -> bool {
+        let candidates = self.transfer_candidates();
+        !candidates.is_empty() && candidates.iter().all(|id| self.member_view(*id).draining)
+    }
+
+    /// Chooses the target of a leadership transfer: the candidate with the least lag, or
+    /// `requested` if given. An unfit voter is chosen only after the fit voters, and a voter that
+    /// is seconds behind is chosen last.
+    pub(crate) fn transferee(&self, requested: Option<NodeId>) -> Option<NodeId> {
+        self.transfer_candidates()
+            .into_iter()
+            .filter(|id| requested.is_none_or(|requested| requested == *id))
             .min_by_key(|id| {
-                let member = self.member_view(**id);
+                let member = self.member_view(*id);
                 (
                     !member.has_caught_up(),
                     member.unfit,
                     member.lag.unwrap_or(u64::MAX),
                 )
             })
-            .copied()
     }
 
     /// Like [`Self::transferee`], for a transfer that is pointless unless the target is fit and

@@ -1,5 +1,5 @@
-//! Probes unreachable members, so that `trellis status` and error messages can say why they are
-//! unreachable.
+//! Probes members, so that guards know whether they are running, and so that `trellis status` and
+//! error messages can say why they are unreachable.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,6 +19,37 @@ use crate::{
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Sends a hello to `member`, and returns its reply or why there is none. Unlike [`is_live`], this
+/// notices a member that stopped a moment ago.
+pub(crate) async fn greet(
+    context: &ClusterContext,
+    member: &Member,
+) -> Result<pb::HelloReply, String> {
+    let send = || {
+        peer_client::hello(
+            &context.peers,
+            member.id,
+            &member.address,
+            GREETING_TIMEOUT,
+            pb::HelloRequest::default(),
+        )
+    };
+    let mut result = send().await;
+    // The connection may date from before a restart of the member.
+    if matches!(result, Err(CallError::Failed(_))) {
+        result = send().await;
+    }
+    match result {
+        Ok(reply) if reply.from == member.id.0 => Ok(reply),
+        // A node that has lost its data responds at the same address with a new ID.
+        Ok(_) => Err("another node responds at its address".to_owned()),
+        Err(CallError::Failed(status)) => Err(describe_rpc_error(&status)),
+        Err(CallError::TimedOut) => Err(NO_RESPONSE.to_owned()),
+    }
+}
 
 /// Whether `member` is live. The leader judges by replies to its pings, and other nodes by the age
 /// of the member's report. A node always considers itself live.

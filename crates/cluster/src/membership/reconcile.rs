@@ -19,7 +19,7 @@ use super::{
     plan::{MembershipStep, next_step},
     view::cluster_view,
 };
-use crate::{AdminError, ClusterContext};
+use crate::{AdminError, ClusterContext, upgrade::presence::check_all_running};
 
 /// The delay after a failed step.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -28,6 +28,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Carries out one membership step at a time while this node is the leader. Never returns.
 pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus: Consensus) {
+    let mut logged_obstacles = String::new();
     loop {
         sleep_until(time::next_tick(RECONCILE_INTERVAL)).await;
         if context.leader_term().is_none() {
@@ -35,13 +36,24 @@ pub(crate) async fn reconcile_membership(context: Arc<ClusterContext>, consensus
             continue;
         }
         let guard = context.change_lock.lock().await;
-        let step = next_step(&cluster_view(&context, &consensus));
+        let view = cluster_view(&context, &consensus);
+        let step = next_step(&view);
         if let MembershipStep::Idle(waiting) = step {
             let mut logged = context.waiting_learners.lock();
             for reason in waiting.iter().filter(|reason| !logged.contains(reason)) {
                 info!(why = reason, "a learner is waiting for promotion");
             }
             *logged = waiting;
+            continue;
+        }
+        let finishes_upgrade = view.level > 0 && matches!(step, MembershipStep::RaiseLevel(_));
+        if finishes_upgrade && let Err(obstacles) = check_all_running(&context).await {
+            if obstacles != logged_obstacles {
+                info!(why = obstacles, "the feature level cannot rise yet");
+                logged_obstacles = obstacles;
+            }
+            drop(guard);
+            sleep(RETRY_DELAY).await;
             continue;
         }
         info!("membership: {step}");

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures::future::join_all;
 use trellis_consensus::{Consensus, time};
 use trellis_queue::FEATURE_LEVEL;
 use trellis_types::NodeId;
@@ -13,8 +14,34 @@ use super::{
 };
 use crate::{
     ClusterContext,
+    election::{campaign::Fitness, poll::poll_fitness},
     timeouts::{LIVE_REPORT_AGE_MAX, QUORUM_ACK_AGE_MAX},
 };
+
+/// Builds the view from which the leader chooses its successor, and asks the candidates for their
+/// fitness. Their reports would not do: a new leader has received none yet, so it would take every
+/// voter for fit, and unfit voters would pass leadership in a circle.
+pub(crate) async fn transfer_view(context: &ClusterContext, consensus: &Consensus) -> ClusterView {
+    let mut view = cluster_view(context, consensus);
+    let candidates = view.transfer_candidates();
+    let mut polls = Vec::new();
+    for id in candidates {
+        if let Some(member) = view.membership.members.get(&id) {
+            polls.push(async move { (id, poll_fitness(context, member).await) });
+        }
+    }
+    let answers = join_all(polls).await;
+    let low_disk = context.low_disk_voters.lock().clone();
+    let has_majority_space = low_disk.len() <= view.membership.minority();
+    for (id, fitness) in answers {
+        // Until it is excluded, such a voter considers itself fit, but would not keep leadership.
+        let awaits_exclusion = has_majority_space && low_disk.contains_key(&id);
+        let member_view = view.member_views.entry(id).or_default();
+        member_view.unfit |= awaits_exclusion || fitness != Some(Fitness::Fit);
+        member_view.draining = fitness == Some(Fitness::Draining);
+    }
+    view
+}
 
 /// Builds the leader's current view of the cluster.
 pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> ClusterView {
@@ -58,12 +85,16 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
                 address: Some(context.address.clone()),
                 quarantined: context.quarantine_reason.get().is_some(),
                 unfit: false,
+                draining: false,
             };
         }
         let row = context.member_table.get(id);
         let has_fresh_report = row
             .as_ref()
             .is_some_and(|(_, age)| *age <= LIVE_REPORT_AGE_MAX);
+        // A member that is down may return with an older version. A new cluster has no level to
+        // return to, and must get one even so.
+        let is_level_current = has_fresh_report || level == 0;
         let progress = metrics.peers.iter().find(|peer| peer.node == id);
         let matched = progress.and_then(|peer| peer.matched);
         MemberView {
@@ -82,13 +113,14 @@ pub(crate) fn cluster_view(context: &ClusterContext, consensus: &Consensus) -> C
             quarantined: row.as_ref().is_some_and(|(report, _)| report.quarantined),
             unfit: context.slow_reason(id).is_some()
                 || row.as_ref().is_some_and(|(report, _)| report.cannot_lead),
+            draining: false,
             lag: matched.map(|index| last_index.saturating_sub(index)),
             sync_delay: matched
                 .and_then(|index| context.log_history.lock().commit_age(index, time::now())),
-            level: row
-                .as_ref()
-                .map(|(report, _)| report.level)
-                .filter(|level| *level > 0),
+            level: match &row {
+                Some((report, _)) if is_level_current && report.level > 0 => Some(report.level),
+                _ => None,
+            },
             address: row
                 .map(|(report, _)| report.address)
                 .filter(|address| !address.is_empty()),

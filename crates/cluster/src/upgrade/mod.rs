@@ -2,11 +2,12 @@
 //!
 //! A higher level rules out a downgrade, so the cluster keeps its level after all members run a new
 //! version. The level rises when a command needs it, when an operator finishes the upgrade, or when
-//! all members have supported it for a day.
+//! all members have supported it for a day. In each case, all members must be running.
 //!
 //! A node passes its request to the leader in its reports, and the leader's `reconcile` task
 //! proposes the new level. See design 13.1.
 
+pub(crate) mod presence;
 pub(crate) mod progress;
 pub(crate) mod tracker;
 
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use self::progress::upgrade_status;
+use self::{presence::check_all_running, progress::upgrade_status};
 use crate::{AdminError, ClusterContext, ClusterHandle, timeouts::CHANGE_TIMEOUT};
 
 impl ClusterHandle {
@@ -24,24 +25,33 @@ impl ClusterHandle {
     ///
     /// # Errors
     ///
-    /// Fails if the level has not risen within `CHANGE_TIMEOUT`. The error names any members that
-    /// are behind.
+    /// Fails if a member is not running, or the level has not risen within `CHANGE_TIMEOUT`. The
+    /// error names the members that are down or behind.
     pub async fn require_level(&self, level: u32) -> Result<(), AdminError> {
         let context: &Arc<ClusterContext> = &self.0;
         let mut cluster_level = context.watch_level();
         if *cluster_level.borrow() >= level {
             return Ok(());
         }
+        // The leader checks this too. But a refused request must not reach it, or the level would
+        // rise as soon as the member returns.
+        let running = self.require_all_running().await;
+        if *cluster_level.borrow() >= level {
+            return Ok(());
+        }
+        running?;
         context.upgrade.request_level(level, CHANGE_TIMEOUT);
         let raised = cluster_level.wait_for(|cluster_level| *cluster_level >= level);
         if let Ok(Ok(_)) = timeout(CHANGE_TIMEOUT, raised).await {
             return Ok(());
         }
+        self.require_all_running().await?;
         Err(match upgrade_status(context) {
-            Some(status) if !status.behind.is_empty() => unfinished_error(&status.behind),
+            Some(status) if !status.behind.is_empty() => self.behind_error(&status.behind),
             _ => AdminError::retryable(format!(
-                "timed out raising the feature level to {level}; check in `trellis status` that the cluster has \
-                 a leader and that no member is joining"
+                "timed out raising the feature level to {level}; check in `trellis status` that {} has a leader, \
+                 that all members are present and that none is joining",
+                self.subject()
             )),
         })
     }
@@ -51,7 +61,7 @@ impl ClusterHandle {
     ///
     /// # Errors
     ///
-    /// Fails if a member still runs an older version, or the level cannot be raised in time.
+    /// Fails if a member is down or runs an older version, or the level cannot be raised in time.
     pub async fn finish_upgrade(&self) -> Result<String, AdminError> {
         let context = &self.0;
         if !context.has_log() {
@@ -59,26 +69,59 @@ impl ClusterHandle {
                 "this node is not part of a cluster yet",
             ));
         }
+        let subject = self.subject();
         let Some(status) = upgrade_status(context) else {
             let level = *context.watch_level().borrow();
             return Ok(format!(
-                "nothing to finish: the cluster is at feature level {level}, the highest that its members support"
+                "nothing to finish: {subject} is at feature level {level}, the highest that its members support"
             ));
         };
         if !status.behind.is_empty() {
-            return Err(unfinished_error(&status.behind));
+            self.require_all_running().await?;
+            return Err(self.behind_error(&status.behind));
         }
         self.require_level(status.level).await?;
         Ok(format!(
-            "the upgrade is finished: the cluster is at feature level {}",
+            "the upgrade is finished: {subject} is at feature level {}",
             status.level
         ))
     }
-}
 
-fn unfinished_error(behind: &[String]) -> AdminError {
-    AdminError::permanent(format!(
-        "the upgrade is not finished: {} must run the new version first",
-        behind.join(", ")
-    ))
+    async fn require_all_running(&self) -> Result<(), AdminError> {
+        let context = &self.0;
+        let is_new_cluster = *context.watch_level().borrow() == 0;
+        if is_new_cluster {
+            return Ok(());
+        }
+        check_all_running(context)
+            .await
+            .map_err(|obstacles| AdminError {
+                // Without a leader, the level may have risen without this node's knowledge.
+                retryable: context.active_leader().is_none(),
+                ..self.unfinished_error(&obstacles)
+            })
+    }
+
+    fn behind_error(&self, behind: &[String]) -> AdminError {
+        self.unfinished_error(&format!(
+            "{} must run the new version first",
+            behind.join(", ")
+        ))
+    }
+
+    fn unfinished_error(&self, cause: &str) -> AdminError {
+        AdminError::permanent(format!(
+            "the upgrade of {} is not finished: {cause}",
+            self.subject()
+        ))
+    }
+
+    /// Names what this node's feature level applies to. Each shard has its own.
+    fn subject(&self) -> String {
+        let shard = self.with_machine(|machine| machine.routing().map(|_| machine.group()));
+        match shard.flatten() {
+            Some(shard) => format!("shard {shard}"),
+            None => "the cluster".to_owned(),
+        }
+    }
 }

@@ -44,6 +44,44 @@ fn leadership_is_transferred_on_request_and_by_drain() {
     cluster.put(rest[0], "another");
 }
 
+#[test]
+fn the_last_node_to_drain_leads_until_another_is_fit() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&all, Timers::Tolerant);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let others: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let first_term = cluster.status(&leader).term;
+    for name in [others[0], others[1], leader.as_str()] {
+        let members = cluster.node(name).cluster().clone();
+        cluster.block_on(name, members.drain());
+    }
+
+    // A new leader has no reports yet, and must not take the others for fit.
+    let members = cluster.node(&leader).cluster().clone();
+    let moved = cluster.block_on(&leader, members.transfer_leader(Some(others[0])));
+    assert!(moved.is_ok(), "{moved:?}");
+    // The refusal shows that one node has led long enough to judge the disks.
+    for (free, is_refused) in [(1 << 20, true), (1 << 39, false)] {
+        for name in [leader.as_str(), others[1]] {
+            cluster.dir(name).disk.set_free(free);
+        }
+        cluster.wait("a decision on puts", |cluster| {
+            (cluster.status(others[0]).puts_refused == is_refused).then_some(())
+        });
+    }
+    // A poll that times out on a busy machine causes one more transfer.
+    let status = cluster.status(others[0]);
+    assert!(status.leads && status.term <= first_term + 2, "{status:?}");
+
+    cluster.kill(others[1]);
+    cluster.start(others[1]);
+    cluster.wait("the restarted node to lead", |cluster| {
+        cluster.status(others[1]).leads.then_some(())
+    });
+}
+
 /// Without the fast election (design 14), a follower would campaign only after the leader lease of
 /// 900 ms and an election timeout of at least 500 ms.
 #[test]

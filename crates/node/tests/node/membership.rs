@@ -1,6 +1,9 @@
 //! Tests of nodes that join, replace a member or are removed. See design 12.4.
 
-use trellis_cluster::{FatalError, Identity as _, IdentityChange};
+use std::sync::Arc;
+
+use trellis_api::assessment::{Warning, WarningKind};
+use trellis_cluster::{FatalError, Identity as _, IdentityChange, Inspector};
 use trellis_harness::{
     Timers,
     nodes::{Cluster, SHORT_LEASE},
@@ -111,6 +114,56 @@ fn a_removed_node_stops() {
         health.live && !health.ready,
         "a removed node stays live until it is stopped"
     );
+}
+
+#[test]
+fn a_removal_does_not_rely_on_a_voter_that_has_just_stopped() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&all, Timers::Tolerant);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    let leader = cluster.wait_leader(&all);
+    let followers: Vec<&str> = all.into_iter().filter(|name| *name != leader).collect();
+    let members = cluster.node(&leader).cluster().clone();
+    cluster.kill(followers[0]);
+    let result = cluster.block_on(&leader, members.remove_member(followers[1], true));
+    let reason = result.expect_err("a refusal").reason;
+    assert!(reason.contains("restart the others first"), "{reason}");
+    assert!(!cluster.status(followers[1]).draining);
+}
+
+struct DamagedData;
+
+impl Inspector for DamagedData {
+    fn warnings(&self) -> Vec<Warning> {
+        vec![Warning::new(
+            WarningKind::DataDamaged,
+            "a bad block",
+            "rebuild",
+        )]
+    }
+}
+
+#[test]
+fn the_only_intact_copy_is_not_removed_without_force() {
+    let all = ["n1", "n2"];
+    let mut cluster = Cluster::new(&["n1"]);
+    cluster.add_joining_host("n2", &["n1"]);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.wait_voters("n1", 2);
+    let members = cluster.node("n1").cluster().clone();
+    members.add_inspector(Arc::new(DamagedData));
+    cluster.wait("the warning", |cluster| {
+        let warnings = cluster.status("n1").assessment.warnings;
+        warnings
+            .into_iter()
+            .find(|warning| warning.is(WarningKind::DataDamaged))
+    });
+    let result = cluster.block_on("n1", members.remove_member("n2", false));
+    let reason = result.expect_err("a refusal").reason;
+    assert!(reason.contains("only intact copy"), "{reason}");
+    assert!(!cluster.status("n2").draining);
 }
 
 #[test]

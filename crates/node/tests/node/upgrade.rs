@@ -4,7 +4,7 @@
 use tokio::{runtime::Builder, time::timeout};
 use trellis_cluster::{Identity as _, IdentityChange};
 use trellis_consensus::{Consensus, ConsensusSettings, Member, Payload, testing::LocalNetwork};
-use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
+use trellis_harness::{Timers, WAIT_TIMEOUT, nodes::Cluster};
 use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Setting};
 use trellis_rpc::{ClusterId, codec::encode_leader_command};
 use trellis_types::Timestamp;
@@ -92,4 +92,41 @@ fn an_upgraded_cluster_keeps_its_level_until_the_upgrade_is_finished() {
     }
     let again = cluster.block_on(follower, members.finish_upgrade());
     assert!(again.is_ok_and(|result| result.contains("nothing to finish")));
+}
+
+#[test]
+fn the_level_does_not_rise_while_a_member_is_draining_or_down() {
+    let all = ["n1", "n2", "n3"];
+    let mut cluster = Cluster::with_timers(&["n1"], Timers::Tolerant);
+    write_dir_at_level(&cluster, "n1", 1);
+    cluster.add_joining_host("n2", &["n1"]);
+    cluster.add_joining_host("n3", &["n1"]);
+    cluster.start_all();
+    cluster.wait_ready(&all);
+    cluster.wait_voters("n1", 3);
+    let assert_refused = |cluster: &Cluster, cause: &str| {
+        for name in ["n1", "n2"] {
+            let members = cluster.node(name).cluster().clone();
+            let finish = cluster.block_on(name, members.finish_upgrade()).map(drop);
+            let request = cluster.block_on(name, members.require_level(2));
+            for result in [finish, request] {
+                let reason = result.expect_err("a refusal").reason;
+                assert!(reason.contains(cause), "{reason}");
+            }
+        }
+    };
+
+    let leaving = cluster.node("n3").cluster().clone();
+    cluster.block_on("n3", async move { leaving.drain().await });
+    assert_refused(&cluster, "n3 is draining");
+    cluster.kill("n3");
+    assert_refused(&cluster, "n3 is unreachable");
+
+    cluster.start("n3");
+    cluster.wait_ready(&all);
+    assert_eq!(cluster.status("n1").feature_level, 1);
+    let members = cluster.node("n1").cluster().clone();
+    let result = cluster.block_on("n1", members.finish_upgrade());
+    assert!(result.is_ok(), "{result:?}");
+    assert_eq!(cluster.status("n1").feature_level, FEATURE_LEVEL);
 }

@@ -28,6 +28,7 @@ fn three_voters() -> ClusterView {
         address: None,
         quarantined: false,
         unfit: false,
+        draining: false,
     };
     ClusterView {
         leader: NodeId(1),
@@ -435,4 +436,13 @@ fn leadership_goes_to_an_unfit_voter_rather_than_to_one_that_is_seconds_behind()
         .with_view(3, |member_view| member_view.unfit = true);
     assert_eq!(cluster_view.transferee(None), Some(NodeId(3)));
     assert_eq!(cluster_view.fit_transferee(), None);
+}
+
+#[test]
+fn a_dead_voter_is_no_alternative_to_a_draining_one() {
+    let one_draining = three_voters().with_view(2, |member_view| member_view.draining = true);
+    assert!(!one_draining.has_only_draining_candidates());
+    let other_dead = one_draining.with_dead(3);
+    assert!(other_dead.has_only_draining_candidates());
+    assert!(!other_dead.with_dead(2).has_only_draining_candidates());
 }
