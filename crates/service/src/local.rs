@@ -501,9 +501,21 @@ impl LocalQueues {
         }
         let level = feature.level();
         let detail = format!(
-            "{subject} requires feature level {level}: upgrade all nodes and run `trellis upgrade finish`"
+            "{subject} requires feature level {level}: upgrade all nodes and {}",
+            self.finish_advice()
         );
         Err(Problem::new(Code::UpgradeUnfinished, detail))
+    }
+
+    /// Says how to finish this group's upgrade. The client may have reached another group, where
+    /// the command would not help.
+    pub(crate) fn finish_advice(&self) -> String {
+        match self.routing() {
+            Some((group, _)) => format!(
+                "run `trellis upgrade finish` on a node of shard {group} (see `trellis group list`)"
+            ),
+            None => "run `trellis upgrade finish`".to_owned(),
+        }
     }
 
     /// Reports that this node may have kept a message of `queue` from its worker, or a worker from

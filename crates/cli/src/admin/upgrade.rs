@@ -1,5 +1,5 @@
 //! `trellis upgrade check`: decides whether nodes can be restarted or stopped without losing the
-//! quorum.
+//! quorum. `trellis upgrade finish`: enables the features of a new version.
 
 use std::{
     net::ToSocketAddrs as _,
@@ -8,12 +8,16 @@ use std::{
 };
 
 use clap::Args;
-use trellis_api::assessment::{Assessment, Warning, WarningKind};
+use serde_json::json;
+use trellis_api::{
+    admin::GroupsOverview,
+    assessment::{Assessment, Warning, WarningKind},
+};
 
 use super::{
     earlier_release,
     scale::ordinal,
-    status::{PROBING_STATUS_PATH, StatusSummary, counts},
+    status::{PROBING_STATUS_PATH, StatusSummary, counts, print_result},
 };
 use crate::{
     args::AdminArgs,
@@ -323,9 +327,69 @@ fn check_replicas(
     Err(Failure::new(Exit::Failed, message))
 }
 
+/// Runs `trellis upgrade finish`. It acts on one shard, and names the others that still need it.
+pub fn finish(admin: &AdminArgs) -> Result<(), Failure> {
+    let client = admin.connect()?;
+    print_result(client.post("/v1/upgrade/finish", &json!({}))?)?;
+    match read_shards(&client) {
+        Ok(overview) => print(&format_unfinished_shards(&overview)),
+        Err(failure) => notice(&format!(
+            "cannot check for other shards: {}; see `trellis group list`",
+            failure.message
+        )),
+    }
+    Ok(())
+}
+
+fn read_shards(client: &Client) -> Result<GroupsOverview, Failure> {
+    client.get("/v1/groups")?.parse()
+}
+
+/// Returns a line for each other shard that is not known to have the responding shard's level.
+fn format_unfinished_shards(overview: &GroupsOverview) -> String {
+    let shards = &overview.groups;
+    let own = shards.iter().find(|shard| shard.group == overview.group);
+    let own_level = own.and_then(|shard| shard.feature_level);
+    let mut text = String::new();
+    for shard in shards.iter().filter(|shard| shard.group != overview.group) {
+        let state = match shard.feature_level {
+            None => "has not reported its feature level".to_owned(),
+            Some(level) if Some(level) < own_level => format!("is still at feature level {level}"),
+            Some(_) => continue,
+        };
+        text.push_str(&format!(
+            "shard {} {state}: once its nodes run the new version, run `trellis upgrade finish` on one of them \
+             (peer addresses: {})\n",
+            shard.group,
+            shard.addresses.join(", ")
+        ));
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finish_names_the_shards_with_a_lower_or_unknown_level() {
+        let overview = json!({ "group": 1, "groups": [
+            { "group": 0, "feature_level": 6, "addresses": ["a:11301"] },
+            { "group": 1, "feature_level": 7 },
+            { "group": 2, "feature_level": 7 },
+            { "group": 3 },
+        ] });
+        let overview: GroupsOverview = serde_json::from_value(overview).expect("an overview");
+        let text = format_unfinished_shards(&overview);
+        let lines: Vec<&str> = text.lines().collect();
+        assert_eq!(lines.len(), 2, "{text}");
+        assert!(
+            lines[0].starts_with("shard 0 is still at feature level 6"),
+            "{text}"
+        );
+        assert!(lines[0].contains("a:11301"), "{text}");
+        assert!(lines[1].starts_with("shard 3 has not reported"), "{text}");
+    }
 
     #[test]
     fn a_node_that_was_quarantined_at_startup_knows_no_cluster() {

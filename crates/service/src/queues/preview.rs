@@ -75,7 +75,10 @@ pub(crate) async fn preview(
         )
     })?;
     if checked == Err(QueueError::MemoryFull) && converts_jobs && !is_lazy {
-        let detail = "there is not enough memory to convert this tube's jobs; after `trellis upgrade finish`, a tube of any size can be converted";
+        let detail = format!(
+            "there is not enough memory to convert this tube's jobs; to convert a tube of any size, first {}",
+            cx.local.finish_advice()
+        );
         return Err(Problem::new(Code::MemoryFull, detail));
     }
     checked?;
