@@ -14,7 +14,7 @@ use trellis_types::{Epoch, NodeId};
 use crate::{
     ClusterContext, ClusterHandle,
     assessment::{current, guard, self_check},
-    bootstrap::replacement,
+    bootstrap::{replacement, siblings},
     context::format_cluster_id,
     convert,
     election::poll::answer_poll,
@@ -49,7 +49,12 @@ impl MembershipService {
         request: Request<pb::HelloRequest>,
     ) -> Result<Response<pb::HelloReply>, Status> {
         let context = &self.context;
-        let request = request.into_inner();
+        let mut request = request.into_inner();
+        if request.is_sibling_probe {
+            siblings::on_hello(context, &request);
+            // The caller does not ask to participate, so it gets the reply to an anonymous hello.
+            request = pb::HelloRequest::default();
+        }
         let caller = NodeId(request.from);
         let ours = context.cluster();
         let theirs = request
@@ -61,12 +66,17 @@ impl MembershipService {
             duplicate::on_hello_from_duplicate(context, &request).await;
         }
         let replaced_cluster = context.identity.get().replaced_cluster;
-        if theirs.is_some() && theirs == replaced_cluster {
-            replacement::on_hello_from_old_cluster(context, &request);
-        } else if let (false, Some(theirs), Some(member)) =
-            (is_same_cluster, theirs, request.expected_member.clone())
-        {
-            missing::on_hello_for_member(context, theirs, &member.into(), &request.address);
+        let ancestors = context.ancestors();
+        if !is_same_cluster && let Some(theirs) = theirs {
+            if ancestors.contains(&theirs) {
+                replacement::on_hello_from_old_cluster(context, theirs, &request);
+            } else if let Some(member) = missing::displaced_member(context, &request) {
+                // A sibling must not make this node refuse the clients that it already serves.
+                let is_sibling = siblings::on_hello(context, &request);
+                if !is_sibling {
+                    missing::on_hello_for_member(context, theirs, &member, &request.address);
+                }
+            }
         }
         if !is_same_cluster && ours.is_some() {
             let (ours, theirs) = (format_cluster_id(ours), format_cluster_id(theirs));
@@ -118,6 +128,11 @@ impl MembershipService {
             duplicate,
             awaited_members: replacement::awaited_members(context),
             replaced_cluster: replaced_cluster.map(convert::encode_cluster_id),
+            ancestors: ancestors
+                .into_iter()
+                .map(convert::encode_cluster_id)
+                .collect(),
+            unstarted_data_ms: context.unstarted_data_ms(),
             last_log: last_log.map(Into::into),
             draining: context.is_draining(),
             scrub: rebuild_source::answer(context, request.scrub_age_max_ms),

@@ -2,8 +2,11 @@
 //!
 //! `plan` decides and `task` carries out its steps, also for a node that replaces a dead one.
 //! `replacement` concerns something else: a whole cluster that a restore or recovery has created in
-//! place of another.
+//! place of another. `siblings` looks for a second such cluster, and `lineage` decides between
+//! them.
 
+mod lineage;
 pub(crate) mod plan;
 pub(crate) mod replacement;
+pub(crate) mod siblings;
 pub(crate) mod task;

@@ -18,19 +18,20 @@ use std::{
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 use trellis_consensus::time;
-use trellis_rpc::pb;
+use trellis_rpc::{ClusterId, pb};
 use trellis_types::manual_link;
 
-use super::plan::Seed;
-use crate::{ClusterContext, HelloError, IdentityChange, context::format_cluster_id, convert};
+use super::{lineage::Lineage, plan::Seed};
+use crate::{ClusterContext, HelloError, IdentityChange};
 
 /// How often the first node checks whether all initial members are voters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a fork is logged.
 const FORK_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the status shows a fork after it was last logged.
-const FORK_WARNING_TTL: Duration = Duration::from_secs(60);
+/// How long the status shows a fork after it was last logged. This exceeds the log interval by
+/// more than a round of probes, so the warning stays while the fork lasts.
+const FORK_WARNING_TTL: Duration = Duration::from_secs(15);
 
 /// The names of the initial members that have yet to join this replacement cluster. Empty on any
 /// node but its first.
@@ -69,20 +70,13 @@ pub(crate) async fn await_initial_members(context: Arc<ClusterContext>) {
 
 /// Checks whether a hello response comes from a cluster that has replaced this node's cluster.
 pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, address: &str) {
-    let replaced = reply
-        .replaced_cluster
-        .as_deref()
-        .and_then(convert::decode_cluster_id);
-    let new = reply
-        .cluster
-        .as_deref()
-        .and_then(convert::decode_cluster_id);
-    let (Some(old), Some(new)) = (replaced, new) else {
+    let (Some(old), Some(other)) = (context.cluster(), Lineage::from_reply(reply)) else {
         return;
     };
-    if context.cluster() != Some(old) {
+    if !other.descends_from(old) {
         return;
     }
+    let new = other.cluster;
     let reported_by = format!("{} at {address}", reply.name);
     if context.serving_time() > Duration::ZERO {
         if reply.leader.is_some() {
@@ -101,11 +95,14 @@ pub(crate) fn on_hello_reply(context: &ClusterContext, reply: &pb::HelloReply, a
     });
 }
 
-/// Handles a hello from a node of the cluster that this one replaced, and records a fork if that
+/// Handles a hello from a node of a cluster that this one replaced, and records a fork if that
 /// node is serving. A starting node without a leader stops by itself when it reads the response.
-pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::HelloRequest) {
+pub(crate) fn on_hello_from_old_cluster(
+    context: &ClusterContext,
+    old: ClusterId,
+    request: &pb::HelloRequest,
+) {
     if request.serving_ms > 0 {
-        let old = format_cluster_id(context.identity.get().replaced_cluster);
         let (name, address) = (&request.name, &request.address);
         record_fork(
             context,
@@ -114,9 +111,9 @@ pub(crate) fn on_hello_from_old_cluster(context: &ClusterContext, request: &pb::
     }
 }
 
-/// Logs that a cluster and its replacement are both serving clients, at most once per
+/// Logs that two clusters with the same jobs are both serving clients, at most once per
 /// [`FORK_LOG_INTERVAL`].
-fn record_fork(context: &ClusterContext, detail: &str) {
+pub(super) fn record_fork(context: &ClusterContext, detail: &str) {
     let mut warning = context.fork_warning.lock();
     let now = time::now();
     let is_due = |since: Instant| now.saturating_duration_since(since) >= FORK_LOG_INTERVAL;
@@ -125,8 +122,8 @@ fn record_fork(context: &ClusterContext, detail: &str) {
         .is_none_or(|(logged_at, _)| is_due(*logged_at))
     {
         let reason = format!(
-            "two clusters have the same jobs: {detail}; stop one of them, and see {} to move \
-             the jobs that only it has",
+            "two clusters have the same jobs: {detail}; choose one to keep, and save a backup of the other; then \
+             stop the other's nodes, run `trellis rebuild --force --data-dir DIR` on each, and start them again ({})",
             manual_link("docs/errors/replaced-cluster.md")
         );
         error!(why = reason);

@@ -171,6 +171,20 @@ pub enum HelloError {
         /// The name and address of the new cluster's node that responded.
         reported_by: String,
     },
+    /// This node was just restored or recovered, but another cluster has data of the same origin.
+    #[error(
+        "another cluster already has these jobs: {reported_by} belongs to cluster {cluster}, which was restored or \
+         recovered from the same cluster as this node; only one machine needs a restore or recovery; to join that \
+         cluster, run `trellis rebuild --force --data-dir DIR` on this machine, and start this node again; to use \
+         this node's data instead, see {}",
+        manual_link("docs/errors/replaced-cluster.md")
+    )]
+    Sibling {
+        /// The other cluster.
+        cluster: ClusterId,
+        /// The name and address of its node.
+        reported_by: String,
+    },
     /// Another process is running with this node's ID.
     #[error(
         "node {id} is already running at {address}, and this data directory is a copy of its directory; stop this \

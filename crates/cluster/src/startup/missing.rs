@@ -14,7 +14,7 @@ use futures::future::join_all;
 use tokio::time::sleep;
 use tracing::error;
 use trellis_consensus::{Member, time};
-use trellis_rpc::ClusterId;
+use trellis_rpc::{ClusterId, pb};
 use trellis_types::manual_link;
 
 use super::duplicate;
@@ -68,8 +68,30 @@ pub(crate) async fn contact_missing_members(context: Arc<ClusterContext>) {
     }
 }
 
-/// Handles a hello from a node of another cluster that expects `member` at this address. If this
-/// node is alone and has that member's name, it records the conflict and refuses clients.
+/// Returns the member that a node of another cluster expects at this address, if this node is alone
+/// and has taken that member's place.
+pub(crate) fn displaced_member(
+    context: &ClusterContext,
+    request: &pb::HelloRequest,
+) -> Option<Member> {
+    let member = Member::from(request.expected_member.clone()?);
+    if member.name != context.name() {
+        return None;
+    }
+    if !context.has_log() {
+        return context.bootstrap.is_alone().then_some(member);
+    }
+    // A clone has the node IDs of its original, and probes its former address. A member that has
+    // lost its disk has a new ID, and no ancestors.
+    let is_from_clone = member.id == context.id()
+        || (member.id.0 == request.from && !context.ancestors().is_empty());
+    // The advice needs the caller's address, which it sends once it has passed its self-check.
+    let has_address = !request.address.is_empty();
+    let is_alone = context.membership().members.len() == 1;
+    (is_alone && has_address && !is_from_clone).then_some(member)
+}
+
+/// Records that `cluster` expects the [`displaced_member`] at this address, and refuses clients.
 pub(crate) fn on_hello_for_member(
     context: &ClusterContext,
     cluster: ClusterId,
@@ -77,14 +99,6 @@ pub(crate) fn on_hello_for_member(
     caller_address: &str,
 ) {
     let has_log = context.has_log();
-    let alone = if has_log {
-        context.membership().members.len() == 1
-    } else {
-        context.bootstrap.is_alone()
-    };
-    if !alone || member.name != context.name() {
-        return;
-    }
     let advice = if has_log {
         "this node has formed a separate cluster: stop it, move its data directory aside (it has the only copy \
              of any jobs put since then), and start it"

@@ -63,6 +63,12 @@ pub(crate) async fn send_hello(
                     .accept(id, BootId(reply.boot_id));
             }
             replacement::on_hello_reply(context, &reply, address);
+            if cluster.is_none() && reply.unstarted_data_ms.is_some() {
+                // That node may still yield to a sibling, so this one must not bind itself to it.
+                return Err(
+                    "was restored or recovered, and has not started its cluster yet".to_owned(),
+                );
+            }
             let response = convert::decode_hello(reply);
             if let (Some(ours), Some(theirs)) = (cluster, response.cluster)
                 && ours != theirs

@@ -4,7 +4,8 @@
 //! 1. A node without a log entry first bootstraps or joins a cluster ([`bootstrap_or_join`]).
 //! 2. Every node then repeats the hello handshake until [`decide_hello`] lets it proceed and its
 //!    [`SelfCheck`] finds no duplicate. Until then it neither votes nor accepts entries.
-//! 3. The node starts Raft. The initializer of a new cluster also writes the first log entry.
+//! 3. A node that was just restored or recovered looks for another cluster with the same jobs.
+//! 4. The node starts Raft. The initializer of a new cluster also writes the first log entry.
 //!
 //! See design 12.3 and 12.5.
 
@@ -30,7 +31,10 @@ use super::{
 };
 use crate::{
     ClusterContext, FatalError,
-    bootstrap::task::{InitialCluster, bootstrap_or_join, join_if_cluster_exists},
+    bootstrap::{
+        siblings,
+        task::{InitialCluster, bootstrap_or_join, join_if_cluster_exists},
+    },
     lifecycle::Stage,
 };
 
@@ -61,6 +65,7 @@ pub(crate) async fn start_participating(
             break initial_cluster;
         }
     };
+    siblings::check_first_start(&context).await?;
     consensus.run();
     context.has_participated.store(true, Ordering::Relaxed);
     // This is the only place that sets it, so the call cannot fail.
