@@ -227,7 +227,7 @@ pub(crate) fn list(directory: &Path, verify: bool, as_json: bool) -> Result<(), 
         print(&format!("no backups in {}\n", directory.display()));
     } else {
         let heading = [
-            "name", "written", "jobs", "bytes", "cluster", "shard", "state",
+            "name", "written", "jobs", "bytes", "cluster", "shard", "level", "state",
         ]
         .map(str::to_owned);
         let rows = backups.iter().map(|backup| row(backup, directory, verify));
@@ -286,7 +286,7 @@ fn describe(entry: BackupEntry, verify: bool, is_quiet: bool) -> ListedBackup {
     ListedBackup::Described { summary, error }
 }
 
-fn row(backup: &ListedBackup, directory: &Path, verify: bool) -> [String; 7] {
+fn row(backup: &ListedBackup, directory: &Path, verify: bool) -> [String; 8] {
     let (file, summary, error) = match backup {
         ListedBackup::Described { summary, error } => {
             (&summary.file, Some(summary), error.as_ref())
@@ -307,6 +307,7 @@ fn row(backup: &ListedBackup, directory: &Path, verify: bool) -> [String; 7] {
         optional_cell(summary.map(|summary| summary.bytes)),
         optional_cell(summary.and_then(|summary| summary.cluster.as_ref())),
         optional_cell(summary.and_then(|summary| summary.group())),
+        optional_cell(summary.map(|summary| summary.feature_level)),
         state.to_owned(),
     ]
 }

@@ -19,7 +19,7 @@ pub struct BackupSummary {
     pub(super) written: String,
     written_ms: u64,
     version: String,
-    feature_level: u32,
+    pub(super) feature_level: u32,
     /// The ID of the cluster, or `None` if that field of the header is malformed.
     pub(super) cluster: Option<String>,
     /// The ID of the node that wrote the backup.
@@ -117,6 +117,7 @@ impl BackupSummary {
             bytes,
             written,
             version,
+            feature_level,
             name,
             term,
             index,
@@ -142,7 +143,7 @@ impl BackupSummary {
         let cluster = self.cluster.as_deref().unwrap_or("unknown");
         format!(
             "{jobs}\n\
-             written {written} ({age} ago) by {name}, Trellis {version}\n\
+             written {written} ({age} ago) by {name}, Trellis {version}, feature level {feature_level}\n\
              shard {group}, cluster {cluster}, entry {term}/{index}, digest {digest}\n\
              {bytes} bytes\n"
         )
