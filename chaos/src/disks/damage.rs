@@ -21,7 +21,7 @@ use super::{
     outcome::{Outcome, Violation},
 };
 use crate::{
-    cluster::{Cluster, poll_until},
+    cluster::{Cluster, poll_until, wait_until},
     result::FaultRecord,
 };
 
@@ -239,10 +239,11 @@ fn recover(cluster: &mut Cluster, survivor: usize, others: [usize; 2]) -> Result
         serde_json::from_str(&cluster.run_offline(survivor, &["recover", "--json"])?)?;
     let old_cluster_id = report["cluster"].as_str().unwrap_or_default();
     cluster.run_offline(survivor, &["recover", "--give-up", old_cluster_id])?;
+    cluster.start(survivor)?;
     for node in others {
-        cluster.run_offline(node, &["rebuild"])?;
-    }
-    for node in [survivor, others[0], others[1]] {
+        wait_until(TIMEOUT, "the new cluster permits the rebuild", || {
+            cluster.run_offline(node, &["rebuild"])
+        })?;
         cluster.start(node)?;
     }
     Ok(())

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use trellis_queue::FEATURE_LEVEL;
 
 use crate::OpenError;
+use crate::owner::check_owner;
 
 /// The format of a new directory, and the oldest that this binary reads. Format 1 stored the log in
 /// RocksDB.
@@ -202,7 +203,31 @@ pub(crate) fn open_format(dir: &Path) -> Result<FormatFile, OpenError> {
     })
 }
 
+/// Returns the error for a directory in which no node was found. The files of a directory that this
+/// user cannot read only seem to be missing.
+pub(crate) fn no_node(dir: &Path) -> OpenError {
+    let dir = dir.to_owned();
+    match dir.join("FORMAT").try_exists() {
+        Err(source) => OpenError::Io {
+            action: "cannot read the data directory",
+            dir,
+            source,
+        },
+        Ok(_) => OpenError::NoNode { dir },
+    }
+}
+
+/// Like [`lock`], but creates no file. No process is using a directory that has no `LOCK`.
+pub(crate) fn lock_existing(dir: &Path) -> Result<Option<DirLock>, OpenError> {
+    if dir.join("LOCK").exists() {
+        lock(dir).map(Some)
+    } else {
+        check_owner(dir).map(|()| None)
+    }
+}
+
 pub(crate) fn lock(dir: &Path) -> Result<DirLock, OpenError> {
+    check_owner(dir)?;
     let io_error = |source| OpenError::Io {
         action: "cannot open LOCK in the data directory",
         dir: dir.to_owned(),

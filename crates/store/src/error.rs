@@ -22,6 +22,13 @@ pub enum OpenError {
         pid: Option<String>,
     },
 
+    /// This process runs as root, and the directory belongs to the user with the ID `owner`.
+    #[error(
+        "{} belongs to another user, who could not open the files that root creates; nothing was changed",
+        dir.display()
+    )]
+    OtherUser { dir: PathBuf, owner: u32 },
+
     /// A newer version of Trellis wrote the directory.
     #[error(
         "the data directory {} has format {found}, but this binary reads only formats up to {supported}; use the newer \
@@ -87,7 +94,7 @@ pub enum OpenError {
     /// A restore requires an empty directory, but this one already contains a node.
     #[error(
         "the data directory {} already contains a node; nothing was changed: `trellis restore` creates a new \
-         cluster and requires an empty directory",
+         cluster and requires an empty directory; to replace that node, rename its directory first",
         dir.display()
     )]
     ContainsNode { dir: PathBuf },

@@ -90,10 +90,7 @@ impl IdentityStore {
         failure: FailureLatch,
         to_open_error: impl Fn(io::Error) -> OpenError,
     ) -> Result<Self, OpenError> {
-        let stored = engine
-            .named_value(VALUE_NAME)
-            .and_then(|raw| raw.map(|raw| decode(&raw)).transpose());
-        let current = match stored.map_err(&to_open_error)? {
+        let current = match Self::read(engine.as_ref()).map_err(&to_open_error)? {
             Some(identity) => identity,
             None if !log.is_pristine() => {
                 return Err(to_open_error(codec::invalid_data(
@@ -125,6 +122,12 @@ impl IdentityStore {
         Ok(Self {
             state: Arc::new(state),
         })
+    }
+
+    /// Reads the identity without generating one.
+    pub(crate) fn read(engine: &dyn LogEngine) -> io::Result<Option<StoredIdentity>> {
+        let raw = engine.named_value(VALUE_NAME)?;
+        raw.map(|raw| decode(&raw)).transpose()
     }
 
     /// Whether the log has no identity yet.

@@ -28,10 +28,12 @@ mod failure;
 mod free_space;
 mod id_gap;
 mod identity;
+mod inspect;
 mod log;
 mod member_list;
 mod metrics;
 mod options;
+mod owner;
 mod page_cache;
 mod permissions;
 mod quarantine;
@@ -56,14 +58,17 @@ pub use clock_file::{read_clock_checkpoint, write_clock_checkpoint};
 pub use error::{IdentityError, OpenError};
 pub use free_space::free_space;
 pub use identity::{IdentityStore, StoredIdentity};
+pub use inspect::{has_no_entries, read_identity};
 pub use log::{LogEngine, LogOp, LogReader, LogStore};
 pub use member_list::{
     ListedMember, is_only_voter, local_name, other_voters, write_local_name, write_member_list,
 };
 pub use metrics::{LogMetrics, StateMetrics};
 pub use options::{FailStop, LogOptions, StateOptions, StoreOptions};
+pub use owner::{check_new_owner, check_owner};
 pub use quarantine::{
-    Quarantine, QuarantineKind, has_evidence, is_being_rebuilt, rebuild, rebuild_at_next_start,
+    Quarantine, QuarantineKind, check_rebuildable, has_evidence, is_being_rebuilt, moved_nodes,
+    rebuild, rebuild_at_next_start,
 };
 pub use recover::OfflineReplica;
 pub use salvage::salvage;

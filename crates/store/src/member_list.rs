@@ -42,6 +42,17 @@ pub fn write_member_list(dir: &Path, members: &[ListedMember]) -> io::Result<()>
     )
 }
 
+/// Records that the node in `dir` is the only member of its cluster.
+pub(crate) fn write_only_member(dir: &Path, name: &str, address: &str) -> io::Result<()> {
+    let member = ListedMember {
+        name: name.to_owned(),
+        address: address.to_owned(),
+        voter: true,
+        is_local: true,
+    };
+    write_member_list(dir, &[member])
+}
+
 /// Whether the `members` file in `dir` lists this node as the only voter, so that no other node is
 /// sure to have its jobs. Returns false if the file cannot be read.
 pub fn is_only_voter(dir: &Path) -> bool {

@@ -20,6 +20,7 @@ use crate::OpenError;
 use crate::clock_file::CLOCK_FILE;
 use crate::data_dir::{self, replace_file, sync_dir};
 use crate::member_list::MEMBERS_FILE;
+use crate::owner::check_owner;
 
 /// The content of a quarantine file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,12 +178,7 @@ pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
         dir: dir.to_owned(),
         source,
     };
-    let exists = |name: &str| dir.join(name).exists();
-    if !exists(Quarantine::FILE_NAME) && !NODE_FILES.iter().any(|name| exists(name)) {
-        return Err(OpenError::NoNode {
-            dir: dir.to_owned(),
-        });
-    }
+    check_rebuildable(dir)?;
     let _lock = data_dir::lock(dir)?;
     let previous = Quarantine::read(dir).map_err(io_error)?;
     let quarantine = match previous {
@@ -197,6 +193,26 @@ pub fn rebuild(dir: &Path) -> Result<PathBuf, OpenError> {
     };
     quarantine.write(dir).map_err(io_error)?;
     finish_rebuild(dir, &quarantine).map_err(io_error)
+}
+
+/// Fails unless `dir` contains a node that this user may move aside.
+pub fn check_rebuildable(dir: &Path) -> Result<(), OpenError> {
+    let exists = |name: &str| dir.join(name).exists();
+    if !exists(Quarantine::FILE_NAME) && !NODE_FILES.iter().any(|name| exists(name)) {
+        return Err(data_dir::no_node(dir));
+    }
+    check_owner(dir)
+}
+
+/// Returns the subdirectories of `evidence` to which rebuilds have moved a node, oldest first.
+pub fn moved_nodes(dir: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(dir.join(EVIDENCE_DIR)) else {
+        return Vec::new();
+    };
+    let paths = entries.flatten().map(|entry| entry.path());
+    let mut nodes: Vec<PathBuf> = paths.filter(|path| path.join("log").exists()).collect();
+    nodes.sort();
+    nodes
 }
 
 /// Schedules a [`rebuild`] for the next time that the directory is opened, for a process that
@@ -248,6 +264,13 @@ pub(crate) fn finish_rebuild(dir: &Path, quarantine: &Quarantine) -> io::Result<
         return Err(io::Error::other("no rebuild is in progress"));
     };
     let evidence = dir.join(EVIDENCE_DIR).join(evidence_name);
+    if dir.join("log").exists() && evidence.join("log").exists() {
+        return Err(io::Error::other(format!(
+            "a rebuild would overwrite {}; if you copied the data back from there, delete {}",
+            evidence.display(),
+            dir.join(Quarantine::FILE_NAME).display()
+        )));
+    }
     fs::create_dir_all(&evidence)?;
     for name in NODE_FILES {
         match fs::rename(dir.join(name), evidence.join(name)) {
@@ -336,6 +359,25 @@ mod tests {
         assert!(path("evidence/17/quarantine").exists());
         assert!(has_evidence(dir.path()));
         assert!(matches!(rebuild(dir.path()), Err(OpenError::NoNode { .. })));
+    }
+
+    #[test]
+    fn a_rebuild_does_not_overwrite_earlier_evidence() {
+        let dir = tempfile::tempdir().unwrap();
+        let create_node = |format: &str| {
+            fs::create_dir(dir.path().join("log")).unwrap();
+            fs::write(dir.path().join("FORMAT"), format).unwrap();
+        };
+        create_node("first");
+        let first = rebuild(dir.path()).unwrap();
+        create_node("second");
+        let marker = dir.path().join(Quarantine::FILE_NAME);
+        fs::copy(first.join(Quarantine::FILE_NAME), &marker).unwrap();
+        assert!(rebuild(dir.path()).is_err());
+        fs::remove_file(marker).unwrap();
+        let second = rebuild(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(first.join("FORMAT")).unwrap(), "first");
+        assert_eq!(moved_nodes(dir.path()), [first, second]);
     }
 
     #[test]

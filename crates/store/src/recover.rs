@@ -5,18 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use trellis_consensus::raft::Entry;
-use trellis_consensus::{LoadedState, Member, Membership, Payload, Position, StateStore as _};
+use trellis_consensus::{LoadedState, Member, Membership, Payload, Position};
 use trellis_queue::{FEATURE_LEVEL, LeaderCommand, Machine, ReplacedCluster, Setting};
-use trellis_rpc::{ClusterId, codec::encode_leader_command};
+use trellis_rpc::{ClusterId, codec::encode_leader_command, pb::ClockCheckpoint};
 
-use crate::data_dir::sync_dir;
+use crate::data_dir::{self, DirLock, no_node, sync_dir};
 use crate::id_gap::id_gap;
+use crate::inspect::{check_log, open_log, read_state};
 use crate::log::{LogEngine, forced_commit_ops};
+use crate::member_list::write_only_member;
+use crate::permissions::make_private;
+use crate::store::{StorePart, check_quarantine, to_open_error};
 use crate::{
-    OpenError, OpenStore, Quarantine, Store, StoreOptions, StoredIdentity, codec, is_being_rebuilt,
+    IdentityStore, OpenError, OpenStore, Quarantine, Store, StoreOptions, StoredIdentity, codec,
+    is_being_rebuilt,
 };
 
 /// The size of the entries that each read returns during replay.
@@ -26,51 +30,86 @@ const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 /// not know to be committed. It keeps the data directory locked.
 pub struct OfflineReplica {
     dir: PathBuf,
-    store: OpenStore,
-    engine: Arc<dyn LogEngine>,
+    options: StoreOptions,
+    lock: Option<DirLock>,
+    identity: StoredIdentity,
+    quarantine_reason: Option<String>,
+    checkpoint: Option<ClockCheckpoint>,
     loaded: LoadedState,
     last_position: Position,
 }
 
 impl OfflineReplica {
-    /// Loads the node in the data directory `dir`, without changing its entries, vote or identity.
+    /// Loads the node in the data directory `dir`, without changing any file.
     ///
     /// # Errors
     ///
     /// The directory is in use, is damaged, or contains no node that has been part of a cluster.
     pub fn open(dir: &Path, options: StoreOptions) -> Result<Self, OpenError> {
-        let no_node = || OpenError::NoNode {
-            dir: dir.to_owned(),
-        };
-        // Opening such a directory would create a new node in it.
-        if !dir.join("FORMAT").exists() || !dir.join("log").exists() || is_being_rebuilt(dir) {
-            return Err(no_node());
+        if !dir.join("FORMAT").exists() || !dir.join("log").exists() {
+            return Err(no_node(dir));
         }
-        let io_error = |source| OpenError::Io {
+        let lock = data_dir::lock_existing(dir)?;
+        if is_being_rebuilt(dir) {
+            return Err(no_node(dir));
+        }
+        let quarantine_reason = check_quarantine(dir)?;
+        let format = fs::read(dir.join("FORMAT")).map_err(|source| OpenError::Io {
+            action: "cannot read FORMAT in the data directory",
+            dir: dir.to_owned(),
+            source,
+        })?;
+        data_dir::check_format(dir, &String::from_utf8_lossy(&format))?;
+
+        let log_error = |error| to_open_error(dir, "cannot read the log in", error, StorePart::Log);
+        let log = open_log(dir, &options).map_err(log_error)?;
+        let (mut loaded, current) = read_state(dir).map_err(|error| {
+            to_open_error(dir, "cannot read the state in", error, StorePart::State)
+        })?;
+        let applied = loaded.applied.map(|position| position.index);
+        let identity = check_log(&log, &options, applied, current).map_err(log_error)?;
+        // The entries are intact, so a failure here is not damage.
+        replay(&log, &mut loaded).map_err(|source| OpenError::Io {
             action: "cannot read the log in",
             dir: dir.to_owned(),
             source,
-        };
-        let mut engine = None;
-        let store = Store::open_with(dir, options, |inner| {
-            engine = Some(inner.clone());
-            inner
         })?;
-        let engine = engine.ok_or_else(no_node)?;
-        let mut loaded = store.state.load().map_err(io_error)?;
-        replay(engine.as_ref(), &mut loaded).map_err(io_error)?;
-        let last_position = loaded.applied.ok_or_else(no_node)?;
+        let checkpoint = if IdentityStore::maintains_clock_file(&log).map_err(log_error)? {
+            crate::clock_file::read_clock_checkpoint(dir)
+        } else {
+            None
+        };
         Ok(Self {
             dir: dir.to_owned(),
-            store,
-            engine,
+            options,
+            lock,
+            identity: identity.ok_or_else(|| no_node(dir))?,
+            quarantine_reason,
+            checkpoint,
+            last_position: loaded.applied.ok_or_else(|| no_node(dir))?,
             loaded,
-            last_position,
         })
     }
 
+    /// Opens the directory for writing, without releasing its lock in between.
+    fn open_store(&mut self) -> Result<OpenStore, OpenError> {
+        let lock = match self.lock.take() {
+            Some(lock) => lock,
+            None => data_dir::lock(&self.dir)?,
+        };
+        make_private(&self.dir);
+        let reason = self.quarantine_reason.clone();
+        Store::open_locked(
+            &self.dir,
+            self.options.clone(),
+            |engine| engine,
+            lock,
+            reason,
+        )
+    }
+
     pub fn identity(&self) -> &StoredIdentity {
-        &self.store.identity
+        &self.identity
     }
 
     /// Returns the position of the last entry in the log.
@@ -81,7 +120,7 @@ impl OfflineReplica {
     /// Returns when the last entry was written, in milliseconds since 1970. Without a clock
     /// checkpoint, this is the entry's cluster time, which may differ from the calendar.
     pub fn last_written_ms(&self) -> u64 {
-        let checkpoint = crate::clock_file::read_clock_checkpoint(&self.dir).unwrap_or_default();
+        let checkpoint = self.checkpoint.unwrap_or_default();
         let timestamp = self.loaded.machine.now();
         timestamp
             .after_ms(checkpoint.wall_ms)
@@ -101,7 +140,7 @@ impl OfflineReplica {
 
     /// Returns the reason if the directory is quarantined, in which case its state may be wrong.
     pub fn quarantine_reason(&self) -> Option<&str> {
-        self.store.quarantine_reason.as_deref()
+        self.quarantine_reason.as_deref()
     }
 
     /// Whether the node is quarantined because it has committed entries that its cluster has lost.
@@ -120,15 +159,21 @@ impl OfflineReplica {
     /// # Errors
     ///
     /// An I/O error, after which the change may or may not have taken effect.
-    pub fn force_new_cluster(self) -> io::Result<ClusterId> {
-        let node_id = self.store.identity.node;
+    pub fn force_new_cluster(mut self) -> io::Result<ClusterId> {
+        let store = self.open_store().map_err(|error| match error {
+            OpenError::Io { source, .. } => source,
+            other => io::Error::other(other),
+        })?;
+        let node_id = self.identity.node;
         let current_member = self.loaded.membership.members.get(&node_id);
         let member = current_member.cloned().unwrap_or_else(|| Member {
             id: node_id,
-            name: self.store.identity.name.clone(),
+            name: self.identity.name.clone(),
             address: String::new(),
         });
-        let term = self.last_position.term.max(self.store.log.vote_term()) + 1;
+        // This comes first, so that a rebuild is refused even after an interrupted recovery.
+        write_only_member(&self.dir, &member.name, &member.address)?;
+        let term = self.last_position.term.max(store.log.vote_term()) + 1;
         let position = Position {
             term,
             leader: node_id,
@@ -150,7 +195,7 @@ impl OfflineReplica {
             LeaderCommand::Set(Setting::FeatureLevel(FEATURE_LEVEL)),
             LeaderCommand::SkipIds(id_gap(self.machine())),
         ];
-        let replaced = self.store.identity.cluster.map(|cluster| {
+        let replaced = self.identity.cluster.map(|cluster| {
             LeaderCommand::RecordReplaced(ReplacedCluster {
                 group: self.machine().group(),
                 cluster_id: cluster.halves(),
@@ -168,9 +213,9 @@ impl OfflineReplica {
         let cluster = ClusterId(rand::random_range(1..=u128::MAX));
         let identity = StoredIdentity {
             cluster: Some(cluster),
-            replaced_cluster: self.store.identity.cluster,
+            replaced_cluster: self.identity.cluster,
             admits_initial_members: true,
-            ..self.store.identity.clone()
+            ..self.identity.clone()
         };
         let frames =
             [entry, Entry::from_payload(last_position, payload)].map(|entry| entry.to_bytes());
@@ -178,7 +223,7 @@ impl OfflineReplica {
         ops.extend(forced_commit_ops(last_position, &frames));
         // This node may have been down during a clock step, and no majority is left to outvote it.
         crate::clock_file::remove(&self.dir)?;
-        self.engine.write(&ops)?;
+        store.log.engine().write(&ops)?;
         self.end_quarantine()?;
         Ok(cluster)
     }
@@ -199,7 +244,7 @@ impl OfflineReplica {
     }
 
     fn end_quarantine(&self) -> io::Result<()> {
-        if self.store.quarantine_reason.is_some() {
+        if self.quarantine_reason.is_some() {
             fs::remove_file(self.dir.join(Quarantine::FILE_NAME))?;
             sync_dir(&self.dir)?;
         }

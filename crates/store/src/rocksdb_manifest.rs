@@ -62,9 +62,48 @@ const END_BYTES_MAX: usize = 16 * 1024 * 1024;
 ///
 /// `InvalidData` if `CURRENT` is invalid, or the MANIFEST that it names is damaged or missing.
 pub(crate) fn check_and_repair(dir: &Path) -> io::Result<()> {
+    let Some((name, offset)) = find_torn_batch(dir)? else {
+        return Ok(());
+    };
+    let file = fs::OpenOptions::new().write(true).open(dir.join(&name))?;
+    let length = file.metadata()?.len();
+    file.set_len(offset)?;
+    file.sync_all()?;
+    tracing::warn!(
+        name,
+        bytes = length - offset,
+        "discarding an incomplete last write left by a power failure; nothing depended on it"
+    );
+    Ok(())
+}
+
+/// Like [`check_and_repair`], but leaves the database unchanged. If it needs the repair, this
+/// returns a temporary directory with the repaired MANIFEST and links to the other files.
+pub(crate) fn repaired_copy(dir: &Path) -> io::Result<Option<tempfile::TempDir>> {
+    let Some((name, offset)) = find_torn_batch(dir)? else {
+        return Ok(None);
+    };
+    let entries: Vec<fs::DirEntry> =
+        fs::read_dir(dir.canonicalize()?)?.collect::<io::Result<_>>()?;
+    // In a container, the data volume may be the only writable place.
+    let copy = tempfile::tempdir().or_else(|_| tempfile::tempdir_in(dir))?;
+    for entry in entries {
+        let target = copy.path().join(entry.file_name());
+        if entry.file_name() == name.as_str() {
+            let mut valid = fs::File::open(entry.path())?.take(offset);
+            io::copy(&mut valid, &mut fs::File::create(target)?)?;
+        } else {
+            std::os::unix::fs::symlink(entry.path(), target)?;
+        }
+    }
+    Ok(Some(copy))
+}
+
+/// Returns the name of the MANIFEST and the offset of its last batch, if that batch is torn.
+fn find_torn_batch(dir: &Path) -> io::Result<Option<(String, u64)>> {
     let name = match fs::read_to_string(dir.join("CURRENT")) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             return Err(codec::invalid_data("CURRENT is not valid UTF-8"));
         }
@@ -81,20 +120,9 @@ pub(crate) fn check_and_repair(dir: &Path) -> io::Result<()> {
         }
         Err(error) => return Err(error),
     };
-    let length = manifest.metadata()?.len();
     match classify_file(manifest)? {
-        ManifestEnd::Normal => Ok(()),
-        ManifestEnd::TornBatch(offset) => {
-            let file = fs::OpenOptions::new().write(true).open(dir.join(name))?;
-            file.set_len(offset as u64)?;
-            file.sync_all()?;
-            tracing::warn!(
-                name,
-                bytes = length - offset as u64,
-                "discarding an incomplete last write left by a power failure; nothing depended on it"
-            );
-            Ok(())
-        }
+        ManifestEnd::Normal => Ok(None),
+        ManifestEnd::TornBatch(offset) => Ok(Some((name.to_owned(), offset as u64))),
         ManifestEnd::Damaged(offset) => Err(codec::invalid_data(format!(
             "{name} is damaged at byte {offset}, before its last record"
         ))),

@@ -9,11 +9,11 @@ use std::{fs, io};
 
 use trellis_types::JobId;
 
+use crate::inspect::verify_log;
 use crate::quarantine::{EVIDENCE_DIR, Quarantine, QuarantineKind, is_being_rebuilt};
 use crate::scrub_file::ScrubFile;
 use crate::snapshot::data_path_of;
 use crate::state::{CurrentFile, SalvageSummary, copy_readable};
-use crate::store::verify_log;
 use crate::{OpenError, StoreOptions, data_dir};
 
 /// Salvages the node in `dir`. A damaged body is taken from its snapshots or from one of the data
@@ -31,9 +31,7 @@ pub fn salvage(
     discard: &[JobId],
 ) -> Result<SalvageSummary, OpenError> {
     if !dir.join("FORMAT").exists() || is_being_rebuilt(dir) {
-        return Err(OpenError::NoNode {
-            dir: dir.to_owned(),
-        });
+        return Err(data_dir::no_node(dir));
     }
     let _lock = data_dir::lock(dir)?;
     data_dir::open_format(dir)?;

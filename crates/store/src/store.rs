@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use trellis_rpc::ClusterId;
 
-use crate::codec;
 use crate::data_dir::{self, DirLock};
 use crate::failure::FailureLatch;
 use crate::free_space::free_space;
 use crate::identity::{IdentityStore, StoredIdentity};
 use crate::log::{LogEngine, LogStore, SegmentLog};
+use crate::owner::check_owner;
 use crate::permissions;
 use crate::quarantine;
-use crate::state::{CurrentFile, RocksStateStore, read_applied_index};
+use crate::state::{CurrentFile, RocksStateStore};
 use crate::watermarks::Watermarks;
 use crate::{OpenError, Quarantine, QuarantineKind, StoreOptions};
 
@@ -56,6 +56,7 @@ impl Store {
         if let Ok(Some(quarantine)) = Quarantine::read(dir)
             && quarantine.kind == QuarantineKind::Ahead
         {
+            check_owner(dir)?;
             return Err(OpenError::Quarantined {
                 dir: dir.to_owned(),
                 reason: quarantine.advice(),
@@ -85,7 +86,7 @@ impl Store {
         result
     }
 
-    fn open_locked(
+    pub(crate) fn open_locked(
         dir: &Path,
         options: StoreOptions,
         wrap: impl FnOnce(Arc<dyn LogEngine>) -> Arc<dyn LogEngine>,
@@ -140,11 +141,15 @@ impl Store {
         )
         .map_err(state_error)?;
         let current = CurrentFile::read(&state_dir).map_err(state_error)?;
-        check_log_matches_state(&log, state.durable_index(), current).map_err(|detail| {
-            OpenError::LogDamaged {
-                dir: dir.to_owned(),
-                detail,
-            }
+        check_log_matches_state(
+            log.purged_index(),
+            log.last_index(),
+            state.durable_index(),
+            current,
+        )
+        .map_err(|detail| OpenError::LogDamaged {
+            dir: dir.to_owned(),
+            detail,
         })?;
 
         Ok(OpenStore {
@@ -158,30 +163,9 @@ impl Store {
     }
 }
 
-/// Validates the log of the locked directory `dir` as a start does, but quarantines nothing.
-pub(crate) fn verify_log(
-    dir: &Path,
-    options: StoreOptions,
-    current: CurrentFile,
-) -> io::Result<()> {
-    let applied = read_applied_index(&current.generation_path(&dir.join("state")))?;
-    let options = options.scaled_to_volume(free_space(dir)?.total);
-    let failure = FailureLatch::new(&options, None);
-    let verified = SegmentLog::open(&dir.join("log"), &options.log).and_then(|engine| {
-        if IdentityStore::is_new(&engine)? {
-            return Err(codec::invalid_data("it is empty although a state exists"));
-        }
-        let watermarks = Arc::new(Watermarks::new());
-        let log = LogStore::open(Arc::new(engine), options.log, failure, watermarks)?;
-        check_log_matches_state(&log, applied, Some(current)).map_err(codec::invalid_data)
-    });
-    verified
-        .map_err(|error| io::Error::new(error.kind(), format!("the raft log is unusable: {error}")))
-}
-
 /// Fails if a quarantine forbids opening the directory, and returns the reason of one that allows
 /// it. Completes a pending rebuild.
-fn check_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
+pub(crate) fn check_quarantine(dir: &Path) -> Result<Option<String>, OpenError> {
     let io_error = |source| OpenError::Io {
         action: "cannot read the quarantine file in",
         dir: dir.to_owned(),
@@ -216,12 +200,17 @@ fn quarantine_as_damaged(dir: &Path, reason: String) {
 }
 
 /// Identifies the part of the store to which an error refers.
-enum StorePart {
+pub(crate) enum StorePart {
     Log,
     State,
 }
 
-fn to_open_error(dir: &Path, action: &'static str, error: io::Error, part: StorePart) -> OpenError {
+pub(crate) fn to_open_error(
+    dir: &Path,
+    action: &'static str,
+    error: io::Error,
+    part: StorePart,
+) -> OpenError {
     let dir = dir.to_owned();
     if error.kind() != io::ErrorKind::InvalidData {
         return OpenError::Io {
@@ -242,12 +231,12 @@ fn to_open_error(dir: &Path, action: &'static str, error: io::Error, part: Store
 ///
 /// An installed snapshot is the exception: it may be ahead of the log, which is purged only
 /// afterwards.
-fn check_log_matches_state(
-    log: &LogStore,
+pub(crate) fn check_log_matches_state(
+    purged: Option<u64>,
+    last: Option<u64>,
     applied: Option<u64>,
     current: Option<CurrentFile>,
 ) -> Result<(), String> {
-    let last = log.last_index();
     let installed = current.and_then(|current| current.installed_index);
     if applied > last.max(installed) {
         return Err(format!(
@@ -256,7 +245,6 @@ fn check_log_matches_state(
             format_index(applied)
         ));
     }
-    let purged = log.purged_index();
     if purged > applied {
         return Err(format!(
             "it begins after entry {}, but the state has applied only entry {}",
@@ -278,9 +266,7 @@ fn format_index(index: Option<u64>) -> String {
 /// alongside the original.
 pub fn bind_copy(dir: &Path, cluster: ClusterId) -> Result<(), OpenError> {
     if !dir.join("log").exists() {
-        return Err(OpenError::NoNode {
-            dir: dir.to_owned(),
-        });
+        return Err(data_dir::no_node(dir));
     }
     let store = Store::open(dir, StoreOptions::default())?;
     store

@@ -165,8 +165,8 @@ pub(crate) enum Command {
     /// Create a new cluster from a backup.
     ///
     /// Writes the first node of the new cluster into an empty data directory. Accepts the flags and
-    /// settings of `serve`. Afterwards, start that node with the same settings, and the other nodes
-    /// with empty directories.
+    /// settings of `serve`. Run it on one machine only. Afterwards, start that node with the same
+    /// settings, and the other nodes with empty directories.
     Restore {
         /// The backup: a file, a directory for its latest valid backup, or - for standard input.
         file: PathBuf,
@@ -178,6 +178,9 @@ pub(crate) enum Command {
         /// to run before every start.
         #[arg(long)]
         if_empty: bool,
+        /// Restore even if another node's address accepts connections but does not answer.
+        #[arg(long, conflicts_with = "if_empty")]
+        force: bool,
         /// Print the result as JSON.
         #[arg(long)]
         json: bool,
@@ -203,7 +206,8 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME")]
         only_on: Option<String>,
         /// Recover even if the node is quarantined because its state differed from the other
-        /// replicas.
+        /// replicas, or if another member's address accepts connections but does not answer, or
+        /// belongs to another cluster.
         #[arg(long)]
         force: bool,
         /// Print JSON.
@@ -238,8 +242,8 @@ pub(crate) enum Command {
         /// voters.
         #[arg(long, value_name = "FILE", env = "TRELLIS_CONFIG")]
         config: Option<PathBuf>,
-        /// Rebuild even if the node has the only copy of its jobs: it is the only voter, the
-        /// cluster has lost them, or no other node is intact.
+        /// Rebuild even if the node may have the only copy of its jobs: it is the only voter, the
+        /// cluster has lost them, or no majority of intact voters responds.
         #[arg(long, requires = "data_dir")]
         force: bool,
         /// Keep the node, and rewrite its state without the damage. Use this if no other node is

@@ -61,9 +61,10 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
             file,
             group,
             if_empty,
+            force,
             json,
             serve,
-        } => restore::run(&file, group, if_empty, json, &serve),
+        } => restore::run(&file, group, if_empty, force, json, &serve),
         Command::Recover {
             give_up,
             if_needed,

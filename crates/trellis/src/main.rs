@@ -6,11 +6,13 @@
 // These macros panic if a write fails. Use the functions of `trellis_cli::output` instead.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod advice;
 mod args;
 mod commands;
 mod config;
 mod memory;
 mod peers;
+mod rebuild_guard;
 #[cfg(test)]
 mod reference;
 mod serve;

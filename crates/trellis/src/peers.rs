@@ -1,8 +1,12 @@
 //! Queries other nodes on behalf of `restore` and `recover`, which run while the local node is
 //! stopped.
 
+use std::{io::ErrorKind, sync::Arc};
+
+use futures::future::join_all;
 use trellis_consensus::Member;
 use trellis_node::cluster::{SurveyResponse, survey};
+use trellis_rpc::Network;
 use trellis_types::NodeId;
 
 use crate::{
@@ -12,7 +16,14 @@ use crate::{
 };
 
 /// Each queried member, with its response or the reason why there was none.
-pub(crate) type PeerResponses = Vec<(Member, Result<SurveyResponse, String>)>;
+pub(crate) type PeerResponses = Vec<(Member, Result<SurveyResponse, NoResponse>)>;
+
+/// Why a member did not respond.
+pub(crate) struct NoResponse {
+    pub(crate) reason: String,
+    /// Whether nothing accepts connections at its address. Otherwise the member may be serving.
+    is_absent: bool,
+}
 
 /// Asks `members` for their identity and Raft state, using the node's peer TLS settings.
 pub(crate) fn survey_blocking(
@@ -24,7 +35,51 @@ pub(crate) fn survey_blocking(
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    Ok(runtime.block_on(survey(network, members)))
+    let results = runtime.block_on(survey(Arc::clone(&network), members));
+    let network = network.as_ref();
+    let responses = results.into_iter().map(|(member, result)| async move {
+        let result = match result {
+            Ok(response) => Ok(response),
+            Err(reason) => Err(probe(network, &member.address, reason).await),
+        };
+        (member, result)
+    });
+    Ok(runtime.block_on(join_all(responses)))
+}
+
+/// Finds out whether anything listens at an address where a hello has failed for `reason`.
+async fn probe(network: &dyn Network, address: &str, reason: String) -> NoResponse {
+    match network.probe(address).await {
+        Ok(()) => NoResponse {
+            reason: format!("accepts connections but does not answer: {reason}"),
+            is_absent: false,
+        },
+        // Any other error, such as a lack of file descriptors, says nothing about the member.
+        Err(error) => NoResponse {
+            reason,
+            is_absent: matches!(
+                error.kind(),
+                ErrorKind::ConnectionRefused
+                    | ErrorKind::HostUnreachable
+                    | ErrorKind::NetworkUnreachable
+                    | ErrorKind::NotFound
+                    | ErrorKind::TimedOut
+            ),
+        },
+    }
+}
+
+/// Returns a refusal if a member has not responded but may be running.
+pub(crate) fn unanswered(responses: &PeerResponses) -> Option<String> {
+    responses.iter().find_map(|(member, result)| match result {
+        Err(failure) if !failure.is_absent => Some(format!(
+            "cannot tell whether {} at {} is still serving ({}); with peer TLS, pass the node's configuration with \
+             --config FILE; otherwise check the certificates and peer_allow, and stop that process if it hangs; if you \
+             are sure that no node of the cluster runs there, pass --force",
+            member.name, member.address, failure.reason
+        )),
+        _ => None,
+    })
 }
 
 /// Returns the other nodes that `initial_members` and `join` list. Their node IDs are unknown and
@@ -35,6 +90,7 @@ pub(crate) fn configured(settings: &Settings) -> Vec<Member> {
     let join = settings.join.iter().map(|address| (address, address));
     initial
         .chain(join)
+        .filter(|(_, address)| **address != settings.peer_address)
         .map(|(name, address)| Member {
             id: NodeId::default(),
             name: name.clone(),

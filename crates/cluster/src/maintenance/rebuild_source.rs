@@ -5,32 +5,35 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use trellis_consensus::time;
+use trellis_consensus::{Membership, time};
 use trellis_rpc::{BootId, ClusterId, Identity, Network, Peers, SharedIdentity, pb};
 use trellis_types::NodeId;
 
-use crate::{ClusterContext, peer_client};
+use crate::{ClusterContext, convert::decode_cluster_id, peer_client};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A scrub that ended this shortly before the request counts, to allow for the delay of a hello.
 const AGE_MARGIN: Duration = Duration::from_secs(2);
 
-/// Whether a rebuilt node would have an intact voter to copy from.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RebuildSource {
-    /// The voter with this name has just passed a scrub.
-    Intact(String),
-    /// No voter that responded is intact. The text gives the problem of each.
-    Damaged(String),
-    /// No voter is known to be intact, and this address accepts connections but does not answer.
-    Unanswered(String),
-    /// Every voter is stopped, or runs an earlier release.
-    Unknown,
+/// A running node from which a rebuilt node might copy the data.
+#[derive(Clone, Debug, Default)]
+pub struct RebuildSource {
+    pub name: String,
+    pub node: NodeId,
+    pub cluster: Option<ClusterId>,
+    /// The cluster that this node has replaced through a restore or a recovery.
+    pub replaced_cluster: Option<ClusterId>,
+    pub membership: Membership,
+    /// False for an earlier release, which cannot scrub.
+    pub can_scrub: bool,
+    /// Why the node's data is unusable.
+    pub problem: Option<String>,
 }
 
 /// Asks the voters at the peer `addresses` to scrub their data, and waits for the results. That
-/// takes as long as their data needs, so the caller sets the limit.
+/// takes as long as their data needs, so the caller sets the limit. Each error describes an address
+/// without a result.
 ///
 /// A caller that resumes a verification passes how long it has `waited`, so that the scrubs that
 /// have ended meanwhile are not repeated.
@@ -38,7 +41,7 @@ pub async fn verify_rebuild_source(
     network: Arc<dyn Network>,
     addresses: Vec<String>,
     waited: Duration,
-) -> RebuildSource {
+) -> Vec<Result<RebuildSource, String>> {
     let anonymous = Identity {
         cluster: ClusterId::NONE,
         node: NodeId::default(),
@@ -49,24 +52,8 @@ pub async fn verify_rebuild_source(
     for address in &addresses {
         scrubs.push(scrub_at(&peers, network.as_ref(), address, waited));
     }
-    let mut problems = Vec::new();
-    let mut unanswered = None;
     // Wait for all, so that a damaged leader notices and hands over before it is asked for data.
-    for source in join_all(scrubs).await {
-        match source {
-            RebuildSource::Intact(_) => return source,
-            RebuildSource::Damaged(problem) => problems.push(problem),
-            RebuildSource::Unanswered(address) => unanswered = Some(address),
-            RebuildSource::Unknown => {}
-        }
-    }
-    if let Some(address) = unanswered {
-        RebuildSource::Unanswered(address)
-    } else if problems.is_empty() {
-        RebuildSource::Unknown
-    } else {
-        RebuildSource::Damaged(problems.join("; "))
-    }
+    join_all(scrubs).await
 }
 
 /// Returns the result for the voter at `address` alone.
@@ -75,32 +62,34 @@ async fn scrub_at(
     network: &dyn Network,
     address: &str,
     waited: Duration,
-) -> RebuildSource {
+) -> Result<RebuildSource, String> {
     let started_at = time::now();
-    let mut unfinished = RebuildSource::Unknown;
     loop {
         let request = pb::HelloRequest {
             scrub_age_max_ms: Some(time::millis(time::since(started_at) + waited + AGE_MARGIN)),
             ..pb::HelloRequest::default()
         };
         let hello = peer_client::hello(peers, NodeId::default(), address, HELLO_TIMEOUT, request);
-        let Ok(pb::HelloReply { name, scrub, .. }) = hello.await else {
-            return match network.probe(address).await {
-                Ok(()) => RebuildSource::Unanswered(address.to_owned()),
-                Err(_) => unfinished,
-            };
+        let Ok(reply) = hello.await else {
+            return Err(match network.probe(address).await {
+                Ok(()) => format!("{address} accepts connections but does not answer"),
+                Err(error) => format!("{address} is stopped or unreachable: {error}"),
+            });
         };
-        let Some(scrub) = scrub else {
-            return unfinished;
-        };
-        if !scrub.is_pending {
-            return match scrub.problem {
-                None => RebuildSource::Intact(name),
-                Some(problem) => RebuildSource::Damaged(format!("{name}: {problem}")),
-            };
+        if reply.scrub.as_ref().is_none_or(|scrub| !scrub.is_pending) {
+            return Ok(RebuildSource {
+                name: reply.name,
+                node: NodeId(reply.from),
+                cluster: reply.cluster.as_deref().and_then(decode_cluster_id),
+                replaced_cluster: reply
+                    .replaced_cluster
+                    .as_deref()
+                    .and_then(decode_cluster_id),
+                membership: reply.membership.map(Membership::from).unwrap_or_default(),
+                can_scrub: reply.scrub.is_some(),
+                problem: reply.scrub.and_then(|scrub| scrub.problem),
+            });
         }
-        unfinished =
-            RebuildSource::Damaged(format!("{name}: it stopped responding during its scrub"));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -136,8 +125,10 @@ mod tests {
             let network = Arc::new(trellis_rpc::TcpNetwork::default());
             verify_rebuild_source(network, vec![address.clone()], Duration::ZERO)
         };
-        assert_eq!(verify().await, RebuildSource::Unknown);
+        let stopped = verify().await.remove(0).unwrap_err();
+        assert!(stopped.contains("is stopped"), "{stopped}");
         let _listener = socket.listen(16).unwrap();
-        assert_eq!(verify().await, RebuildSource::Unanswered(address.clone()));
+        let silent = verify().await.remove(0).unwrap_err();
+        assert!(silent.contains("does not answer"), "{silent}");
     }
 }

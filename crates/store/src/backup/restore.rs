@@ -20,6 +20,7 @@ use crate::data_dir::{self, RESTORE_MARKER};
 use crate::free_space::free_space;
 use crate::id_gap::id_gap;
 use crate::log::{LogEngine, SegmentLog, empty_log_ops};
+use crate::member_list::{MEMBERS_FILE, write_only_member};
 use crate::state::{CurrentFile, Generation, WriteWindow};
 use crate::{OpenError, Quarantine, StoreOptions, StoredIdentity, codec, permissions};
 
@@ -111,7 +112,12 @@ pub fn restore<R: Read>(
 /// Removes what an earlier attempt wrote. `FORMAT` goes first, so that a crash cannot leave a valid
 /// but partial node.
 fn remove_restored_files(dir: &Path) -> io::Result<()> {
-    for name in ["FORMAT", "FORMAT.new", crate::clock_file::CLOCK_FILE] {
+    for name in [
+        "FORMAT",
+        "FORMAT.new",
+        MEMBERS_FILE,
+        crate::clock_file::CLOCK_FILE,
+    ] {
         match fs::remove_file(dir.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -174,6 +180,7 @@ fn unpack<R: Read>(
             wall_ms: header.written_at_ms,
         };
         crate::clock_file::write_clock_checkpoint(dir, checkpoint)?;
+        write_only_member(dir, &node.name, &node.address)?;
         data_dir::sync_dir(dir)?;
         data_dir::mark_complete(dir, FEATURE_LEVEL)?;
         crate::write_local_name(dir, &node.name)

@@ -44,9 +44,10 @@ pub use reader::LogReader;
 pub use store::LogStore;
 
 pub(crate) use ops::{empty_log_ops, forced_commit_ops};
+pub(crate) use recovery::verified_bounds;
 #[cfg(feature = "tamper")]
 pub(crate) use segments::inject_torn_write;
-pub(crate) use segments::{SegmentLog, verify_sectors};
+pub(crate) use segments::{ReadOnlyLog, SegmentLog, verify_sectors};
 
 use trellis_consensus::raft::{Entry, LogId, RaftVote as Vote};
 

@@ -108,6 +108,15 @@ pub(super) fn recover(
     })
 }
 
+/// Verifies the log as [`recover`] does, and returns the indexes of its purge point and its end.
+pub(crate) fn verified_bounds(
+    engine: &dyn LogEngine,
+    options: &LogOptions,
+) -> io::Result<(Option<u64>, Option<u64>)> {
+    let view = recover(engine, options, &Watermarks::new())?;
+    Ok((view.purged.map(|id| id.index), view.last.map(|id| id.index)))
+}
+
 fn invalid_data(detail: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, detail)
 }

@@ -282,7 +282,15 @@ fn rocksdb_opens_after_a_torn_atomic_flush() {
                 continue;
             }
             let dir = copy_with_manifest(original.path(), &torn);
+            let copy = repaired_copy(dir.path()).unwrap();
+            assert_eq!(read_manifest(dir.path()).1, torn);
             check_and_repair(dir.path()).unwrap();
+            assert_eq!(copy.is_some(), matches!(found, ManifestEnd::TornBatch(_)));
+            if let Some(copy) = copy {
+                assert_eq!(read_manifest(copy.path()).1, read_manifest(dir.path()).1);
+                rocksdb::DB::open_cf_for_read_only(&options(), copy.path(), FAMILIES, false)
+                    .unwrap();
+            }
             let is_intact = torn == intact;
             for _ in 0..2 {
                 assert_eq!(

@@ -15,6 +15,7 @@ use super::schema::{
 };
 use crate::codec;
 use crate::rocks;
+use crate::rocksdb_manifest::repaired_copy;
 
 /// The maximum number of open files for a database that is only inspected, such as a snapshot.
 const READ_ONLY_OPEN_FILES_MAX: i32 = 64;
@@ -125,6 +126,13 @@ pub(crate) fn read_position_at(path: &Path) -> io::Result<(Position, Membership)
 pub(crate) fn read_applied_index(path: &Path) -> io::Result<Option<u64>> {
     let (applied, _) = read_position(&open_read_only(path)?)?;
     Ok(applied.map(|position| position.index))
+}
+
+/// Loads the state in the directory `path` as a start would, but without modifying it.
+pub(crate) fn load_read_only(path: &Path) -> io::Result<LoadedState> {
+    let repaired = repaired_copy(path)?;
+    let db = open_read_only(repaired.as_ref().map_or(path, |copy| copy.path()))?;
+    load_state(&db)
 }
 
 fn open_read_only(path: &Path) -> io::Result<DB> {

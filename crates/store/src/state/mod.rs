@@ -68,6 +68,8 @@ pub(crate) use current_file::CurrentFile;
 pub(crate) use generation::Generation;
 #[cfg(test)]
 pub(crate) use loading::verify_state_and_inspect;
-pub(crate) use loading::{read_applied_index, read_position_at, verify_checksums, verify_state};
+pub(crate) use loading::{
+    load_read_only, read_applied_index, read_position_at, verify_checksums, verify_state,
+};
 pub(crate) use salvage::copy_readable;
 pub(crate) use window::WriteWindow;

@@ -13,7 +13,7 @@ use trellis_rpc::ClusterId;
 use crate::{
     args::MemberCommand,
     exit::{Exit, Failure},
-    serve::storage,
+    serve::{process::restrict_umask, storage},
 };
 
 /// Runs the subcommands of `trellis member`.
@@ -86,11 +86,19 @@ fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
                 Failure::new(Exit::Usage, reason)
             })?,
     };
+    let previous = trellis_store::read_identity(dir).and_then(|identity| identity.cluster);
+    restrict_umask();
     trellis_store::bind_copy(dir, cluster).map_err(storage::open_failure)?;
     print(&format!(
         "the node in {} now belongs to cluster {cluster}: repeat this for the other copied directories with \
          `--new-cluster={cluster}`, then start all nodes with their new addresses in initial_members\n",
         dir.display()
     ));
+    if let Some(previous) = previous {
+        print(&format!(
+            "if this directory is not a copy, undo the change before its node starts: repeat the command with \
+             `--new-cluster={previous}`\n"
+        ));
+    }
     Ok(())
 }

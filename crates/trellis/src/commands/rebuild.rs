@@ -7,20 +7,18 @@ use std::{
 
 use serde_json::json;
 use trellis_cli::{admin::status::print_result, args::NodeArgs, output::print};
-use trellis_node::{Environment, cluster::verify_rebuild_source};
+use trellis_node::Environment;
 use trellis_store::StoreOptions;
-use trellis_types::{JobId, manual_link};
+use trellis_types::JobId;
 
 use crate::{
+    advice::undo_rebuild,
     args::ServeArgs,
     config::settings::load_settings,
     exit::{Exit, Failure},
-    serve::{
-        process::restrict_umask,
-        scrub::{STILL_VERIFYING, permit_rebuild},
-        security::PortSecurity,
-        storage,
-    },
+    peers,
+    rebuild_guard::{reject_only_copy, verify_other_copies},
+    serve::{process::restrict_umask, scrub::STILL_VERIFYING, security::PortSecurity, storage},
 };
 
 /// How long to wait for the scrubs of the other nodes. This is enough for about 600 GiB.
@@ -37,38 +35,22 @@ pub(super) fn run(
     let Some(dir) = data_dir else {
         return ask_node(admin);
     };
-    if trellis_store::is_only_voter(dir) && !force {
-        return Err(Failure::new(
-            Exit::Failed,
-            format!(
-                "the node in {} is the only voter of its cluster and has the only copy of its jobs, so a new member \
-                 would start empty; pass --force to move them aside anyway, or --salvage to keep them",
-                dir.display()
-            ),
-        ));
-    }
-    if trellis_store::Quarantine::is_ahead(dir) && !force {
-        return Err(Failure::new(
-            Exit::Failed,
-            format!(
-                "the node in {} has the only copy of jobs that the cluster has lost ({}); \
-                 pass --force to move them aside anyway",
-                dir.display(),
-                manual_link("docs/errors/quarantined.md")
-            ),
-        ));
-    }
+    trellis_store::check_rebuildable(dir).map_err(storage::open_failure)?;
     let note = if force {
         "no other node was verified".to_owned()
+    } else if trellis_store::is_being_rebuilt(dir) {
+        "this completes an earlier rebuild".to_owned()
     } else {
+        reject_only_copy(dir).map_err(|refusal| Failure::new(Exit::Failed, refusal))?;
         verify_source(dir, config)?
     };
     restrict_umask();
     let evidence = trellis_store::rebuild(dir).map_err(storage::open_failure)?;
     print(&format!(
-        "moved the data to {}; when restarted with initial_members or join, this node joins its cluster as a new \
-         member; {note}\n",
-        evidence.display()
+        "moved the data to {}; {}\n{note}\nnext, start this node with initial_members or join, so that it joins as a new \
+         member; keep the old data until `trellis member list` shows it as a voter\n",
+        evidence.display(),
+        undo_rebuild()
     ));
     Ok(())
 }
@@ -95,23 +77,28 @@ fn verify_source(dir: &Path, config: Option<PathBuf>) -> Result<String, Failure>
         data_dir: Some(dir.to_owned()),
         ..ServeArgs::default()
     };
-    // The command needs the node's settings only for peer TLS, and also runs without them.
-    let security = load_settings(&args).and_then(|(_, settings)| PortSecurity::open(&settings));
-    let network = match security {
-        Ok(security) => security.network,
+    // The settings provide only peer TLS and further addresses, so the command also runs without.
+    let loaded = load_settings(&args).and_then(|(_, settings)| {
+        let security = PortSecurity::open(&settings)?;
+        Ok((security.network, peers::configured(&settings)))
+    });
+    let (network, configured) = match loaded {
+        Ok(loaded) => loaded,
         Err(failure) if args.config.is_some() => return Err(failure),
-        Err(_) => Environment::default().network,
+        Err(_) => (Environment::default().network, Vec::new()),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::System, error.to_string()))?;
-    let verifying =
-        verify_rebuild_source(network, trellis_store::other_voters(dir), Duration::ZERO);
+    let verifying = verify_other_copies(dir, configured, network, Duration::ZERO);
     runtime
         .block_on(async { tokio::time::timeout(VERIFY_TIME_MAX, verifying).await })
-        .map_err(|_| format!("{STILL_VERIFYING}; pass --force to rebuild without them"))
-        .and_then(|source| permit_rebuild(source, dir))
+        .unwrap_or_else(|_| {
+            Err(format!(
+                "{STILL_VERIFYING}; pass --force to rebuild without them"
+            ))
+        })
         .map_err(|refusal| Failure::new(Exit::Failed, refusal))
 }
 

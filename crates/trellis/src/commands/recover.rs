@@ -6,8 +6,6 @@
 //! cluster that still has a majority or a survivor with a newer log. Without `--give-up`, the
 //! command only prints a report.
 
-use std::path::Path;
-
 use serde::Serialize;
 use serde_json::json;
 use trellis_cli::{
@@ -17,8 +15,10 @@ use trellis_cli::{
 use trellis_consensus::{Member, Position};
 use trellis_node::cluster::SurveyResponse;
 use trellis_store::{OfflineReplica, OpenError, StoreOptions};
+use trellis_types::manual_link;
 
 use crate::{
+    advice,
     args::ServeArgs,
     config::settings::{Settings, load_settings},
     exit::{Exit, Failure},
@@ -97,7 +97,14 @@ pub(crate) fn run(
     restrict_umask();
     let survivor = match OfflineReplica::open(dir, StoreOptions::default()) {
         Err(OpenError::NoNode { .. }) if if_needed => {
-            return skip(format!("{} contains no cluster data", dir.display()));
+            let mut reasons = vec![format!("{} contains no cluster data", dir.display())];
+            reasons.extend(advice::moved_data(dir));
+            return skip(reasons.join("; "));
+        }
+        Err(error @ (OpenError::LogDamaged { .. } | OpenError::StateDamaged { .. })) => {
+            let page = manual_link("docs/operations/damaged-data.md");
+            let reason = format!("{error}; recover another node, or restore a backup ({page})");
+            return Err(Failure::new(Exit::Damaged, reason));
         }
         result => result.map_err(storage::open_failure)?,
     };
@@ -109,21 +116,37 @@ pub(crate) fn run(
         .identity()
         .replaced_cluster
         .map(|id| id.to_string());
-    if let (true, Some(previous), Some(requested)) = (if_needed, previous, give_up)
+    if let (Some(previous), Some(requested)) = (previous, give_up)
         && previous.eq_ignore_ascii_case(requested)
     {
+        if !if_needed {
+            let reason = format!(
+                "this node has already replaced cluster {previous}: start it; if the recovery was interrupted, first \
+                 repeat this command with --if-needed"
+            );
+            return Err(Failure::new(Exit::Usage, reason));
+        }
         survivor.finish_recovery().map_err(write_failure)?;
         return skip(format!("this node has already replaced cluster {previous}"));
     }
     let responses = survey_members(&settings, &survivor)?;
     let report = build_report(&survivor, &responses, force);
     let SurvivorReport { cluster, name, .. } = &report;
+    let new_level = advice::new_level(survivor.machine().feature_level());
 
     let Some(requested) = give_up else {
         if as_json {
             print(&sorted_json(&report))
         } else {
-            print(&format_report(&report, dir))
+            let words = if force { "recover --force" } else { "recover" };
+            print(&format_report(
+                &report,
+                &new_level,
+                &advice::command(words, args),
+            ));
+            if let Some(moved) = advice::moved_data(dir) {
+                print(&format!("{moved}\n"));
+            }
         }
         return Ok(());
     };
@@ -144,36 +167,38 @@ pub(crate) fn run(
         }));
     } else {
         print(&format!(
-            "{name} is now the first node of cluster {new_cluster} and has kept all its data: start it, then start the \
-             other nodes with empty directories (`trellis rebuild --data-dir DIR` moves their data aside)\n"
+            "{name} is now the first node of cluster {new_cluster} and has kept all its data\n{new_level}{}",
+            advice::complete_cluster(name, args)
         ));
     }
     Ok(())
 }
 
-/// Queries all other members, at the addresses in the survivor's stored membership.
+/// Queries all other members, at the addresses in the survivor's stored membership and in its
+/// settings. The cluster may have moved since the survivor stopped.
 fn survey_members(
     settings: &Settings,
     survivor: &OfflineReplica,
 ) -> Result<PeerResponses, Failure> {
     let me = survivor.identity().node;
     let members = survivor.membership().members.values();
-    peers::survey_blocking(
-        settings,
-        members.filter(|member| member.id != me).cloned().collect(),
-    )
+    let mut others: Vec<Member> = members.filter(|member| member.id != me).cloned().collect();
+    for configured in peers::configured(settings) {
+        if others
+            .iter()
+            .all(|other| other.address != configured.address)
+        {
+            others.push(configured);
+        }
+    }
+    peers::survey_blocking(settings, others)
 }
 
-/// Returns the members that responded with the expected node ID and the survivor's cluster ID.
-fn responding_members<'a>(
-    survivor: &OfflineReplica,
-    responses: &'a PeerResponses,
-) -> impl Iterator<Item = (&'a Member, &'a SurveyResponse)> {
-    let cluster = survivor.identity().cluster;
-    responses
-        .iter()
-        .filter_map(|(member, result)| Some((member, result.as_ref().ok()?)))
-        .filter(move |(member, response)| response.node == member.id && response.cluster == cluster)
+/// Whether a response comes from a node of the survivor's cluster. A node that has joined since
+/// the survivor stopped counts, unless it is still empty.
+fn is_member(survivor: &OfflineReplica, response: &SurveyResponse) -> bool {
+    let is_known = survivor.membership().members.contains_key(&response.node);
+    response.cluster == survivor.identity().cluster && (is_known || response.has_log)
 }
 
 /// Returns why this node must not be recovered, with advice on what to do instead, or `None` if it
@@ -184,7 +209,10 @@ fn refusal_reason(
     force: bool,
 ) -> Option<String> {
     let me = survivor.identity().node;
-    let responding: Vec<_> = responding_members(survivor, responses).collect();
+    let (responding, strangers): (Vec<_>, Vec<_>) = responses
+        .iter()
+        .filter_map(|(member, result)| Some((member, result.as_ref().ok()?)))
+        .partition(|(_, response)| is_member(survivor, response));
     if let Some((member, _)) = responding
         .iter()
         .find(|(_, response)| response.leader.is_some())
@@ -193,6 +221,18 @@ fn refusal_reason(
             "{} has a leader, so the cluster is still running; start this node, or give it an empty directory",
             member.name
         ));
+    }
+    if !force {
+        if let Some(refusal) = peers::unanswered(responses) {
+            return Some(refusal);
+        }
+        if let Some((member, _)) = strangers.iter().find(|(_, response)| response.has_log) {
+            return Some(format!(
+                "the node at {} belongs to another cluster; if you have already recovered or restored that node, run \
+                 `trellis rebuild` on this one; otherwise stop that node, or pass --force if its cluster is unrelated",
+                member.address
+            ));
+        }
     }
     if survivor.is_ahead() {
         // This node has committed entries that the others lack, so their newer terms do not matter.
@@ -205,7 +245,10 @@ fn refusal_reason(
             )
         });
     }
-    let available = responding.iter().map(|(member, _)| member.id).chain([me]);
+    let available = responding
+        .iter()
+        .map(|(_, response)| response.node)
+        .chain([me]);
     // A quarantined node that is a majority by itself may be recovered with `--force`. An earlier
     // recovery may have been interrupted before it lifted the quarantine.
     let is_startable = survivor.quarantine_reason().is_none() || !responding.is_empty();
@@ -267,15 +310,22 @@ fn build_report(
     let server = machine.server();
     let last_ms = survivor.last_written_ms();
     let others = responses.iter().map(|(member, result)| {
-        let present =
-            responding_members(survivor, responses).any(|(responder, _)| responder.id == member.id);
+        let present = result
+            .as_ref()
+            .is_ok_and(|response| is_member(survivor, response));
         let says = match result {
             Ok(response) if present => {
                 let last = format_position(response.last_log);
-                format!("responds but has no leader; its log ends with {last}")
+                let leader = if response.leader.is_some() {
+                    "and has a leader"
+                } else {
+                    "but has no leader"
+                };
+                format!("responds {leader}; its log ends with {last}")
             }
+            Ok(response) if response.has_log => "belongs to another cluster".to_owned(),
             Ok(_) => "the address now belongs to another node".to_owned(),
-            Err(reason) => reason.clone(),
+            Err(failure) => failure.reason.clone(),
         };
         OtherMember {
             name: member.name.clone(),
@@ -304,7 +354,7 @@ fn build_report(
     }
 }
 
-fn format_report(report: &SurvivorReport, dir: &Path) -> String {
+fn format_report(report: &SurvivorReport, new_level: &str, command: &str) -> String {
     let SurvivorReport {
         cluster,
         name,
@@ -336,9 +386,9 @@ fn format_report(report: &SurvivorReport, dir: &Path) -> String {
     lines.push_str(&match &report.refused {
         Some(reason) => format!("recovery refused: {reason}\n"),
         None => format!(
-            "changes acknowledged after {last_at} that did not reach this node will be lost. {advice}.\nto recover \
-             this node: trellis recover --data-dir {} --give-up {cluster}\n",
-            dir.display(),
+            "changes acknowledged after {last_at} that did not reach this node will be lost. {advice}.\n\
+             a member that is unreachable from here may still be serving, so make sure that it is stopped\n\
+             {new_level}to recover this node: {command} --give-up {cluster}\n"
         ),
     });
     lines

@@ -12,13 +12,17 @@ use trellis_cli::{
     output::{job_count, print, print_stderr, sorted_json},
     utc,
 };
-use trellis_store::{BackupReader, NewNode, RestoreError, StoreOptions, contains_node, restore};
+use trellis_store::{
+    BackupReader, NewNode, OpenError, RestoreError, StoreOptions, check_new_owner, contains_node,
+    restore,
+};
 use trellis_transfer::{
     Progress,
     backup::{self, BackupSummary, backup_failure, open},
 };
 
 use crate::{
+    advice,
     args::ServeArgs,
     config::settings::{Settings, load_settings},
     exit::{Exit, Failure},
@@ -48,11 +52,12 @@ pub(crate) fn run(
     file: &Path,
     group: Option<u16>,
     if_empty: bool,
+    force: bool,
     as_json: bool,
     serve: &ServeArgs,
 ) -> Result<(), Failure> {
     let (_, settings) = load_settings(serve)?;
-    if let Some(reason) = skip_reason(&settings, if_empty)? {
+    if let Some(reason) = skip_reason(&settings, if_empty, force)? {
         if as_json {
             print(&format!(
                 "{:#}\n",
@@ -63,12 +68,25 @@ pub(crate) fn run(
         }
         return Ok(());
     }
+    // An owner without an account is a user of a container's host, and does not run the node.
+    if let Err(error) = check_new_owner(&settings.data_dir)
+        && matches!(&error, OpenError::OtherUser { owner, .. } if advice::user_name(*owner).is_some())
+    {
+        return Err(storage::open_failure(error));
+    }
     restrict_umask();
     // A failed restore leaves the data directory empty, so an older backup can be tried next.
-    backup::with_latest(file, group, |file| restore_file(file, &settings, as_json))
+    backup::with_latest(file, group, |file| {
+        restore_file(file, &settings, serve, as_json)
+    })
 }
 
-fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), Failure> {
+fn restore_file(
+    file: &Path,
+    settings: &Settings,
+    args: &ServeArgs,
+    as_json: bool,
+) -> Result<(), Failure> {
     let dir = &settings.data_dir;
     let (name, mut reader) = open(file)?;
     let header = reader.header().clone();
@@ -103,12 +121,12 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
         return Ok(());
     }
     print(&format!(
-        "restored {} to {} as cluster {}: start {} with `trellis serve` and the same settings, and the other \
-         nodes with empty directories\n",
+        "restored {} to {} as cluster {}\n{}{}",
         job_count(restored.jobs),
         dir.display(),
         restored.cluster,
-        settings.name,
+        advice::new_level(header.feature_level),
+        advice::complete_cluster(&settings.name, args),
     ));
     if let Some(group) = restored.group {
         print(&format!(
@@ -122,10 +140,14 @@ fn restore_file(file: &Path, settings: &Settings, as_json: bool) -> Result<(), F
 ///
 /// # Errors
 ///
-/// Without `if_empty`, it fails if another configured node belongs to a cluster, because both
+/// Without `if_empty`, it fails if another configured node may be in a cluster, because both
 /// clusters would run the same jobs. With `if_empty`, it fails if a configured node does not
 /// respond within [`MEMBERS_TIMEOUT`].
-fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Failure> {
+fn skip_reason(
+    settings: &Settings,
+    if_empty: bool,
+    force: bool,
+) -> Result<Option<String>, Failure> {
     let dir = &settings.data_dir;
     if if_empty && contains_node(dir) {
         return Ok(Some(format!("{} already contains a node", dir.display())));
@@ -145,17 +167,24 @@ fn skip_reason(settings: &Settings, if_empty: bool) -> Result<Option<String>, Fa
                 Err(Failure::new(
                     Exit::Failed,
                     format!(
-                        "{description}: stop all nodes of the old cluster first, or both clusters would run the same \
-                         jobs; to test a restore alongside it, give this node a separate initial_members"
+                        "{description}: if you have already restored that node, start this one with an empty directory; \
+                         otherwise stop all nodes of the old cluster first, or both clusters would run the same jobs; to \
+                         test a restore alongside it, give this node a separate initial_members"
                     ),
                 ))
             };
         }
+        if !if_empty {
+            return match peers::unanswered(&survey) {
+                Some(refusal) if !force => Err(Failure::new(Exit::Failed, refusal)),
+                _ => Ok(None),
+            };
+        }
         let unreachable = survey.iter().find_map(|(member, survey)| {
-            let reason = survey.as_ref().err()?;
+            let reason = &survey.as_ref().err()?.reason;
             Some(format!("{}: {reason}", member.address))
         });
-        let Some(unreachable) = unreachable.filter(|_| if_empty) else {
+        let Some(unreachable) = unreachable else {
             return Ok(None);
         };
         if started_at.elapsed() > MEMBERS_TIMEOUT {

@@ -14,27 +14,27 @@ use tokio::{
 };
 use trellis_api::assessment::WarningKind;
 use trellis_http::AdminActions;
-use trellis_node::{
-    Node,
-    cluster::{FatalError, verify_rebuild_source},
-};
+use trellis_node::{Node, cluster::FatalError};
 use trellis_push::Push;
 use trellis_rpc::Network;
 use trellis_service::wait_for_sessions;
-use trellis_store::{Quarantine, is_only_voter, other_voters, rebuild, rebuild_at_next_start};
+use trellis_store::{Quarantine, rebuild, rebuild_at_next_start};
 use trellis_types::manual_link;
 
 use super::{
     open::{NO_PEERS_ERROR, has_configured_peers},
     removed,
-    scrub::{STILL_VERIFYING, Verification, permit_rebuild},
+    scrub::{STILL_VERIFYING, Verification},
     signals::{SignalAction, Signals},
     storage,
     systemd::SystemdNotifier,
 };
 use crate::{
+    advice::{forced_rebuild, undo_rebuild},
     config::settings::Settings,
     exit::{Exit, Failure},
+    peers,
+    rebuild_guard::{reject_only_copy, verify_other_copies},
 };
 
 /// Handles signals until the node has shut down, fails, or must exit for a rebuild.
@@ -167,16 +167,16 @@ impl NodeControl {
     async fn verify_source(&self) -> Result<String, String> {
         let dir = &self.settings.data_dir;
         let waited = self.verification.lock().await.resume(Instant::now());
-        let verifying = verify_rebuild_source(Arc::clone(&self.network), other_voters(dir), waited);
+        let configured = peers::configured(&self.settings);
+        let verifying = verify_other_copies(dir, configured, Arc::clone(&self.network), waited);
         match timeout(VERIFY_TIMEOUT, verifying).await {
-            Ok(source) => {
+            Ok(verdict) => {
                 *self.verification.lock().await = Verification::default();
-                permit_rebuild(source, dir)
+                verdict
             }
             Err(_) => Err(format!(
-                "{STILL_VERIFYING}; repeat the request at once, or stop this node and run `trellis rebuild --force \
-                 --data-dir {}`",
-                dir.display()
+                "{STILL_VERIFYING}; repeat the request at once, or stop this node and run `{}`",
+                forced_rebuild(dir)
             )),
         }
     }
@@ -215,21 +215,7 @@ impl NodeControl {
             return Err(NO_PEERS_ERROR.to_owned());
         }
         let dir = self.settings.data_dir.clone();
-        if is_only_voter(&dir) {
-            return Err(format!(
-                "this node is the only voter of its cluster and has the only copy of its jobs; to continue without \
-                 them, stop it and run `trellis rebuild --force --data-dir {}`; to keep them, use --salvage instead",
-                dir.display()
-            ));
-        }
-        if Quarantine::is_ahead(&dir) {
-            return Err(format!(
-                "this node has the only copy of jobs that the cluster has lost ({page}); to \
-                 continue without them, run `trellis rebuild --force --data-dir {}`",
-                dir.display(),
-                page = manual_link("docs/errors/quarantined.md")
-            ));
-        }
+        reject_only_copy(&dir)?;
         if self.quarantine.borrow().is_some() {
             let note = self.verify_source().await?;
             // A repeated request may have rebuilt the node during the verification.
@@ -241,8 +227,9 @@ impl NodeControl {
                 .map_err(|error| error.to_string())?
                 .map_err(|error| storage::open_failure(error).message)?;
             return Ok(format!(
-                "moved the data to {}; this node is rejoining as a new member; {note}",
-                evidence.display()
+                "{note}; this node is rejoining as a new member; moved the data to {}; {}",
+                evidence.display(),
+                undo_rebuild()
             ));
         }
         let Some(reason) = self.rebuild_reason() else {
@@ -254,10 +241,9 @@ impl NodeControl {
         let note = self.verify_source().await?;
         if !self.may_stop().await {
             return Err(format!(
-                "no majority counts without this node ({}); to rebuild it anyway, stop it and run `trellis rebuild \
-                 --data-dir {}`",
+                "no majority counts without this node ({}); to rebuild it anyway, stop it and run `{}`",
                 manual_link("docs/operations/damaged-data.md"),
-                dir.display()
+                forced_rebuild(&dir)
             ));
         }
         let scheduled =
@@ -267,9 +253,10 @@ impl NodeControl {
             .map_err(|error| error.to_string())?;
         self.rebuild_requested.notify_one();
         Ok(format!(
-            "this process is exiting; when its supervisor restarts it, it moves its data to {} and joins as a new \
-             member; {note}",
-            evidence.display()
+            "{note}; this process is exiting; when its supervisor restarts it, it joins as a new member and moves its \
+             data to {}; {}",
+            evidence.display(),
+            undo_rebuild()
         ))
     }
 }

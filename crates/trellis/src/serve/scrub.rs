@@ -4,7 +4,7 @@
 //! and leaves the leadership to an intact voter, which can send snapshots.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -13,10 +13,7 @@ use prometheus_client::{metrics::gauge::Gauge, registry::Registry};
 use tokio::sync::{oneshot, watch};
 use trellis_api::assessment::{Warning, WarningKind};
 use trellis_consensus::time;
-use trellis_node::{
-    ClusterHandle,
-    cluster::{Inspector, RebuildSource},
-};
+use trellis_node::{ClusterHandle, cluster::Inspector};
 use trellis_rpc::pb::ScrubResult;
 use trellis_store::{LogStore, RocksStateStore};
 use trellis_types::{NodeId, manual_link};
@@ -271,31 +268,6 @@ impl Inspector for Scrubber {
             manual_link("docs/operations/damaged-data.md")
         );
         vec![Warning::new(WarningKind::DataDamaged, damage, next_step)]
-    }
-}
-
-/// Decides whether the node in `dir` may be rebuilt from `source`. Returns a note for the
-/// operator, or the refusal.
-pub(crate) fn permit_rebuild(source: RebuildSource, dir: &Path) -> Result<String, String> {
-    match source {
-        RebuildSource::Intact(name) => Ok(format!("verified the data of {name}")),
-        // The procedures for a restore and a recovery rebuild nodes while all are stopped.
-        RebuildSource::Unknown => Ok(
-            "no other node could be verified, so keep the old data until this node is ready"
-                .to_owned(),
-        ),
-        RebuildSource::Unanswered(address) => Err(format!(
-            "cannot verify the node at {address}, which accepts connections but does not answer; try again once it is \
-             ready (with peer TLS, --data-dir needs --config FILE), or stop this node and run \
-             `trellis rebuild --force --data-dir {}`",
-            dir.display()
-        )),
-        RebuildSource::Damaged(problems) => Err(format!(
-            "found no intact node to copy from ({problems}); salvage one node first ({}), or stop this one and run \
-             `trellis rebuild --force --data-dir {}`",
-            manual_link("docs/operations/damaged-data.md"),
-            dir.display()
-        )),
     }
 }
 

@@ -13,7 +13,10 @@ use trellis_store::{
 use trellis_types::{NodeId, manual_link};
 
 use super::scrub::Scrubber;
-use crate::exit::{Exit, Failure};
+use crate::{
+    advice,
+    exit::{Exit, Failure},
+};
 
 /// Implements [`Identity`] with the record in the data directory.
 pub(super) struct DiskIdentity(pub(super) IdentityStore);
@@ -145,7 +148,9 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
     let exit = match &error {
         // Unlike `Exit::DataDir`, this code is not permanent: a later start may find free space.
         _ if is_full => Exit::Disk,
-        OpenError::InUse { .. } | OpenError::Io { .. } => Exit::DataDir,
+        OpenError::InUse { .. } | OpenError::OtherUser { .. } | OpenError::Io { .. } => {
+            Exit::DataDir
+        }
         OpenError::NewerFormat { .. }
         | OpenError::OlderFormat { .. }
         | OpenError::NoFormat { .. }
@@ -165,6 +170,23 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
     if let Some(source) = std::error::Error::source(&error) {
         message = format!("{message}: {source}");
     }
+    if let OpenError::OtherUser { owner, .. } = &error {
+        let user = advice::user_name(*owner).unwrap_or_else(|| format!("'#{owner}'"));
+        message.push_str(&format!(
+            "; repeat the command with `sudo -u {user}`; if the node is to run as root, first make root the owner of \
+             its data directory and all files in it"
+        ));
+    }
+    if let OpenError::NoNode { dir } = &error {
+        if let Some(moved) = advice::moved_data(dir) {
+            message = format!("{message}; {moved}");
+        } else if trellis_store::is_being_rebuilt(dir) {
+            message = format!(
+                "{message}; a rebuild has set this data aside; {}",
+                advice::undo_rebuild()
+            );
+        }
+    }
     if is_full {
         message.push_str("; free some disk space and restart this node");
     }
@@ -174,10 +196,7 @@ pub(crate) fn open_failure(error: OpenError) -> Failure {
         let user = nix::unistd::geteuid();
         message.push_str(&format!(
             "; this process runs as user {}, who must own the directory and all its files",
-            match nix::unistd::User::from_uid(user) {
-                Ok(Some(account)) => account.name,
-                _ => user.to_string(),
-            }
+            advice::user_name(user.as_raw()).unwrap_or_else(|| user.to_string())
         ));
     }
     if let OpenError::Io { source, .. } = &error

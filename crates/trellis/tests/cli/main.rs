@@ -2,6 +2,7 @@
 
 mod drain;
 mod exits;
+mod guards;
 mod options;
 mod process;
 mod shell;

@@ -78,15 +78,7 @@ impl SegmentLog {
             temp_files,
         } = Segment::list(dir)?;
         let next_file_number = segments.last().map_or(1, |(number, _)| number + 1);
-        let scans: Vec<_> = segments
-            .into_iter()
-            .map(|(_, segment)| recovery::scan_segment(segment))
-            .collect::<io::Result<_>>()?;
-        for segment in &scans {
-            segment.check_length(options.segment_bytes)?;
-        }
-        let layout = recovery::reconstruct_log(scans)?;
-        ActiveFile::verify(dir, &layout)?;
+        let layout = find_log(dir, segments, options)?;
         let index = build_index(&layout)?;
         for path in temp_files {
             fs::remove_file(path)?;
@@ -338,24 +330,7 @@ impl LogEngine for SegmentLog {
     }
 
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<(u64, Bytes)>> {
-        let (mut frames, mut bytes) = (Vec::new(), 0_usize);
-        let mut range = range;
-        while frames.is_empty() || bytes < bytes_max {
-            // `run` holds a reference to its segment, which keeps the pool from reusing the file
-            // during the read.
-            let Some((start, run)) = self.index.read().find(&range) else {
-                break;
-            };
-            if !frames.is_empty() && start != range.start {
-                break;
-            }
-            let end = run.end.min(range.end);
-            let more = Self::read_run(&run, start, end, bytes_max.saturating_sub(bytes))?;
-            bytes += more.iter().map(|(_, frame)| frame.len()).sum::<usize>();
-            range.start = more.last().map_or(end, |(index, _)| index + 1);
-            frames.extend(more);
-        }
-        Ok(frames)
+        read_frames(&self.index, range, bytes_max)
     }
 
     fn named_value(&self, name: &str) -> io::Result<Option<Bytes>> {
@@ -386,6 +361,50 @@ impl LogEngine for SegmentLog {
         }
         Ok(())
     }
+}
+
+/// Verifies every sector of `segments`, and finds the log in them.
+pub(super) fn find_log(
+    dir: &Path,
+    segments: Vec<(u64, Segment)>,
+    options: &LogOptions,
+) -> io::Result<LogLayout> {
+    let scans: Vec<_> = segments
+        .into_iter()
+        .map(|(_, segment)| recovery::scan_segment(segment))
+        .collect::<io::Result<_>>()?;
+    for segment in &scans {
+        segment.check_length(options.segment_bytes)?;
+    }
+    let layout = recovery::reconstruct_log(scans)?;
+    ActiveFile::verify(dir, &layout)?;
+    Ok(layout)
+}
+
+/// Implements [`LogEngine::read`].
+pub(super) fn read_frames(
+    frame_index: &RwLock<FrameIndex>,
+    range: Range<u64>,
+    bytes_max: usize,
+) -> io::Result<Vec<(u64, Bytes)>> {
+    let (mut frames, mut bytes) = (Vec::new(), 0_usize);
+    let mut range = range;
+    while frames.is_empty() || bytes < bytes_max {
+        // `run` holds a reference to its segment, which keeps the pool from reusing the file
+        // during the read.
+        let Some((start, run)) = frame_index.read().find(&range) else {
+            break;
+        };
+        if !frames.is_empty() && start != range.start {
+            break;
+        }
+        let end = run.end.min(range.end);
+        let more = SegmentLog::read_run(&run, start, end, bytes_max.saturating_sub(bytes))?;
+        bytes += more.iter().map(|(_, frame)| frame.len()).sum::<usize>();
+        range.start = more.last().map_or(end, |(index, _)| index + 1);
+        frames.extend(more);
+    }
+    Ok(frames)
 }
 
 /// Returns the payload size in bytes and the number of sectors of a write with `records`.
@@ -419,7 +438,7 @@ fn rewrite_last_write(segment: &Segment, start: u32, end: u32, sync: bool) -> io
 }
 
 /// Builds the index by replaying the records of all live writes in order.
-fn build_index(layout: &LogLayout) -> io::Result<FrameIndex> {
+pub(super) fn build_index(layout: &LogLayout) -> io::Result<FrameIndex> {
     let mut index = FrameIndex::default();
     for (segment, writes) in &layout.live {
         let (mut reader, _) = SegmentReader::at_write(segment, 0, writes.first)?;

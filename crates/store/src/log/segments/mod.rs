@@ -53,6 +53,7 @@ mod atomic_write;
 mod engine;
 mod index;
 mod pool;
+mod read_only;
 mod reader;
 mod record;
 mod recovery;
@@ -65,6 +66,7 @@ mod tests;
 mod torn_write;
 
 pub(crate) use engine::SegmentLog;
+pub(crate) use read_only::ReadOnlyLog;
 pub(crate) use scrub::verify_sectors;
 #[cfg(feature = "tamper")]
 pub(crate) use torn_write::inject_torn_write;

@@ -14,6 +14,7 @@ use super::ports::Ports;
 use crate::{
     args::LocalArgs,
     exit::{Exit, Failure},
+    serve::storage::open_failure,
 };
 
 /// The parameters of a local cluster that cannot change after its creation, because the nodes know
@@ -80,6 +81,14 @@ pub(super) struct ClusterLock(#[expect(dead_code, reason = "the open file holds 
 /// Checks or creates the topology file with [`check_or_create`], and locks it. It fails with
 /// [`Exit::DataDir`] if the cluster is already running.
 pub(super) fn lock(args: &LocalArgs) -> Result<ClusterLock, Failure> {
+    // Each node checks this too, but only after this process has created files.
+    let first_node = args.data_dir.join("node-0");
+    let owned_dir = if first_node.exists() {
+        &first_node
+    } else {
+        &args.data_dir
+    };
+    trellis_store::check_owner(owned_dir).map_err(open_failure)?;
     check_or_create(args)?;
     let dir = args.data_dir.display();
     let dir_failure = |error: io::Error| {
