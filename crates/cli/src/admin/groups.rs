@@ -31,7 +31,8 @@ pub enum GroupCommand {
     },
     /// Remove an empty shard.
     ///
-    /// The shard must own no tubes and have no jobs. Its number is never reused.
+    /// The shard must own no tubes and have no jobs. Its number is never reused. If the shard is
+    /// lost, first run `trellis group replace --empty`.
     #[command(aliases = ["rm", "delete"])]
     Remove {
         /// Shard number.
@@ -42,7 +43,8 @@ pub enum GroupCommand {
     /// Replace a shard with a restored or recovered copy.
     ///
     /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If
-    /// several shards were restored, the order does not matter.
+    /// several shards were restored, the order does not matter. The output lists the placement rules
+    /// that change, any stranded jobs, and the remaining steps.
     Replace {
         /// Shard number.
         group: u16,
@@ -86,9 +88,18 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
 }
 
 /// Runs `trellis tubes place`, or `unplace` if `groups` is empty.
-pub fn place(pattern: &str, groups: &[u16], wait_s: u32, admin: &AdminArgs) -> Result<(), Failure> {
+pub fn place(
+    pattern: &str,
+    groups: &[u16],
+    wait_s: u32,
+    force: bool,
+    admin: &AdminArgs,
+) -> Result<(), Failure> {
     let mut body = json!({ "pattern": pattern, "groups": groups });
-    // Older releases refuse the field.
+    // Older releases refuse these fields.
+    if force {
+        body["force"] = true.into();
+    }
     if wait_s > 0 {
         body["wait_s"] = wait_s.into();
     }

@@ -42,6 +42,9 @@ pub(crate) struct Placement {
     /// How long to wait for the tubes to become empty.
     #[serde(default)]
     wait_s: u32,
+    /// Assigns a stranded tube even if it is not empty in its current owner.
+    #[serde(default)]
+    force: bool,
 }
 
 pub(crate) async fn list(State(state): State<AdminState>) -> Response {
@@ -87,7 +90,7 @@ pub(crate) async fn place_tubes(
 ) -> Response {
     run_node_change(&state, |node| async move {
         node.groups()
-            .place_tubes(&body.pattern, &body.groups, body.wait_s)
+            .place(&body.pattern, &body.groups, body.wait_s, body.force)
             .await
     })
     .await

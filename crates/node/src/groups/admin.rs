@@ -6,12 +6,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use tokio::time::timeout;
+use tokio::{sync::MutexGuard, time::timeout};
 use tonic::{Code, Status};
 use trellis_cluster::{
     AdminError, ClusterContext, HOPS_MAX, change_reply, forward_target, no_leader_reply,
 };
-use trellis_queue::{Feature, GroupEntry, RoutingRule};
+use trellis_queue::{Feature, GroupEntry, RoutingRule, RoutingTable};
 use trellis_rpc::pb::{
     self,
     group_change_request::{self, GroupChange},
@@ -19,9 +19,13 @@ use trellis_rpc::pb::{
 use trellis_types::{GroupId, TubeName, limits};
 
 use super::{
+    adopt::{
+        absent_group_advice, adopt, adopt_in_group, stranded_in_group, wait_for_feature_level,
+    },
     replace::replace,
-    rollout::{self, adopt},
-    table::{commit_table, current_table, link_client, rules, with_machine},
+    reunion::{AWAITS_SHARDS, reunite},
+    rollout, stranded,
+    table::{commit_table, current_table, format_groups, link_client, rules, with_machine},
 };
 use crate::tasks::unrouted::RECONNECT_GRACE;
 
@@ -121,13 +125,14 @@ pub(super) async fn route_change(
         }
     }
     Ok(change_reply(Err(AdminError::retryable(format!(
-        "no node of shard 0 responds at {}",
-        addresses.join(", ")
+        "no node of shard 0 responds at {}; {}",
+        addresses.join(", "),
+        absent_group_advice(GroupId(0))
     )))))
 }
 
 async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> ChangeResult {
-    rollout::wait_for_feature_level(context).await?;
+    wait_for_feature_level(context).await?;
     if with_machine(context, |machine| machine.has(Feature::Shards)) != Some(true) {
         return Err(AdminError::permanent(
             "some members of this cluster do not support shards: finish the upgrade first (`trellis upgrade finish`)",
@@ -145,9 +150,10 @@ async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> C
             pattern,
             to,
             wait_s,
+            force,
         }) => {
             let to = to.into_iter().map(group_id).collect::<Result<_, _>>()?;
-            place(context, pattern, to, wait_s).await
+            place(context, pattern, to, wait_s, force).await
         }
     }
 }
@@ -163,8 +169,18 @@ fn group_id(number: u32) -> Result<GroupId, AdminError> {
     })
 }
 
+/// Takes `change_lock`, unless the table is a restored one that cannot be updated yet.
+async fn lock_current_table(context: &ClusterContext) -> Result<MutexGuard<'_, ()>, AdminError> {
+    let guard = context.change_lock.lock().await;
+    reunite(context).await.map_err(|error| AdminError {
+        reason: format!("{AWAITS_SHARDS}: {error}"),
+        retryable: error.retryable,
+    })?;
+    Ok(guard)
+}
+
 async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
-    let _guard = context.change_lock.lock().await;
+    let _guard = lock_current_table(context).await?;
     let target = adopt(context, address, GroupId(0), None).await?;
     let cluster_id = [target.cluster_high, target.cluster_low];
     let table = current_table(context)?;
@@ -216,7 +232,7 @@ async fn add(context: &Arc<ClusterContext>, address: &str) -> ChangeResult {
 }
 
 async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult {
-    let _guard = context.change_lock.lock().await;
+    let _guard = lock_current_table(context).await?;
     let table = current_table(context)?;
     let existing = table.group(number).filter(|_| number != GroupId(0));
     let Some(entry) = existing.filter(|group| !group.addresses.is_empty()) else {
@@ -227,14 +243,19 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
     };
     if let Some(rule) = table.rules().find(|rule| rule.to.contains(&number)) {
         return Err(AdminError::permanent(format!(
-            "{} belongs to shard {number}: assign it to another shard first",
+            "{} belongs to shard {number}: assign it to another shard first, with `trellis tubes place` or `unplace`",
             rule.pattern
         )));
     }
-    let target = rollout::adopt_in_group(context, entry, None).await?;
+    let target = adopt_in_group(context, entry, None).await?;
     if target.jobs > 0 {
+        // The group owns no tubes, so no worker would finish these jobs.
+        let tubes = stranded_in_group(context, entry).await.unwrap_or_default();
+        let advice = stranded::describe(number, &tubes).unwrap_or_else(|| {
+            "assign their tubes to it again, and let workers finish them".to_owned()
+        });
         return Err(AdminError::permanent(format!(
-            "shard {number} still has jobs ({}); let workers finish them first",
+            "shard {number} still has jobs ({}); {advice}",
             target.jobs
         )));
     }
@@ -249,12 +270,13 @@ async fn remove(context: &Arc<ClusterContext>, number: GroupId) -> ChangeResult 
 
 /// Assigns the tubes that match `pattern` to the groups in `to`. An empty `to` removes the rule, so
 /// that the other rules apply. For up to `wait_s` seconds, it holds back puts to these tubes while
-/// it waits for them to become empty.
+/// it waits for them to become empty. With `force`, a stranded tube need not be empty.
 async fn place(
     context: &Arc<ClusterContext>,
     pattern: String,
     to: Vec<GroupId>,
     wait_s: u32,
+    force: bool,
 ) -> ChangeResult {
     if wait_s > PLACEMENT_WAIT_MAX_S {
         return Err(AdminError::permanent(format!(
@@ -268,9 +290,9 @@ async fn place(
             "invalid pattern {pattern:?}; expected a tube name, or a prefix followed by *"
         )));
     }
-    let _guard = context.change_lock.lock().await;
+    let _guard = lock_current_table(context).await?;
     // First complete or roll back any placement that a previous leader started.
-    let previous_placement = rollout::finish_placement(context, Duration::ZERO).await;
+    let previous_placement = rollout::finish_placement(context, Duration::ZERO, false).await;
     let table = current_table(context)?;
     if table.rules().any(|rule| rule.from.is_some()) {
         return Err(previous_placement
@@ -311,24 +333,47 @@ async fn place(
             limits::ROUTING_RULES_MAX
         )));
     }
+    let mut remaining_step = String::new();
+    if force {
+        let owner = check_forced_placement(context, &table, &pattern, &to).await?;
+        remaining_step = format!(
+            "; its jobs in shard {owner} wait until you have emptied the tube, or deleted the queue, and run \
+             `trellis tubes place '{pattern}' --group {owner}`"
+        );
+    }
     rules.push(RoutingRule {
         pattern: pattern.clone(),
         to: to.clone(),
         from: Some(old_rule.map(|rule| rule.to).unwrap_or_default()),
     });
     commit_table(context, &table, table.groups.clone(), rules).await?;
-    rollout::finish_placement(context, Duration::from_secs(wait_s.into())).await?;
+    rollout::finish_placement(context, Duration::from_secs(wait_s.into()), force).await?;
     Ok(if to.is_empty() {
         format!("removed the rule for {pattern}; the remaining rules now apply to its tubes")
     } else {
-        format!("{pattern} now belongs to {}", format_groups(&to))
+        format!(
+            "{pattern} now belongs to {}{remaining_step}",
+            format_groups(&to)
+        )
     })
 }
 
-fn format_groups(groups: &[GroupId]) -> String {
-    let numbers: Vec<String> = groups.iter().map(ToString::to_string).collect();
-    match &*numbers {
-        [one] => format!("shard {one}"),
-        several => format!("shards {}", several.join(", ")),
+/// Checks that `pattern` is one tube, which is stranded in the one group `to`. Returns its owner.
+async fn check_forced_placement(
+    context: &ClusterContext,
+    table: &RoutingTable,
+    pattern: &str,
+    to: &[GroupId],
+) -> Result<u32, AdminError> {
+    if let [number] = to
+        && let Some(group) = table.group(*number)
+    {
+        let tubes = stranded_in_group(context, group).await?;
+        if let Some(tube) = tubes.named.iter().find(|tube| tube.name == pattern) {
+            return Ok(tube.owner);
+        }
     }
+    Err(AdminError::permanent(
+        "--force requires one shard, and one tube that the status of that shard names as stranded",
+    ))
 }

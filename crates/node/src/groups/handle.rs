@@ -130,10 +130,23 @@ impl Groups {
         groups: &[u16],
         wait_s: u32,
     ) -> Result<String, AdminError> {
+        self.place(pattern, groups, wait_s, false).await
+    }
+
+    /// As [`Self::place_tubes`]. With `force`, it assigns one tube to the group in which the tube's
+    /// jobs are stranded, even if its current owner has jobs in it too.
+    pub async fn place(
+        &self,
+        pattern: &str,
+        groups: &[u16],
+        wait_s: u32,
+        force: bool,
+    ) -> Result<String, AdminError> {
         let placement = pb::group_change_request::Place {
             pattern: pattern.to_owned(),
             to: groups.iter().map(|group| u32::from(*group)).collect(),
             wait_s,
+            force,
         };
         submit_change(&self.context, GroupChange::Place(placement)).await
     }

@@ -7,7 +7,8 @@
 //!
 //! Being related is not enough to be trusted, because a copy that was restored for a test is
 //! related too. A group trusts another cluster only after an operator's `group replace`, sent to
-//! that group or to a group 0 that it trusts.
+//! that group or to a group 0 that it trusts. A restored group 0 also learns of clusters from the
+//! groups that it trusts.
 
 use trellis_queue::{Machine, ReplacedCluster, RoutingTable};
 use trellis_rpc::{ClusterId, codec::decode_routing_table, pb};
@@ -51,7 +52,7 @@ impl Lineage {
     }
 
     /// Returns every cluster that this one knows to be, or to have been, a group.
-    fn known(&self) -> impl Iterator<Item = (GroupId, [u64; 2])> {
+    pub(super) fn known(&self) -> impl Iterator<Item = (GroupId, [u64; 2])> {
         let replaced = self.replaced.iter();
         (self.listed.iter().copied())
             .chain(replaced.map(|cluster| (cluster.group, cluster.cluster_id)))
@@ -61,6 +62,15 @@ impl Lineage {
     pub(super) fn is_related_to(&self, other: &Self) -> bool {
         self.known()
             .any(|ours| other.known().any(|theirs| ours == theirs))
+    }
+
+    /// Returns the cluster that this one was restored or recovered from.
+    pub(super) fn parent(&self) -> Option<[u64; 2]> {
+        let parent = self
+            .replaced
+            .iter()
+            .rfind(|cluster| cluster.group == self.group);
+        parent.map(|cluster| cluster.cluster_id)
     }
 
     pub(super) fn has_replaced(&self, cluster_id: [u64; 2]) -> bool {

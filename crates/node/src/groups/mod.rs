@@ -30,22 +30,30 @@
 //! [`router`](crate::router) makes these decisions without I/O, and `client` runs it in a task.
 //! `link` carries group sessions and API requests between groups, and `notify` wakes the waiting
 //! reserves. `admin` changes the routing table, `rollout` distributes it, and `lineage` recognizes
-//! restored groups. See design 17 and ADR 0013.
+//! restored groups. `reunion` updates the table of a restored group 0. See design 17 and
+//! ADR 0013.
 
 mod admin;
+mod adopt;
 pub(crate) mod client;
 mod handle;
 mod lineage;
 pub(crate) mod link;
+mod merge;
 pub(crate) mod notify;
 mod overview;
 pub(crate) mod probe;
 pub(crate) mod put_budget;
 pub(crate) mod reachability;
 mod replace;
+mod replace_report;
+mod reunion;
 pub(crate) mod rollout;
 pub(crate) mod state;
+mod stranded;
 mod table;
+mod version;
+pub(crate) mod warnings;
 
 pub use handle::Groups;
 pub use link::{

@@ -1,17 +1,19 @@
 //! Replaces a group with a restored or recovered copy of it, or with an empty cluster
 //! (`trellis group replace`).
 
-use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, propose};
-use trellis_queue::{Feature, GroupEntry, LeaderCommand, Machine, RoutingTable};
+use trellis_cluster::{AdminError, ClusterContext, propose};
+use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingTable};
 use trellis_rpc::pb;
-use trellis_types::{GroupId, limits};
+use trellis_types::{GroupId, limits, manual_link};
 
 use super::{
+    adopt::{adopt, adopt_in_group, adopt_request, send_adopt},
     lineage::Lineage,
-    rollout::{self, adopt},
-    table::{
-        commit_table, current_table, local_group_entry, member_addresses, rules, with_machine,
-    },
+    merge::{GroupView, Views},
+    replace_report::report,
+    reunion::Survey,
+    table::{commit_replacement, current_table, lists, local_group_entry, set_entry, with_machine},
+    version::{AMENDMENT, upper_bound},
 };
 
 /// An empty cluster that replaces a lost group skips up to this many job IDs, and at least half as
@@ -27,7 +29,7 @@ pub(super) async fn replace(
     address: &str,
     is_empty: bool,
 ) -> Result<String, AdminError> {
-    let _guard = context.change_lock.lock().await;
+    let guard = context.change_lock.lock().await;
     let local_group = with_machine(context, Machine::group).unwrap_or_default();
     if number == local_group {
         return Err(AdminError::permanent(format!(
@@ -39,98 +41,178 @@ pub(super) async fn replace(
             }
         )));
     }
-    let table = current_table(context)?;
+    // A new leader may not have applied the latest table yet, and an amendment would overwrite it.
+    propose(context, vec![LeaderCommand::Tick])
+        .await
+        .map_err(AdminError::retryable)?;
+    let local = local_group_entry(context, local_group)?;
+    let ours = GroupView::new(local_group, &adopt_in_group(context, &local, None).await?);
     let target = adopt(context, address, number, None).await?;
-    let local = context.cluster().and_then(|cluster| {
-        with_machine(context, |machine| {
-            (Lineage::local(machine, cluster), machine.feature_level())
-        })
-    });
-    let (ours, level) =
-        local.ok_or_else(|| AdminError::retryable("this node is still starting"))?;
-    if is_empty {
-        check_empty_replacement(&table, number, address, &target)?
-    } else {
-        check_copy(&ours, &table, number, address, &target)?
-    }
-    let theirs = Lineage::remote(&target);
-    let replaced = ours.replaced_by(&theirs, number);
-    let is_mutual = is_empty
-        || is_older_shard(&target)
-        || context
-            .cluster()
-            .is_some_and(|cluster| theirs.trusts(cluster.halves()));
-    let mut groups = table.groups.clone();
-    // A restored group 0 does not list the groups that were added after its backup.
-    groups.retain(|group| group.number != number);
-    groups.push(GroupEntry {
-        number,
-        cluster_id: [target.cluster_high, target.cluster_low],
-        addresses: target.addresses,
-    });
-    groups.sort_by_key(|group| group.number);
-    if Feature::ReplacedClusters.is_enabled_at(level) && !replaced.is_empty() {
-        let commands = replaced.into_iter().map(LeaderCommand::RecordReplaced);
-        let proposed = propose(context, commands.collect()).await;
-        proposed.map_err(AdminError::retryable)?;
-    }
-    let done = format!("shard {local_group} now uses the cluster at {address} as shard {number}");
-    if number == GroupId(0) {
-        if groups != table.groups {
-            commit_table(context, &table, groups, rules(&table)).await?;
-        }
-        return Ok(if is_mutual {
-            done
-        } else {
-            with_remaining_step(context, &done, local_group, number)
-        });
-    }
-    // A restored group 0 may not have recorded its new identity yet.
-    groups[0] = local_group_entry(context, GroupId(0))?;
-    // The other group ignores a table unless its version is above its own.
-    let newest = RoutingTable::new(table.version.max(target.routing_version), Vec::new(), []);
-    let request = |table: &RoutingTable, skip_ids| pb::AdoptRequest {
-        group: number.0.into(),
-        table: Some(table.into()),
-        hops_left: HOPS_MAX,
-        skip_ids,
+    let theirs = GroupView::new(number, &target);
+    // An earlier attempt may have turned the empty cluster into this group already.
+    let has_joined = lists(&theirs.table, number, theirs.entry.cluster_id)
+        && theirs.lineage.trusts(local.cluster_id);
+    let replacement = Replacement {
+        context,
+        address,
+        target: &target,
+        ours: &ours,
+        theirs: &theirs,
+        is_empty: is_empty && !has_joined,
     };
-    // An empty cluster must skip the lost group's job IDs before the table is committed. From then
-    // on, it would also accept the table from the periodic rollout, which skips none.
-    if is_empty {
-        let next = RoutingTable::new(newest.version + 1, groups.clone(), rules(&table));
-        let skip_ids = LOST_IDS_MAX - target.cluster_low % (LOST_IDS_MAX / 2);
-        rollout::send_adopt(context, address, request(&next, skip_ids)).await?;
+    let (group_0, other) = if number == GroupId(0) {
+        replacement.accept_group_0().await?;
+        (&theirs, &ours)
+    } else {
+        replacement.accept_other_group().await?;
+        (&ours, &theirs)
+    };
+    // The rollout needs the lock to distribute the table.
+    drop(guard);
+    let done = format!("shard {local_group} now uses the cluster at {address} as shard {number}");
+    if is_older_shard(&target) {
+        return Ok(format!(
+            "{done}; its release does not report its placements, so check `trellis group list`"
+        ));
     }
-    let table = commit_table(context, &newest, groups, rules(&table)).await?;
-    if !is_mutual {
-        return Ok(with_remaining_step(context, &done, local_group, number));
+    Ok(match report(context, group_0, other).await {
+        Ok(lines) => format!("{done}\n{}", lines.join("\n")),
+        Err(error) => format!(
+            "{done}\nnot finished: repeat this command, because its result could not be checked: {error}"
+        ),
+    })
+}
+
+/// This cluster, and the one at `address` that it is to accept.
+struct Replacement<'a> {
+    context: &'a ClusterContext,
+    address: &'a str,
+    target: &'a pb::AdoptReply,
+    ours: &'a GroupView,
+    theirs: &'a GroupView,
+    is_empty: bool,
+}
+
+impl Replacement<'_> {
+    async fn accept_group_0(&self) -> Result<(), AdminError> {
+        let Self {
+            context,
+            ours,
+            theirs,
+            ..
+        } = *self;
+        let mut table = ours.table.clone();
+        self.check(&table, ours.lineage.has_replaced(theirs.entry.cluster_id))
+            .await?;
+        set_entry(&mut table.groups, theirs.entry.clone());
+        if table == ours.table {
+            return Ok(());
+        }
+        table.version += AMENDMENT;
+        let replaced = ours.lineage.replaced_by(&theirs.lineage, GroupId(0));
+        commit_replacement(context, table, replaced).await
     }
-    rollout::send_adopt(context, address, request(&table, 0)).await?;
-    Ok(done)
+
+    async fn accept_other_group(&self) -> Result<(), AdminError> {
+        let Self {
+            context,
+            ours,
+            theirs,
+            ..
+        } = *self;
+        let number = theirs.entry.number;
+        // The other groups may know of clusters that a restored table lacks.
+        let mut views = if ours.is_up_to_date() {
+            Views {
+                group_0: ours.clone(),
+                others: Vec::new(),
+            }
+        } else {
+            Survey::take(context, &ours.entry).await?.views
+        };
+        self.check(&views.merged(), views.is_replaced(theirs.entry.cluster_id))
+            .await?;
+        views.others.push(theirs.clone());
+        let mut table = current_table(context)?;
+        // A group that the table lacks was added after the backup, which may even precede the first
+        // table. Naming the parent as group 0 marks the table as outdated.
+        if table.group(number).is_none()
+            && let Some(cluster_id) = ours.lineage.parent()
+        {
+            set_entry(
+                &mut table.groups,
+                GroupEntry {
+                    cluster_id,
+                    ..ours.entry.clone()
+                },
+            );
+        }
+        set_entry(&mut table.groups, theirs.entry.clone());
+        if lists(&table, GroupId(0), ours.entry.cluster_id) {
+            // The other group ignores a table unless its version is above its own.
+            table.version = upper_bound(table.version, self.target.routing_version) + 1;
+        } else {
+            table.version += AMENDMENT;
+        }
+        // An empty cluster must skip the lost group's job IDs before the table is committed. From
+        // then on, it would also accept the table from the periodic rollout, which skips none.
+        if self.is_empty {
+            self.initialize_empty(table.clone()).await?;
+        }
+        commit_replacement(context, table, views.predecessors(&theirs.entry)).await
+    }
+
+    async fn initialize_empty(&self, mut table: RoutingTable) -> Result<(), AdminError> {
+        if !self.ours.is_up_to_date() {
+            set_entry(&mut table.groups, self.ours.entry.clone());
+            // Revision 0 keeps these restored rules from passing for those of a surviving group.
+            table.version = AMENDMENT;
+        }
+        let request = pb::AdoptRequest {
+            skip_ids: LOST_IDS_MAX - self.target.cluster_low % (LOST_IDS_MAX / 2),
+            ..adopt_request(self.theirs.entry.number, Some(&table))
+        };
+        send_adopt(self.context, self.address, request).await?;
+        Ok(())
+    }
+
+    /// Checks that the cluster may take its place in `table`. `is_replaced` says whether a group
+    /// has recorded a successor of it.
+    async fn check(&self, table: &RoutingTable, is_replaced: bool) -> Result<(), AdminError> {
+        let number = self.theirs.entry.number;
+        if self.is_empty {
+            check_empty_replacement(table, number, self.address, self.target)?;
+        } else {
+            check_copy(
+                &self.ours.lineage,
+                table,
+                number,
+                self.address,
+                self.target,
+                is_replaced,
+            )?;
+        }
+        // The original of a test restore responds too, but does not trust the copy that asks.
+        if let Some(current) = table.group(number)
+            && current.cluster_id != self.theirs.entry.cluster_id
+            && let Ok(reply) = adopt_in_group(self.context, current, None).await
+            && Lineage::remote(&reply).trusts(self.ours.entry.cluster_id)
+        {
+            return Err(AdminError::permanent(format!(
+                "shard {number} is still serving at {} (jobs: {}): check the shard number and --addr; to give up \
+                 those jobs, stop its nodes and repeat this command",
+                reply.addresses.join(", "),
+                reply.jobs
+            )));
+        }
+        Ok(())
+    }
 }
 
 /// Whether the reply comes from a group of an older release. That reports no table, but it responds
 /// only to the groups that it lists.
 fn is_older_shard(reply: &pb::AdoptReply) -> bool {
     reply.table.is_none() && reply.routing_version > 0
-}
-
-/// Adds to `done` the command with which the group `other` accepts this cluster.
-fn with_remaining_step(
-    context: &ClusterContext,
-    done: &str,
-    own: GroupId,
-    other: GroupId,
-) -> String {
-    let address = member_addresses(context)
-        .into_iter()
-        .next()
-        .unwrap_or_default();
-    format!(
-        "{done}; shard {other} does not know this cluster yet: send `trellis group replace {own} {address}` to one of \
-         its nodes"
-    )
 }
 
 /// Checks that `target` is a copy of the group `number` of this sharded cluster, and has not been
@@ -141,6 +223,7 @@ fn check_copy(
     number: GroupId,
     address: &str,
     target: &pb::AdoptReply,
+    is_replaced: bool,
 ) -> Result<(), AdminError> {
     let entry = table.group(number);
     let reason = if target.group != u32::from(number.0) {
@@ -156,7 +239,7 @@ fn check_copy(
         format!(
             "the cluster at {address} is not a copy of shard {number} of this cluster, but of an unrelated one"
         )
-    } else if ours.has_replaced([target.cluster_high, target.cluster_low]) {
+    } else if is_replaced {
         format!(
             "the cluster at {address} was shard {number}, but has been replaced: stop it; to return to its data, \
              restore a backup of it"
@@ -174,7 +257,11 @@ fn check_empty_replacement(
     target: &pb::AdoptReply,
 ) -> Result<(), AdminError> {
     let reason = if number == GroupId(0) {
-        "shard 0 stores the routing table, so an empty cluster cannot replace it".to_owned()
+        format!(
+            "shard 0 stores the routing table, so an empty cluster cannot replace it: restore any backup of it, or \
+             import backups of the other shards into a new cluster (see {})",
+            manual_link("docs/operations/sharding.md#give-up-a-lost-shard")
+        )
     } else if table
         .group(number)
         .is_none_or(|entry| entry.addresses.is_empty())

@@ -13,30 +13,24 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep_until, timeout};
-use tonic::{Code, Status};
+use futures::future::join_all;
+use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
-use trellis_cluster::{AdminError, ClusterContext, HOPS_MAX, forward_target, propose};
+use trellis_api::assessment::{Warning, WarningKind};
+use trellis_cluster::{AdminError, ClusterContext};
 use trellis_consensus::time;
-use trellis_queue::{
-    Feature, GroupEntry, LeaderCommand, Machine, MisplacedTube, RoutingRule, RoutingTable,
-    TubeCursor,
+use trellis_queue::{GroupEntry, MisplacedTube, RoutingRule, RoutingTable};
+use trellis_rpc::pb;
+use trellis_types::{GroupId, TubeName};
+
+use super::{
+    adopt::{adopt_in_group, first_misplaced_tube},
+    reunion::{AWAITS_SHARDS, reunite},
+    stranded,
+    table::{commit_table, local_group_entry, other_groups, with_machine},
+    version::upper_bound,
+    warnings::ShardWarnings,
 };
-use trellis_rpc::pb::{self, adopt_reply};
-use trellis_types::{GroupId, TubeName, limits};
-
-use super::table::{
-    commit_table, decode_table, link_client, local_group_entry, member_addresses, with_machine,
-};
-
-/// How long a group may take to respond. It is short because puts to a tube that is being placed
-/// wait for it.
-const ADOPT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long to wait for a newly bootstrapped cluster to set its feature level. This must be less
-/// than [`ADOPT_TIMEOUT`].
-const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the leader of group 0 checks whether the other groups have the current table.
 const ROLLOUT_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,175 +43,8 @@ const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// changes to their addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Sends `table` to the cluster at `address`, as group `number`, and returns that cluster's status.
-/// Without a table, it only queries the status.
-pub(super) async fn adopt(
-    context: &ClusterContext,
-    address: &str,
-    number: GroupId,
-    table: Option<&RoutingTable>,
-) -> Result<pb::AdoptReply, AdminError> {
-    let request = pb::AdoptRequest {
-        group: number.0.into(),
-        table: table.map(Into::into),
-        hops_left: HOPS_MAX,
-        skip_ids: 0,
-    };
-    send_adopt(context, address, request).await
-}
-
-pub(super) async fn send_adopt(
-    context: &ClusterContext,
-    address: &str,
-    request: pb::AdoptRequest,
-) -> Result<pb::AdoptReply, AdminError> {
-    let response = async { link_client(context, address)?.adopt(request).await };
-    let reply = match timeout(ADOPT_TIMEOUT, response).await {
-        Ok(Ok(reply)) => reply.into_inner(),
-        Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-            return Err(AdminError::retryable(format!(
-                "the cluster at {address} does not accept this one: {}",
-                status.message()
-            )));
-        }
-        Ok(Err(status)) => {
-            return Err(AdminError::retryable(format!(
-                "no node of a shard responds at {address}: {}; expected a peer address (port 11301 by default)",
-                status.message()
-            )));
-        }
-        Err(_) => return Err(AdminError::retryable(format!("{address} does not respond"))),
-    };
-    match reply.error {
-        Some(reason) => Err(AdminError {
-            reason,
-            retryable: reply.retryable,
-        }),
-        None => Ok(reply),
-    }
-}
-
-/// Calls [`adopt`] on all nodes of a group concurrently, and returns the first success or permanent
-/// error.
-pub(super) async fn adopt_in_group(
-    context: &ClusterContext,
-    group: &GroupEntry,
-    table: Option<&RoutingTable>,
-) -> Result<pb::AdoptReply, AdminError> {
-    let addresses = group.addresses.iter();
-    let mut responses: FuturesUnordered<_> = addresses
-        .map(|address| async move {
-            let reply = adopt(context, address, group.number, table).await?;
-            if [reply.cluster_high, reply.cluster_low] == group.cluster_id {
-                Ok(reply)
-            } else {
-                Err(AdminError::retryable(format!(
-                    "{address} belongs to another cluster; after a restore or recovery, run `trellis group replace`"
-                )))
-            }
-        })
-        .collect();
-    let mut last_error = AdminError::retryable("no address found");
-    while let Some(reply) = responses.next().await {
-        match reply {
-            Err(error) if error.retryable => last_error = error,
-            // The group has rejected the request, so its other nodes would do the same.
-            Err(error) => {
-                return Err(AdminError::permanent(format!(
-                    "shard {}: {error}",
-                    group.number
-                )));
-            }
-            reply => return reply,
-        }
-    }
-    Err(AdminError::retryable(format!(
-        "shard {} does not respond: {last_error}",
-        group.number
-    )))
-}
-
-/// Serves the `Adopt` call: installs the table, if there is one, and returns this group's status. A
-/// follower forwards the call to its leader.
-pub(super) async fn serve_adopt(
-    context: &Arc<ClusterContext>,
-    request: pb::AdoptRequest,
-) -> Result<pb::AdoptReply, Status> {
-    if context.leader_term().is_none() {
-        let Some((_, address)) = forward_target(context, request.hops_left) else {
-            return Err(Status::unavailable("this shard currently has no leader"));
-        };
-        let hops_left = request.hops_left.saturating_sub(1);
-        let request = pb::AdoptRequest {
-            hops_left,
-            ..request
-        };
-        let reply = link_client(context, &address)?.adopt(request).await?;
-        return Ok(reply.into_inner());
-    }
-    if let Some(table) = request.table {
-        let number = u16::try_from(request.group)
-            .map(GroupId)
-            .map_err(|_| Status::invalid_argument("invalid shard number"))?;
-        if let Err(error) =
-            install_table(context, number, decode_table(table)?, request.skip_ids).await
-        {
-            return Ok(pb::AdoptReply {
-                error: Some(error.reason),
-                retryable: error.retryable,
-                ..pb::AdoptReply::default()
-            });
-        }
-    }
-    let cluster = context.cluster();
-    let cluster =
-        cluster.ok_or_else(|| Status::unavailable("this node is still forming its cluster"))?;
-    let [cluster_high, cluster_low] = cluster.halves();
-    let reply = with_machine(context, |machine| pb::AdoptReply {
-        error: None,
-        retryable: false,
-        cluster_high,
-        cluster_low,
-        group: machine.group().0.into(),
-        routing_version: machine.routing_version(),
-        addresses: member_addresses(context),
-        jobs: job_count(machine),
-        is_fresh: machine.is_fresh(),
-        table: machine.routing().map(Into::into),
-        replaced_clusters: (machine.replaced_clusters().iter())
-            .map(|&cluster| cluster.into())
-            .collect(),
-        misplaced: None,
-    });
-    let (Some(reply), Some(misplaced)) = (reply, first_misplaced_tube(context).await) else {
-        return Err(Status::unavailable("this node is still starting"));
-    };
-    let misplaced = misplaced.map(|tube| adopt_reply::MisplacedTube {
-        tube: tube.name.as_str().to_owned().into_bytes().into(),
-        jobs: tube.jobs,
-        is_queue: tube.is_queue,
-    });
-    Ok(pb::AdoptReply { misplaced, ..reply })
-}
-
-/// Finds a tube that prevents a pending rule, or returns `None` if this node is starting. The scan
-/// can take several reads, because the rule's tubes accept no new jobs.
-async fn first_misplaced_tube(context: &ClusterContext) -> Option<Option<MisplacedTube>> {
-    let is_pending = |table: &RoutingTable| table.rules().any(|rule| rule.from.is_some());
-    let is_pending = with_machine(context, |machine| machine.routing().is_some_and(is_pending))?;
-    let (mut next, mut misplaced) = (is_pending.then_some(TubeCursor::default()), None);
-    while let (Some(start), None) = (next, &misplaced) {
-        (next, misplaced) = with_machine(context, |machine| {
-            let (tubes, next) = machine.tube_page(start, limits::TUBES_PER_READ);
-            (
-                next,
-                tubes.iter().find_map(|tube| machine.misplaced_tube(tube)),
-            )
-        })?;
-        tokio::task::yield_now().await;
-    }
-    Some(misplaced)
-}
+/// How often a leader counts stranded jobs again. Only a new table can strand further tubes.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Whether the group that sent `reply` has `table`. The version does not show that, because a group
 /// that replaces group 0 creates a version of its own. Older releases report only the version.
@@ -228,76 +55,13 @@ fn has_table(reply: &pb::AdoptReply, table: &RoutingTable) -> bool {
     }
 }
 
-fn job_count(machine: &Machine) -> u64 {
-    let server = machine.server();
-    server.ready + server.reserved + server.delayed + server.buried
-}
-
-/// Waits until the cluster has a feature level. A cluster that has just been bootstrapped sets it
-/// shortly afterwards.
-pub(super) async fn wait_for_feature_level(context: &ClusterContext) -> Result<(), AdminError> {
-    let mut level = context.watch_level();
-    let result = timeout(FEATURE_LEVEL_TIMEOUT, level.wait_for(|level| *level > 0)).await;
-    match result {
-        Ok(Ok(_)) => Ok(()),
-        _ => Err(AdminError::retryable("that cluster is still being formed")),
-    }
-}
-
-/// Proposes `table` unless this group already has that version or a newer one. A cluster that joins
-/// as a new group also records its `number`, and skips `skip_ids` job IDs.
-async fn install_table(
-    context: &ClusterContext,
-    number: GroupId,
-    table: RoutingTable,
-    skip_ids: u64,
-) -> Result<(), AdminError> {
-    wait_for_feature_level(context).await?;
-    let local = with_machine(context, |machine| {
-        let is_new = machine.group() != number;
-        (
-            is_new,
-            machine.is_fresh(),
-            machine.routing_version(),
-            machine.feature_level(),
-        )
-    });
-    let Some((is_new, is_fresh, version, level)) = local else {
-        return Err(AdminError::retryable("this node is still starting"));
-    };
-    if !Feature::Shards.is_enabled_at(level) {
-        return Err(AdminError::permanent(
-            "some members of that cluster do not support shards: finish its upgrade first",
-        ));
-    }
-    if is_new && !is_fresh {
-        return Err(AdminError::permanent(
-            "that cluster has or had jobs: a new shard must start with empty data directories",
-        ));
-    }
-    // A cluster that starts with empty disks at a lost group's addresses must not take that group's
-    // place unnoticed.
-    let own_id = context.cluster().map(|cluster| cluster.halves());
-    if version == 0 && table.group(number).map(|entry| entry.cluster_id) != own_id {
-        return Err(AdminError::permanent(
-            "another cluster runs at its addresses; see `trellis group replace`",
-        ));
-    }
-    if version >= table.version {
-        return Ok(());
-    }
-    let join = is_new.then_some(LeaderCommand::JoinGroups(number));
-    let skip = (is_new && skip_ids > 0).then_some(LeaderCommand::SkipIds(skip_ids));
-    let commands = join.into_iter().chain(skip);
-    let commands = commands.chain([LeaderCommand::SetRouting(Box::new(table))]);
-    propose(context, commands.collect())
-        .await
-        .map_err(AdminError::retryable)
-}
-
 /// Sends `table` to all groups, and returns the first reason why its pending rules cannot be
-/// committed.
-async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Option<AdminError> {
+/// committed. With `force`, a tube that is not empty is no such reason.
+async fn placement_error(
+    context: &ClusterContext,
+    table: &RoutingTable,
+    force: bool,
+) -> Option<AdminError> {
     let Some(local_misplaced) = first_misplaced_tube(context).await else {
         return Some(AdminError::retryable("this node is still starting"));
     };
@@ -308,13 +72,18 @@ async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Opti
             .map(|group| adopt_in_group(context, group, Some(table))),
     )
     .await;
-    let mut first_error = local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)));
+    let mut first_error = if force {
+        None
+    } else {
+        local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)))
+    };
     for (group, reply) in groups.iter().zip(replies) {
         let group_error = match reply {
             Ok(reply) if !has_table(&reply, table) => Some(AdminError::retryable(format!(
                 "shard {} has not accepted the routing table yet",
                 group.number
             ))),
+            Ok(_) if force => None,
             Ok(reply) => reply.misplaced.map(|misplaced| {
                 let tube = MisplacedTube {
                     name: TubeName::parse(&misplaced.tube)
@@ -336,6 +105,7 @@ async fn placement_error(context: &ClusterContext, table: &RoutingTable) -> Opti
 pub(super) async fn finish_placement(
     context: &ClusterContext,
     wait: Duration,
+    force: bool,
 ) -> Result<(), AdminError> {
     let table = with_machine(context, |machine| machine.routing().cloned()).flatten();
     let Some(table) = table.filter(|table| table.rules().any(|rule| rule.from.is_some())) else {
@@ -343,7 +113,7 @@ pub(super) async fn finish_placement(
     };
     let deadline = Instant::now() + wait;
     let first_error = loop {
-        match placement_error(context, &table).await {
+        match placement_error(context, &table, force).await {
             Some(_) if Instant::now() < deadline && context.leader_term().is_some() => {
                 sleep_until(Instant::now() + PLACEMENT_POLL_INTERVAL).await;
             }
@@ -411,31 +181,35 @@ fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
     })
 }
 
-/// Returns the groups other than group 0 that have not been removed.
-fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
-    let groups = table.groups.iter();
-    let in_service =
-        groups.filter(|group| group.number != GroupId(0) && !group.addresses.is_empty());
-    in_service.cloned().collect()
-}
-
 /// Keeps the other groups' routing tables, and the addresses in the table, up to date. It also
 /// finishes interrupted placements. Only the leader of group 0 in a sharded cluster does this work.
-pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
+/// The leader of every group also looks for stranded tubes.
+pub(crate) async fn run_rollout(context: Arc<ClusterContext>, warnings: Arc<ShardWarnings>) {
+    let mut last_scan = None;
     let mut last_replies: HashMap<GroupId, (u64, Instant)> = HashMap::new();
     loop {
         sleep_until(time::next_tick(ROLLOUT_INTERVAL)).await;
         if context.leader_term().is_none() {
             last_replies.clear();
+            last_scan = None;
+            *warnings.shards_awaited.lock() = None;
+            *warnings.jobs_stranded.lock() = None;
             continue;
         }
+        warn_of_stranded_tubes(&context, &warnings, &mut last_scan).await;
         if group_0_table(&context).is_none() {
             continue;
         }
         let Ok(_guard) = context.change_lock.try_lock() else {
             continue;
         };
-        if let Err(error) = finish_placement(&context, Duration::ZERO).await {
+        if let Err(error) = reunite(&context).await {
+            let warning = Warning::new(WarningKind::ShardsAwaited, AWAITS_SHARDS, error.reason);
+            *warnings.shards_awaited.lock() = Some(warning);
+            continue;
+        }
+        *warnings.shards_awaited.lock() = None;
+        if let Err(error) = finish_placement(&context, Duration::ZERO, false).await {
             info!(refused = %error, "placement rule rolled back");
         }
         let Some(table) = group_0_table(&context) else {
@@ -444,6 +218,31 @@ pub(crate) async fn run_rollout(context: Arc<ClusterContext>) {
         if let Err(error) = sync_groups(&context, &table, &mut last_replies).await {
             warn!(refused = %error, "cannot update the routing table");
         }
+    }
+}
+
+/// Updates the warning if it may be outdated. `last_scan` holds the table's version at the previous
+/// scan, and its time.
+async fn warn_of_stranded_tubes(
+    context: &ClusterContext,
+    warnings: &ShardWarnings,
+    last_scan: &mut Option<(u64, Instant)>,
+) {
+    let local = with_machine(context, |machine| {
+        Some((machine.group(), machine.routing()?.version))
+    });
+    let Some((group, version)) = local.flatten() else {
+        return;
+    };
+    let has_warning = warnings.jobs_stranded.lock().is_some();
+    let is_due = last_scan.is_none_or(|(scanned, at)| {
+        scanned != version || (has_warning && at.elapsed() >= RECOUNT_INTERVAL)
+    });
+    if is_due && let Some(tubes) = stranded::find(context).await {
+        *last_scan = Some((version, Instant::now()));
+        *warnings.jobs_stranded.lock() = stranded::cause(group, &tubes).map(|cause| {
+            Warning::new(WarningKind::JobsStranded, cause, stranded::next_step(group))
+        });
     }
 }
 
@@ -482,7 +281,7 @@ async fn sync_groups(
     for (group, reply) in due.iter().zip(replies) {
         let Ok(reply) = reply else { continue };
         last_replies.insert(group.number, (reply.routing_version, Instant::now()));
-        newest = newest.max(reply.routing_version);
+        newest = upper_bound(newest, reply.routing_version);
         has_diverged |= reply.routing_version >= table.version && !has_table(&reply, table);
         let entry = groups.iter_mut().find(|entry| entry.number == group.number);
         if let Some(entry) = entry
@@ -494,9 +293,8 @@ async fn sync_groups(
     if let Some(group_0) = groups.iter_mut().find(|entry| entry.number == GroupId(0)) {
         *group_0 = local_group_entry(context, GroupId(0))?;
     }
-    // After group 0 was restored from a backup, other groups may have another table with the same
-    // or a higher version. Its table must still prevail, so it is committed with a version above
-    // theirs.
+    // A group that was restored, or that has amended its table, may have another table with the
+    // same or a higher version. This one is up to date, so it gets a version above theirs.
     if groups != table.groups || has_diverged {
         let rules = table.rules().cloned().collect();
         let newest = RoutingTable::new(newest, Vec::new(), []);

@@ -2,7 +2,9 @@
 
 use tonic::Status;
 use trellis_cluster::{AdminError, ClusterContext, propose};
-use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingRule, RoutingTable};
+use trellis_queue::{
+    Feature, GroupEntry, LeaderCommand, Machine, ReplacedCluster, RoutingRule, RoutingTable,
+};
 use trellis_rpc::{
     ChannelKind, PeerChannel,
     codec::decode_routing_table,
@@ -82,14 +84,43 @@ pub(super) async fn commit_table(
     rules: Vec<RoutingRule>,
 ) -> Result<RoutingTable, AdminError> {
     let next = RoutingTable::new(table.version + 1, groups, rules);
-    let command = LeaderCommand::SetRouting(Box::new(next.clone()));
-    propose(context, vec![command])
-        .await
-        .map_err(AdminError::retryable)?;
+    commit_replacement(context, next.clone(), Vec::new()).await?;
     Ok(next)
+}
+
+/// Commits `table` with its own version, and records the clusters that it replaces in the same log
+/// entry.
+pub(super) async fn commit_replacement(
+    context: &ClusterContext,
+    table: RoutingTable,
+    replaced: Vec<ReplacedCluster>,
+) -> Result<(), AdminError> {
+    let mut commands = vec![LeaderCommand::SetRouting(Box::new(table))];
+    if with_machine(context, |machine| machine.has(Feature::ReplacedClusters)) == Some(true) {
+        commands.extend(replaced.into_iter().map(LeaderCommand::RecordReplaced));
+    }
+    propose(context, commands)
+        .await
+        .map_err(AdminError::retryable)
 }
 
 /// Decodes a routing table received from another node.
 pub(super) fn decode_table(table: pb::RoutingTable) -> Result<RoutingTable, Status> {
     decode_routing_table(table).ok_or_else(|| Status::invalid_argument("no routing table"))
+}
+
+/// Returns the groups other than group 0 that have not been removed.
+pub(super) fn other_groups(table: &RoutingTable) -> Vec<GroupEntry> {
+    let groups = table.groups.iter();
+    let in_service =
+        groups.filter(|group| group.number != GroupId(0) && !group.addresses.is_empty());
+    in_service.cloned().collect()
+}
+
+pub(super) fn format_groups(groups: &[GroupId]) -> String {
+    let numbers: Vec<String> = groups.iter().map(ToString::to_string).collect();
+    match &*numbers {
+        [one] => format!("shard {one}"),
+        several => format!("shards {}", several.join(", ")),
+    }
 }

@@ -43,6 +43,10 @@ pub(crate) enum TubesCommand {
         /// back meanwhile.
         #[arg(long, value_name = "TIME", default_value_t = 0, value_parser = seconds_within::<u32>(0..=20))]
         wait: u32,
+        /// Assign one tube to the shard in which a restore has stranded its jobs. Its jobs in the
+        /// current shard wait until you assign it back.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },

@@ -10,7 +10,9 @@ use trellis_rpc::{
 };
 
 use super::{backup, forward, server::serve};
-use crate::groups::{Groups, admin::route_change, lineage::Lineage, rollout, table::with_machine};
+use crate::groups::{
+    Groups, admin::route_change, adopt::serve_adopt, lineage::Lineage, table::with_machine,
+};
 
 pub(crate) struct LinkService(pub(crate) Groups);
 
@@ -105,7 +107,7 @@ impl Link for LinkService {
         if request.get_ref().table.is_some() && has_table != Some(false) {
             self.check(request.metadata(), Lineage::trusts)?;
         }
-        rollout::serve_adopt(&self.0.context, request.into_inner())
+        serve_adopt(&self.0.context, request.into_inner())
             .await
             .map(Response::new)
     }

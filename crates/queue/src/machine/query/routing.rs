@@ -33,16 +33,29 @@ impl Machine {
     /// Returns whether a pending rule would move the tube to another group, although it has jobs or
     /// is a managed queue.
     ///
-    /// A tube that the table already assigns to another group is not reported. Such tubes exist
-    /// after group 0 was restored from an old backup, and must not prevent the lost rules from
-    /// being created again.
+    /// A [stranded tube](Self::stranded_tube) that keeps its owner is not reported, so that it does
+    /// not prevent other placements.
     pub fn misplaced_tube(&self, name: &TubeName) -> Option<MisplacedTube> {
-        let (table, tube) = (self.routing.as_ref()?, self.tube_by_name(name)?);
-        let is_moved = || {
+        self.occupied_tube(name, |table| {
             let next_owner = table.next_owner(name);
             next_owner != self.group() && next_owner != table.owner(name)
-        };
-        ((tube.has_jobs() || tube.managed.is_some()) && is_moved()).then(|| MisplacedTube {
+        })
+    }
+
+    /// Returns whether another group owns the tube, although it has jobs or is a managed queue in
+    /// this one. That happens if a group is restored from a backup that precedes a placement.
+    pub fn stranded_tube(&self, name: &TubeName) -> Option<MisplacedTube> {
+        self.occupied_tube(name, |table| table.owner(name) != self.group())
+    }
+
+    fn occupied_tube(
+        &self,
+        name: &TubeName,
+        is_foreign: impl FnOnce(&RoutingTable) -> bool,
+    ) -> Option<MisplacedTube> {
+        let table = self.routing()?;
+        let tube = self.tube_by_name(name)?;
+        ((tube.has_jobs() || tube.managed.is_some()) && is_foreign(table)).then(|| MisplacedTube {
             name: name.clone(),
             jobs: tube.job_count(),
             is_queue: tube.managed.is_some(),
