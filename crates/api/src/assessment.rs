@@ -73,6 +73,10 @@ pub enum WarningKind {
     ClockDiffers,
     /// A restored or recovered cluster still awaits initial members.
     MembersAwaited,
+    /// A restored or recovered shard 0 still awaits the routing tables of other shards.
+    ShardsAwaited,
+    /// The shard stores jobs or queues whose tubes belong to another shard.
+    JobsStranded,
 }
 
 impl WarningKind {
@@ -87,6 +91,8 @@ impl WarningKind {
             Self::SecurityDiffers => "security_differs",
             Self::ClockDiffers => "clock_differs",
             Self::MembersAwaited => "members_awaited",
+            Self::ShardsAwaited => "shards_awaited",
+            Self::JobsStranded => "jobs_stranded",
         }
     }
 }

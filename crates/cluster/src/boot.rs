@@ -16,7 +16,9 @@ use crate::{
     BootError, ClusterContext, ClusterHandle, DataPlaneControl, Disk, Identity, IdentityChange,
     MemberSettings,
     assessment::{self_check::probe_periodically, state::AssessmentState},
-    bootstrap::{plan::BootstrapConfig, replacement::await_initial_members},
+    bootstrap::{
+        plan::BootstrapConfig, replacement::await_initial_members, siblings::watch_for_siblings,
+    },
     context::format_cluster_id,
     election::task::control_campaigns,
     health::{
@@ -177,6 +179,7 @@ pub fn start_tasks(
                 watch_duplicates(context.clone()),
                 contact_missing_members(context.clone()),
                 await_initial_members(context.clone()),
+                watch_for_siblings(context.clone()),
                 poll_wall_clocks(context.clone()),
                 probe_periodically(context.clone()),
                 member_task,

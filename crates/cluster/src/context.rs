@@ -113,9 +113,9 @@ pub struct ClusterContext {
     /// address. Holds the message for the operator.
     pub(crate) expected_elsewhere: OnceLock<String>,
     /// Set if a peer reported, while this node was not serving, that a restored or recovered
-    /// cluster has replaced its cluster.
+    /// cluster has replaced its cluster or takes precedence over it.
     pub(crate) replaced_by: OnceLock<HelloError>,
-    /// The latest warning that a cluster and its replacement are both serving clients, and when it
+    /// The latest warning that two clusters with the same jobs are both serving, and when it
     /// was logged.
     pub(crate) fork_warning: Mutex<Option<(Instant, String)>>,
     /// Serializes binding and unbinding.
@@ -316,10 +316,47 @@ impl ClusterContext {
         }
     }
 
+    /// The clusters from which restores and recoveries have led to this one.
+    pub(crate) fn ancestors(&self) -> BTreeSet<ClusterId> {
+        // Early releases recorded the replaced cluster only in the identity.
+        let mut ancestors = BTreeSet::new();
+        ancestors.extend(self.identity.get().replaced_cluster);
+        if let Some(consensus) = self.consensus.get() {
+            consensus.with_machine(|machine| {
+                for replaced in machine.replaced_clusters() {
+                    if replaced.group == machine.group() {
+                        ancestors.insert(ClusterId::from_halves(replaced.cluster_id));
+                    }
+                }
+            });
+        }
+        ancestors
+    }
+
+    /// The cluster time of this node's data, if it has not run since its restore or recovery.
+    pub(crate) fn unstarted_data_ms(&self) -> Option<u64> {
+        if self.has_participated.load(Ordering::Relaxed)
+            || !self.identity.get().awaits_initial_members
+        {
+            return None;
+        }
+        let consensus = self.consensus.get()?;
+        let membership = consensus.membership();
+        let created = membership.position?;
+        // A restore writes no entry after the membership, and a recovery writes one. A node writes
+        // at least two more before it serves: the first of its term, and one for its incarnation.
+        let last_index = consensus.last_log().map_or(0, |last| last.index);
+        if membership.members.len() > 1 || last_index > created.index + 1 {
+            return None;
+        }
+        Some(consensus.with_machine(|machine| machine.now().0))
+    }
+
     /// Builds a hello. If `to` is a member, the request names it as the node expected at the
     /// address.
     pub(crate) fn hello_request(&self, to: NodeId) -> pb::HelloRequest {
         let membership = self.membership();
+        let ancestors = self.ancestors();
         let advertises = !self.has_log() || self.claims_id.load(Ordering::Relaxed);
         pb::HelloRequest {
             from: self.id().0,
@@ -336,6 +373,9 @@ impl ClusterContext {
             expected_member: membership.members.get(&to).map(Into::into),
             padding: Default::default(),
             scrub_age_max_ms: None,
+            ancestors: ancestors.into_iter().map(encode_cluster_id).collect(),
+            unstarted_data_ms: self.unstarted_data_ms(),
+            is_sibling_probe: false,
         }
     }
 

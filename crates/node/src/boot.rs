@@ -24,7 +24,7 @@ use crate::{
     DataPlane, DataPlaneParts, Environment, Groups, Node, NodeSettings,
     groups::{
         link::grpc::LinkService, probe::probe_other_groups, reachability::check_other_groups,
-        rollout::run_rollout,
+        rollout::run_rollout, warnings::ShardWarnings,
     },
     peer_calls::GrpcPeers,
     peer_service::{ANY_CLUSTER_METHODS, ANY_TARGET_METHODS, PeerService},
@@ -123,7 +123,8 @@ where
         context.clone(),
     ));
     let peer_server = serve_peers(groups.clone(), consensus.clone(), incoming);
-    let rollout = run_rollout(context.clone());
+    let shard_warnings = Arc::new(ShardWarnings::default());
+    let rollout = run_rollout(context.clone(), shard_warnings.clone());
     let control = Arc::new(data_plane.clone());
     let cluster = start_tasks(
         context,
@@ -133,6 +134,7 @@ where
         start_data_plane,
         rollout,
     );
+    cluster.add_inspector(shard_warnings);
     Ok(Node::new(data_plane, cluster, groups))
 }
 

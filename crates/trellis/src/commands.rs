@@ -16,7 +16,6 @@ mod snapshot;
 mod status;
 mod token;
 mod tubes;
-mod upgrade;
 
 use trellis_cli::{
     admin::{self, groups, scale, top},
@@ -49,7 +48,7 @@ pub(crate) fn run(command: Command) -> Result<(), Failure> {
         Command::Group { what } => groups::run(what),
         Command::Upgrade {
             what: UpgradeCommand::Finish { admin },
-        } => upgrade::finish(&admin),
+        } => admin::upgrade::finish(&admin),
         Command::Upgrade {
             what: UpgradeCommand::Check(args),
         } => admin::upgrade::check(&args),

@@ -1,6 +1,8 @@
 //! Disaster recovery: saving and restoring backups, and recovering a cluster from its last
 //! surviving node.
 
+mod shards;
+
 use std::{
     collections::BTreeSet,
     fs,

@@ -15,6 +15,7 @@ mod metrics;
 mod protocol;
 mod proxy_protocol;
 mod scrub;
+mod split_brain;
 mod takeover;
 mod tls;
 mod transfer;

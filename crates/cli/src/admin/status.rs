@@ -204,6 +204,9 @@ fn format_upgrade(upgrade: &UpgradeStatus) -> String {
         let outdated = upgrade.behind.join(", ");
         return format!("to level {level} after the upgrade of {outdated}");
     }
+    if upgrade.rises_in_s == Some(0) {
+        return format!("to level {level} as soon as no member is down, draining or joining");
+    }
     let when = match upgrade.rises_in_s {
         Some(seconds) => format!(" in {} h {} min", seconds / 3_600, seconds / 60 % 60),
         None => " after one day".to_owned(),

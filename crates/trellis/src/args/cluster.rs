@@ -37,8 +37,9 @@ pub(crate) enum MemberCommand {
     Remove {
         /// Member name or ID (16 hexadecimal digits).
         member: String,
-        /// Remove the member even if that leaves two voters, which tolerate no failure, or if it is
-        /// running but cannot be asked to drain.
+        /// Remove the member even if that leaves two voters, which tolerate no failure, if it is
+        /// running but cannot be asked to drain, or if it may have the only intact copy of the
+        /// data.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -21,9 +21,10 @@ pub(super) fn run(command: TubesCommand) -> Result<(), Failure> {
             pattern,
             group,
             wait,
+            force,
             admin,
-        } => groups::place(&pattern, &group, wait, &admin),
-        TubesCommand::Unplace { pattern, admin } => groups::place(&pattern, &[], 0, &admin),
+        } => groups::place(&pattern, &group, wait, force, &admin),
+        TubesCommand::Unplace { pattern, admin } => groups::place(&pattern, &[], 0, false, &admin),
         TubesCommand::Jobs {
             tube,
             filter,

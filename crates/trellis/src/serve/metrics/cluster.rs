@@ -94,7 +94,7 @@ fn add_faults(metrics: &mut Metrics, status: &Status) {
     );
     metrics.gauge(
         "cluster_forked",
-        "Whether this cluster and its predecessor or successor are both serving clients",
+        "Whether this cluster and another with the same jobs are both serving clients",
         status.forked.is_some(),
     );
     metrics.counter(
