@@ -77,6 +77,8 @@ pub enum WarningKind {
     ShardsAwaited,
     /// The shard stores jobs or queues whose tubes belong to another shard.
     JobsStranded,
+    /// Another cluster serves the same jobs.
+    SplitBrain,
 }
 
 impl WarningKind {
@@ -93,6 +95,7 @@ impl WarningKind {
             Self::MembersAwaited => "members_awaited",
             Self::ShardsAwaited => "shards_awaited",
             Self::JobsStranded => "jobs_stranded",
+            Self::SplitBrain => "split_brain",
         }
     }
 }

@@ -104,6 +104,7 @@ fn both_clusters_report_a_split_brain_until_one_has_joined_the_other() {
     nodes.start_node(0);
     for node in 0..2 {
         wait_for_status(&nodes, node, "forked", "two clusters have the same jobs");
+        wait_for_status(&nodes, node, "assessment", "split_brain");
     }
 
     nodes.kill(1);

@@ -102,7 +102,7 @@ pub struct StatusSummary {
     /// Whether the node is ready, or `None` if its release does not report readiness.
     ready: Option<bool>,
     not_ready: Vec<String>,
-    forked: Option<String>,
+    pub(super) forked: Option<String>,
     commit_wait_ms: u64,
     upgrade: Option<UpgradeStatus>,
 }

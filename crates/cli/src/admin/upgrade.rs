@@ -46,7 +46,7 @@ pub struct CheckArgs {
     /// in a number below N.
     #[arg(long, value_name = "N")]
     replicas: Option<u64>,
-    /// Only warn about unavailable voters, awaited members and invalid files. Use this for an
+    /// Only warn about unavailable voters, invalid files and a split brain. Use this for an
     /// upgrade that repairs the cluster.
     #[arg(long)]
     allow_missing: bool,
@@ -97,10 +97,11 @@ fn check_once(args: &CheckArgs, addresses: &[String], clients: &[Client]) -> Res
         Err(failure) => return Err(failure),
     };
     let client = connect(&args.admin, &addresses[survey.best_client], PROBE_TIMEOUT)?;
-    let assessment = assess(&client, &survey).unwrap_or_else(|failure| Assessment {
+    let mut assessment = assess(&client, &survey).unwrap_or_else(|failure| Assessment {
         note: Some(failure.message),
         ..Assessment::default()
     });
+    add_split_brain(&mut assessment, &survey.all);
     let mut remarks = remarks(&assessment);
     if let Some(count) = args.replicas
         && let Some(warning) = check_replicas(&survey.best, &assessment, count)?
@@ -142,6 +143,19 @@ fn assess(client: &Client, survey: &Survey) -> Result<Assessment, Failure> {
         }
         thread::sleep(CATCH_UP_POLL_INTERVAL);
     }
+}
+
+/// Adds a split brain that only a node's status reports, as that of an earlier release does.
+fn add_split_brain(assessment: &mut Assessment, statuses: &[StatusSummary]) {
+    let kind = WarningKind::SplitBrain;
+    if assessment.warnings.iter().any(|warning| warning.is(kind)) {
+        return;
+    }
+    let reported = statuses.iter().find_map(|status| {
+        let cause = status.forked.as_deref()?;
+        Some(Warning::new(kind, cause, "then repeat this check").on(&status.name))
+    });
+    assessment.warnings.extend(reported);
 }
 
 fn connect(admin: &AdminArgs, address: &str, timeout: Duration) -> Result<Client, Failure> {
@@ -242,8 +256,9 @@ fn parse(body: serde_json::Value) -> Result<Option<StatusSummary>, Failure> {
 }
 
 /// Awaited members do not fail the check, because on Kubernetes an upgrade is what starts them.
+/// A split brain does, because a node of a replaced cluster may refuse to start again.
 fn prevents_restart(warning: &Warning) -> bool {
-    warning.is(WarningKind::ReloadFailed)
+    warning.is(WarningKind::ReloadFailed) || warning.is(WarningKind::SplitBrain)
 }
 
 /// Returns why the nodes should not be restarted. A tolerance of 0 is no reason by itself, because
@@ -448,6 +463,18 @@ mod tests {
         let unknown = Assessment::default();
         assert!(refusal(&unknown).is_some());
         assert!(check_replicas(&cluster(5), &unknown, 3).is_err());
+    }
+
+    #[test]
+    fn a_split_brain_in_any_status_fails_the_check() {
+        let mut statuses = [cluster(3), cluster(3)];
+        let mut assessment = assessment_of(&statuses[0]);
+        add_split_brain(&mut assessment, &statuses);
+        assert_eq!(refusal(&assessment), None);
+        statuses[1].forked = Some("two clusters".to_owned());
+        add_split_brain(&mut assessment, &statuses);
+        let reason = refusal(&assessment).expect("a refusal");
+        assert!(reason.contains("two clusters"), "{reason}");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use trellis_types::{NodeId, manual_link};
 use super::state::ConnectionProbe;
 use crate::{
     ClusterContext,
-    bootstrap::replacement::awaited_members,
+    bootstrap::replacement::{awaited_members, fork_cause, fork_next_step},
     peer_client::{self, CallError, NO_RESPONSE, describe_rpc_error},
     timeouts::{REPORT_INTERVAL, STATUS_REPORT_AGE_MAX},
 };
@@ -82,6 +82,13 @@ pub(super) fn own_warnings(context: &ClusterContext) -> Vec<Warning> {
         .iter()
         .flat_map(|inspector| inspector.warnings())
         .collect();
+    if let Some(cause) = fork_cause(context) {
+        warnings.push(Warning::new(
+            WarningKind::SplitBrain,
+            cause,
+            fork_next_step(),
+        ));
+    }
     let awaited = awaited_members(context).join(", ");
     if !awaited.is_empty() {
         warnings.push(Warning::new(

@@ -121,19 +121,33 @@ pub(super) fn record_fork(context: &ClusterContext, detail: &str) {
         .as_ref()
         .is_none_or(|(logged_at, _)| is_due(*logged_at))
     {
-        let reason = format!(
-            "two clusters have the same jobs: {detail}; choose one to keep, and save a backup of the other; then \
-             stop the other's nodes, run `trellis rebuild --force --data-dir DIR` on each, and start them again ({})",
-            manual_link("docs/errors/replaced-cluster.md")
-        );
-        error!(why = reason);
-        *warning = Some((now, reason));
+        let cause = format!("two clusters have the same jobs: {detail}");
+        error!(why = describe_fork(&cause));
+        *warning = Some((now, cause));
     }
 }
 
-/// Returns the warning about a fork, if one was logged within [`FORK_WARNING_TTL`].
-pub(crate) fn fork_warning(context: &ClusterContext) -> Option<String> {
+/// Returns the cause of a fork, if one was logged within [`FORK_WARNING_TTL`].
+pub(crate) fn fork_cause(context: &ClusterContext) -> Option<String> {
     let warning = context.fork_warning.lock();
-    let (logged_at, reason) = warning.as_ref()?;
-    (time::since(*logged_at) < FORK_WARNING_TTL).then(|| reason.clone())
+    let (logged_at, cause) = warning.as_ref()?;
+    (time::since(*logged_at) < FORK_WARNING_TTL).then(|| cause.clone())
+}
+
+/// Says how to end a fork.
+pub(crate) fn fork_next_step() -> String {
+    format!(
+        "choose one to keep, and save a backup of the other; then stop the other's nodes, run \
+         `trellis rebuild --force --data-dir DIR` on each, and start them again ({})",
+        manual_link("docs/errors/replaced-cluster.md")
+    )
+}
+
+/// Returns the [`fork_cause`] together with the next step.
+pub(crate) fn fork_warning(context: &ClusterContext) -> Option<String> {
+    fork_cause(context).as_deref().map(describe_fork)
+}
+
+fn describe_fork(cause: &str) -> String {
+    format!("{cause}; {}", fork_next_step())
 }
