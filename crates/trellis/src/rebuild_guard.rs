@@ -100,9 +100,12 @@ fn inspect(dir: &Path) -> Option<(LocalNode, Vec<String>)> {
 /// replaced it. Both results describe every response.
 fn decide(local: LocalNode, responses: &[Result<RebuildSource, String>]) -> Result<String, String> {
     let is_related = |cluster: Option<ClusterId>| {
-        // Only the first node of a cluster reports which one it has replaced.
+        // Before 0.6.0, only the first node of a cluster reports which one it has replaced.
         let has_replaced = |source: &RebuildSource| {
-            source.cluster == cluster && source.replaced_cluster == local.cluster
+            source.cluster == cluster
+                && local
+                    .cluster
+                    .is_some_and(|own| source.ancestors.contains(&own))
         };
         local.cluster.is_none()
             || cluster == local.cluster
@@ -214,9 +217,14 @@ mod tests {
 
     #[test]
     fn another_cluster_counts_only_if_it_has_replaced_this_one() {
-        for (replaced, is_permitted) in [(None, false), (Some(6), false), (Some(7), true)] {
+        for (replaced, is_permitted) in [
+            (vec![], false),
+            (vec![6], false),
+            (vec![7], true),
+            (vec![7, 9], true),
+        ] {
             let first = RebuildSource {
-                replaced_cluster: replaced.map(ClusterId),
+                ancestors: replaced.into_iter().map(ClusterId).collect(),
                 ..intact(2, 8, &[2, 5])
             };
             let responses = [Ok(first), Ok(intact(5, 8, &[2, 5]))];

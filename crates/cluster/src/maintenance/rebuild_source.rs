@@ -22,8 +22,8 @@ pub struct RebuildSource {
     pub name: String,
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
-    /// The cluster that this node has replaced through a restore or a recovery.
-    pub replaced_cluster: Option<ClusterId>,
+    /// The clusters from which restores and recoveries have led to this node's cluster.
+    pub ancestors: Vec<ClusterId>,
     pub membership: Membership,
     /// False for an earlier release, which cannot scrub.
     pub can_scrub: bool,
@@ -77,14 +77,12 @@ async fn scrub_at(
             });
         };
         if reply.scrub.as_ref().is_none_or(|scrub| !scrub.is_pending) {
+            let ancestors = reply.ancestors.iter().chain(&reply.replaced_cluster);
             return Ok(RebuildSource {
                 name: reply.name,
                 node: NodeId(reply.from),
                 cluster: reply.cluster.as_deref().and_then(decode_cluster_id),
-                replaced_cluster: reply
-                    .replaced_cluster
-                    .as_deref()
-                    .and_then(decode_cluster_id),
+                ancestors: ancestors.filter_map(|id| decode_cluster_id(id)).collect(),
                 membership: reply.membership.map(Membership::from).unwrap_or_default(),
                 can_scrub: reply.scrub.is_some(),
                 problem: reply.scrub.and_then(|scrub| scrub.problem),
