@@ -143,6 +143,7 @@ class Security(unittest.TestCase):
             ({"loadBalancer": {"enabled": True, "plaintext": False}}, "no port"),
             ({"tls": {"secret": "tls", "required": True}}, "tls.clients"),
             ({"recovery": {"pod": "trellis-1"}}, "together"),
+            ({"recovery": {"force": True}}, "recovery.force=false"),
             ({"recovery": {"pod": "trelis-1", "cluster": "ab"}}, "must be trellis-0"),
         ]
         for values, reason in refused:
@@ -194,6 +195,11 @@ class Backups(unittest.TestCase):
             self.assertEqual(pod["spec"]["serviceAccountName"], "cloud")
             self.assertEqual(pod["spec"]["volumes"][-2:], [{"name": "trellis-backups", "emptyDir": {}}, {"name": "key", "emptyDir": {}}])
         self.assertEqual(variables(containers(node)[0]), {"BACKUP_PREFIX": "jobs/trellis", "BACKUP_RESTORE": "latest"})
+
+    def test_a_recovery_is_forced_only_on_request(self) -> None:
+        for force in (False, True):
+            pod = server_pod({"recovery": {"pod": "trellis-1", "cluster": "ab", "force": force}})
+            self.assertEqual("--force" in pod["spec"]["initContainers"][0]["args"], force)
 
     def test_the_prefix_can_be_replaced(self) -> None:
         env = [{"name": "BACKUP_PREFIX", "value": "other"}]

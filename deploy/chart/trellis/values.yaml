@@ -156,6 +156,8 @@ recovery:
   pod: ""
   # The ID of the cluster to give up, from `trellis status`.
   cluster: ""
+  # Passes --force to `trellis recover`. Set it only after a refusal that names this flag.
+  force: false
 
 # Other releases in this namespace that form one sharded queue with this one (docs/operations/kubernetes.md, "Several shards").
 groups: []

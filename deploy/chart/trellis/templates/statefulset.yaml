@@ -79,7 +79,15 @@ spec:
         {{- end }}
         {{- if $recovery }}
         - name: recover
-          args: [recover, --give-up={{ .Values.recovery.cluster }}, --if-needed, --only-on={{ $recovery }}, --config=/etc/trellis/$(POD_NAME).toml]
+          args:
+            - recover
+            - --give-up={{ .Values.recovery.cluster }}
+            - --if-needed
+            - --only-on={{ $recovery }}
+            - --config=/etc/trellis/$(POD_NAME).toml
+            {{- if .Values.recovery.force }}
+            - --force
+            {{- end }}
           {{- include "trellis.nodeContainer" . | nindent 10 }}
         {{- end }}
       {{- end }}

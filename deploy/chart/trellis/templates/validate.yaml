@@ -39,6 +39,9 @@
 {{- if ne (empty .pod) (empty .cluster) }}
 {{- fail "set or clear recovery.pod and recovery.cluster together" }}
 {{- end }}
+{{- if and .force (not .pod) }}
+{{- fail "set recovery.force=false when recovery.pod is empty, or the next recovery would be forced too" }}
+{{- end }}
 {{- if .pod }}
 {{- if $.Values.backup.restore }}
 {{- fail "backup.restore and recovery.pod cannot be set together" }}
