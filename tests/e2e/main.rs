@@ -7,5 +7,6 @@ mod cli;
 mod cluster;
 mod compat;
 mod faults;
+mod mistakes;
 mod proxy;
 mod upgrade;
