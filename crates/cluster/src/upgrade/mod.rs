@@ -9,6 +9,7 @@
 
 pub(crate) mod presence;
 pub(crate) mod progress;
+mod shared_check;
 pub(crate) mod tracker;
 
 use std::sync::Arc;
@@ -93,7 +94,10 @@ impl ClusterHandle {
         if is_new_cluster {
             return Ok(());
         }
-        check_all_running(context)
+        context
+            .upgrade
+            .presence
+            .run(check_all_running(context))
             .await
             .map_err(|obstacles| AdminError {
                 // Without a leader, the level may have risen without this node's knowledge.

@@ -8,6 +8,8 @@ use std::{
 use parking_lot::Mutex;
 use trellis_consensus::time;
 
+use super::shared_check::SharedCheck;
+
 /// How long all members must support a higher level before it is raised automatically. This leaves
 /// time to find a problem and downgrade.
 pub(super) const AUTO_FINISH_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -22,6 +24,8 @@ pub(crate) struct UpgradeTracker {
     requests: Mutex<BTreeMap<u32, Instant>>,
     /// The level above the cluster's that all members support, and since when they have.
     supported: Mutex<Option<(u32, Instant)>>,
+    /// The check that all members are running, which precedes each request.
+    pub(super) presence: SharedCheck,
 }
 
 impl UpgradeTracker {
