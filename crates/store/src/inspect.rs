@@ -9,7 +9,7 @@ use trellis_queue::Machine;
 
 use crate::identity::{IdentityStore, StoredIdentity};
 use crate::log::{ReadOnlyLog, verified_bounds};
-use crate::state::{CurrentFile, load_read_only, read_applied_index};
+use crate::state::{CurrentFile, Generation, load_read_only, read_applied_index};
 use crate::store::check_log_matches_state;
 use crate::{StoreOptions, codec};
 
@@ -34,10 +34,10 @@ pub(crate) fn open_log(dir: &Path, options: &StoreOptions) -> io::Result<ReadOnl
 /// Loads the stored state, which is empty if the node has not created it yet.
 pub(crate) fn read_state(dir: &Path) -> io::Result<(LoadedState, Option<CurrentFile>)> {
     let state_dir = dir.join("state");
-    let current = CurrentFile::read(&state_dir)?;
+    let current = CurrentFile::read_unless_new(&state_dir)?;
     if let Some(file) = current {
         let path = file.generation_path(&state_dir);
-        if path.join("CURRENT").try_exists()? {
+        if Generation::exists(&path, file.generation)? {
             return Ok((load_read_only(&path)?, current));
         }
         if file.installed_index.is_some() {
@@ -82,4 +82,29 @@ pub(crate) fn verify_log(
         .and_then(|log| check_log(&log, &options, applied, Some(current)))
         .map(drop)
         .map_err(|error| io::Error::new(error.kind(), format!("the raft log is unusable: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_state_that_has_lost_a_current_file_is_not_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let error_kind = || read_state(dir.path()).err().map(|error| error.kind());
+        assert_eq!(error_kind(), None);
+
+        let state = dir.path().join("state");
+        fs::create_dir_all(state.join("1")).unwrap();
+        assert_eq!(error_kind(), Some(io::ErrorKind::InvalidData));
+
+        // A first start that was interrupted leaves this.
+        fs::write(state.join("CURRENT"), "generation 1\n").unwrap();
+        assert_eq!(error_kind(), None);
+
+        fs::write(state.join("1/000009.sst"), "jobs").unwrap();
+        assert_eq!(error_kind(), Some(io::ErrorKind::InvalidData));
+    }
 }

@@ -43,6 +43,16 @@ impl CurrentFile {
         })
     }
 
+    /// Like [`Self::read`], but returns `None` only if no state was ever created. The file is
+    /// written before the first generation, so it must exist if anything else does.
+    pub(crate) fn read_unless_new(dir: &Path) -> io::Result<Option<Self>> {
+        let current = Self::read(dir)?;
+        if current.is_none() && dir.try_exists()? && !is_uninitialized(dir)? {
+            return Err(codec::invalid_data("CURRENT is missing"));
+        }
+        Ok(current)
+    }
+
     /// Atomically and durably replaces `CURRENT` in `dir`.
     pub(crate) fn write(self, dir: &Path) -> io::Result<()> {
         data_dir::replace_file(&dir.join("CURRENT"), self.to_string().as_bytes())
@@ -85,6 +95,17 @@ impl std::fmt::Display for CurrentFile {
         let body = self.text_without_checksum();
         writeln!(f, "{body}crc {:08x}", crc32c::crc32c(body.as_bytes()))
     }
+}
+
+/// Whether no state was ever created in `dir`. An interrupted first start may have left a partial
+/// `CURRENT.new`, which is simply overwritten.
+fn is_uninitialized(dir: &Path) -> io::Result<bool> {
+    for item in fs::read_dir(dir)? {
+        if item?.file_name() != CurrentFile::TEMP_NAME {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 #[cfg(test)]

@@ -96,12 +96,7 @@ impl Generation {
     /// `InvalidData` if files are damaged or missing.
     pub(crate) fn open(path: &Path, number: u64, options: &StateOptions) -> io::Result<Self> {
         rocksdb_manifest::check_and_repair(path)?;
-        let exists = path.join("CURRENT").exists();
-        if !exists && (number > 1 || has_tables(path)?) {
-            return Err(codec::invalid_data(format!(
-                "generation {number} or its CURRENT file is missing"
-            )));
-        }
+        let exists = Self::exists(path, number)?;
         let (mut db_options, background_error) = rocks::instance_options();
         db_options.create_if_missing(!exists);
         db_options.set_max_background_jobs(3);
@@ -142,6 +137,18 @@ impl Generation {
         generation.delete_orphaned_bodies()?;
         generation.delete_history_ahead_of_state()?;
         Ok(generation)
+    }
+
+    /// Whether the database of generation `number` has been created in `path`. The error is
+    /// `InvalidData` if it was created and has been lost.
+    pub(crate) fn exists(path: &Path, number: u64) -> io::Result<bool> {
+        let exists = path.join("CURRENT").try_exists()?;
+        if !exists && (number > 1 || has_tables(path)?) {
+            return Err(codec::invalid_data(format!(
+                "generation {number} or its CURRENT file is missing"
+            )));
+        }
+        Ok(exists)
     }
 
     pub(crate) fn number(&self) -> u64 {

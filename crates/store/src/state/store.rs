@@ -71,13 +71,8 @@ impl RocksStateStore {
         watermarks: Arc<Watermarks>,
     ) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
-        let current = match CurrentFile::read(dir)? {
+        let current = match CurrentFile::read_unless_new(dir)? {
             Some(current) => current,
-            // `CURRENT` is written before the first generation is created, so it must exist if
-            // anything else does.
-            None if !is_uninitialized(dir)? => {
-                return Err(codec::invalid_data("CURRENT is missing"));
-            }
             None => {
                 let first = CurrentFile {
                     generation: 1,
@@ -442,17 +437,6 @@ impl StateStore for RocksStateStore {
             .failure
             .quarantine(&crate::Quarantine::ahead(reason));
     }
-}
-
-/// Whether no state was ever created in `dir`. An interrupted first start may have left a partial
-/// `CURRENT.new`, which is simply overwritten.
-fn is_uninitialized(dir: &Path) -> io::Result<bool> {
-    for item in fs::read_dir(dir)? {
-        if item?.file_name() != CurrentFile::TEMP_NAME {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// Removes the generations that `CURRENT` does not name. A crash leaves the new one of an
