@@ -75,7 +75,7 @@ async fn placement_error(
     let mut first_error = if force {
         None
     } else {
-        local_misplaced.map(|tube| misplaced_tube_error(&tube, GroupId(0)))
+        local_misplaced.map(|tube| misplaced_tube_error(table, &tube, GroupId(0)))
     };
     for (group, reply) in groups.iter().zip(replies) {
         let group_error = match reply {
@@ -91,7 +91,7 @@ async fn placement_error(
                     jobs: misplaced.jobs,
                     is_queue: misplaced.is_queue,
                 };
-                misplaced_tube_error(&tube, group.number)
+                misplaced_tube_error(table, &tube, group.number)
             }),
             Err(error) => Some(error),
         };
@@ -161,12 +161,19 @@ fn roll_back_rule(rule: RoutingRule) -> Option<RoutingRule> {
     }
 }
 
-fn misplaced_tube_error(tube: &MisplacedTube, group: GroupId) -> AdminError {
+fn misplaced_tube_error(table: &RoutingTable, tube: &MisplacedTube, group: GroupId) -> AdminError {
     let MisplacedTube {
         name,
         jobs,
         is_queue,
     } = tube;
+    // The commands below reach the owner. They would delete its jobs, and leave the stranded ones.
+    if table.owner(name) != group {
+        return AdminError::permanent(format!(
+            "{name} is stranded in shard {group} (jobs: {jobs}): {}",
+            stranded::next_step(group)
+        ));
+    }
     AdminError::permanent(if *is_queue {
         format!(
             "{name} is a queue in shard {group}, and queues cannot be moved: when it is empty, delete it (`trellis \

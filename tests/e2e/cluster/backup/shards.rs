@@ -84,6 +84,12 @@ fn a_restored_shard_0_keeps_later_changes_and_reports_stranded_jobs() {
     replace(&third, "0", &first, 0, "moved (jobs: 1, owner: shard 2)");
     wait_for_warnings(&first, &["jobs_stranded"]);
 
+    run(
+        &first,
+        "tubes place moved --group 1",
+        1,
+        "--group 0 --force",
+    );
     run(&first, "tubes place moved --group 1 --force", 1, "stranded");
     run(
         &first,
