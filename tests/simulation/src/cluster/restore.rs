@@ -15,6 +15,13 @@ use super::{
     world::World,
 };
 
+/// What a restore takes from a node.
+pub(super) struct Backup {
+    state: MemoryState,
+    checkpoint: ClockCheckpoint,
+    applied: u64,
+}
+
 impl World {
     /// Replaces the cluster with one restored from a backup of this moment, and starts no node.
     /// Returns false and changes nothing if the backup might lack an acknowledged command, which
@@ -39,14 +46,39 @@ impl World {
         let Some(checkpoint) = self.hosts[leader].with_node(backup_times).flatten() else {
             return Ok(false);
         };
-        let backup = self.hosts[leader].dir.state.clone();
-        for host_index in 0..node_count {
+        let state = self.hosts[leader].dir.state.clone();
+        self.restore_from(Backup {
+            state,
+            checkpoint,
+            applied,
+        })?;
+        Ok(true)
+    }
+
+    /// Copies the durable state of a serving host, for a later [`Self::restore_from`].
+    pub(super) fn save_backup(&self, index: usize) -> Option<Backup> {
+        let host = &self.hosts[index];
+        Some(Backup {
+            state: host.dir.state.crash(),
+            checkpoint: host.with_node(backup_times).flatten()?,
+            applied: host.dir.state.durable_position()?.index,
+        })
+    }
+
+    /// Wipes the initial members and restores `backup` on the first. It starts no node.
+    pub(super) fn restore_from(&mut self, backup: Backup) -> io::Result<()> {
+        let Backup {
+            state,
+            checkpoint,
+            applied,
+        } = backup;
+        for host_index in 0..self.clients.nodes.len() {
             self.kill(host_index, true, 0);
             self.wipe(host_index);
         }
-        backup.log_flushed(u64::MAX);
-        backup.hold_windows(false);
-        let loaded = backup.load()?;
+        state.log_flushed(u64::MAX);
+        state.hold_windows(false);
+        let loaded = state.load()?;
         // Make the same changes as `trellis restore`, but with a fixed gap in the job IDs, an
         // arbitrary ID for the replaced cluster, and retention paused from the time of the last
         // entry.
@@ -64,8 +96,7 @@ impl World {
         dir.identity = Arc::new(MemoryIdentity::restored(dir.identity.get().node));
         dir.disk.write_clock_checkpoint(checkpoint)?;
         let index = loaded.applied.map_or(0, |applied| applied.index) + 1;
-        self.install_state(1, index, &machine, &backup)?;
-        Ok(true)
+        self.install_state(1, index, &machine, &state)
     }
 
     /// Writes the state of an empty cluster at feature level `level` to the disks of all initial

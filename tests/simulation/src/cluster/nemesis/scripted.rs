@@ -5,14 +5,20 @@
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use tokio::sync::oneshot;
 use trellis_checker::{
     history::{Header, Requirements, TimeBounds, VERSION},
     workload::Profile,
 };
-use trellis_cluster::{Identity as _, IdentityChange};
+use trellis_cluster::{AdminError, Identity as _, IdentityChange};
+use trellis_node::Node;
 
 use super::{
-    super::{active_fault::Undo, clients::client_context, fault::Fault, net::Net, world::World},
+    super::{
+        active_fault::Undo, clients::client_context, fault::Fault, host::address, net::Net,
+        world::World,
+    },
     Nemesis,
     disk_replacement::restart_with_stale_disk,
 };
@@ -169,4 +175,83 @@ pub fn a_node_that_restarts_after_a_refused_join_is_admitted() {
     world.net.heal(b, a);
     world.start(2);
     wait_until_all_ready(&mut world);
+}
+
+/// Runs an administrative command on a host, and returns its report. The command must succeed.
+fn administer<F>(world: &mut World, host: usize, command: impl FnOnce(Node) -> F) -> String
+where
+    F: Future<Output = Result<String, AdminError>> + Send + 'static,
+{
+    let (sender, receiver) = oneshot::channel();
+    world.hosts[host].spawn(|node| {
+        let result = command(node);
+        async move { drop(sender.send(result.await)) }
+    });
+    let task = world.spawn_client(receiver);
+    match world.join(READY_TIMEOUT_MS, task) {
+        Some(Ok(Ok(report))) => report,
+        other => panic!("{other:?}\n{}", world.describe_nodes()),
+    }
+}
+
+/// Whether the routing table of every host has a rule in effect for `pattern`, and no other.
+fn all_have_only_rule(world: &World, pattern: &str) -> bool {
+    world.hosts.iter().all(|host| {
+        let rules = host.with_node(|node| node.groups().overview().rules);
+        matches!(rules.as_deref(), Some([rule]) if rule.pattern == pattern && !rule.placing)
+    })
+}
+
+/// Shard 0 is restored from a backup with outdated rules. All nodes crash while `group replace`
+/// runs, and the operator repeats it.
+pub fn a_restored_shard_0_keeps_later_placements_across_a_crash() {
+    trellis_consensus::run_blocking_inline();
+    // Shard 1 accepts the restored cluster first, and shard 0 then merges the tables.
+    for (seed, crashes_after_merge) in [(1, false), (2, true)] {
+        let mut world = three_node_world(seed);
+        let shard_1 = world.add_host("s1", vec!["s1".to_owned()], Vec::new());
+        let start_all = |world: &mut World| {
+            (0..=shard_1).for_each(|index| world.start(index));
+            wait_until_all_ready(world);
+        };
+        start_all(&mut world);
+        administer(&mut world, 0, |node| async move {
+            node.groups().add_group(&address("s1")).await?;
+            node.groups().place_tubes("old", &[1], 0).await
+        });
+        // The rule must become durable.
+        world.run_until(1_000, |_| false);
+        let backup = world.save_backup(0).expect("a backup");
+        administer(&mut world, 0, |node| async move {
+            node.groups().place_tubes("old", &[], 0).await?;
+            node.groups().place_tubes("new", &[1], 0).await
+        });
+        world.restore_from(backup).expect("a restore");
+        start_all(&mut world);
+        let restored_rules = world.hosts[0].with_node(|node| node.groups().overview().rules);
+        assert_eq!(restored_rules.expect("a node")[0].pattern, "old");
+
+        let restored = address(&world.hosts[0].name);
+        let replace = |node: Node| {
+            let restored = restored.clone();
+            async move { node.groups().replace_group(0, &restored, false).await }
+        };
+        let watched = if crashes_after_merge { 0 } else { shard_1 };
+        let version =
+            |world: &World| world.hosts[watched].with_node(|node| node.groups().overview().version);
+        let before = version(&world);
+        world.hosts[shard_1].spawn(|node| replace(node).map(drop));
+        let has_changed = world.run_until(READY_TIMEOUT_MS, |world| version(world) != before);
+        assert!(has_changed, "seed {seed}\n{}", world.describe_nodes());
+        (0..=shard_1).for_each(|index| world.kill(index, true, 0));
+        start_all(&mut world);
+
+        let report = administer(&mut world, shard_1, replace);
+        let is_merged = world.run_until(READY_TIMEOUT_MS, |world| all_have_only_rule(world, "new"));
+        assert!(
+            is_merged && !report.contains("not finished"),
+            "seed {seed}: {report}"
+        );
+        wait_until_all_ready(&mut world);
+    }
 }
