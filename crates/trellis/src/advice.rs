@@ -61,6 +61,15 @@ pub(crate) fn undo_rebuild() -> String {
     )
 }
 
+/// Warns that a rebuild may have moved jobs aside that the remaining cluster lacks.
+pub(crate) fn newer_jobs() -> String {
+    format!(
+        "the old data may have the only copy of newer jobs, such as those put after a backup; do not delete it before \
+         you have salvaged them ({})",
+        manual_link("docs/errors/replaced-cluster.md")
+    )
+}
+
 /// Points to the data that rebuilds have moved aside in `dir`, if there is any.
 pub(crate) fn moved_data(dir: &Path) -> Option<String> {
     let nodes = trellis_store::moved_nodes(dir);

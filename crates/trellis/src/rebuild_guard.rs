@@ -11,7 +11,7 @@ use trellis_rpc::{ClusterId, Network};
 use trellis_store::{Quarantine, has_no_entries, is_only_voter, other_voters, read_identity};
 use trellis_types::{NodeId, manual_link};
 
-use crate::advice::forced_rebuild;
+use crate::advice::{forced_rebuild, newer_jobs};
 
 /// What is known about the node that is to be rebuilt. A damaged log hides both IDs.
 #[derive(Clone, Copy)]
@@ -144,6 +144,16 @@ fn decide(local: LocalNode, responses: &[Result<RebuildSource, String>]) -> Resu
         .iter()
         .any(|voter| voter.membership.is_majority(&counted))
     {
+        let may_be_replacement = |voter: &&RebuildSource| {
+            voter.cluster != local.cluster
+                && (local.cluster.is_some() || !voter.ancestors.is_empty())
+        };
+        if voters.iter().any(may_be_replacement) {
+            return Ok(format!(
+                "{findings}; that cluster was restored or recovered, so {}",
+                newer_jobs()
+            ));
+        }
         Ok(findings)
     } else {
         Err(format!(
@@ -213,6 +223,22 @@ mod tests {
                 .unwrap()
                 .contains("n3: a bad")
         );
+    }
+
+    #[test]
+    fn a_rebuild_beside_a_replacement_warns_of_newer_jobs() {
+        for (cluster, warns) in [(Some(7), true), (None, true), (Some(8), false)] {
+            let local = LocalNode {
+                cluster: cluster.map(ClusterId),
+                ..LOCAL
+            };
+            let restored = RebuildSource {
+                ancestors: vec![ClusterId(7)],
+                ..intact(2, 8, &[2])
+            };
+            let note = decide(local, &[Ok(restored)]).unwrap();
+            assert_eq!(note.contains("newer jobs"), warns, "{note}");
+        }
     }
 
     #[test]

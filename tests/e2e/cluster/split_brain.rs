@@ -54,6 +54,7 @@ fn assert_yields(nodes: &mut Nodes, node: usize) {
     let log = nodes.log(node);
     assert_eq!(code, Some(76), "{log}");
     assert!(log.contains("trellis rebuild --force"), "{log}");
+    assert!(log.contains("may have newer jobs"), "{log}");
     assert!(!log.contains("listening for clients"), "{log}");
 }
 

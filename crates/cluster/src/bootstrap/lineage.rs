@@ -67,6 +67,13 @@ impl Lineage {
             || self.ancestors.iter().any(|id| other.descends_from(*id))
     }
 
+    /// Whether this node may have changes that `other` lacks. A cluster that has run does not
+    /// report how old its data was, and several log entries can have the same time.
+    pub(super) fn may_be_newer_than(&self, other: &Self) -> bool {
+        let times = self.unstarted_data_ms.zip(other.unstarted_data_ms);
+        times.is_none_or(|(own_ms, other_ms)| own_ms >= other_ms)
+    }
+
     /// Whether this node must stop in favor of `other`. Of two nodes, at most one must.
     ///
     /// A cluster that has run never yields, because it may have the only copy of new jobs. If
@@ -131,6 +138,15 @@ mod tests {
         let replacement = node(3, &[1, 2], Some(8));
         assert!(!replacement.yields_to(&node(2, &[1], None)));
         assert_wins(&replacement, &node(2, &[1], Some(9)));
+    }
+
+    #[test]
+    fn a_node_may_be_newer_unless_the_other_reports_a_later_time() {
+        let own = node(2, &[1], Some(8));
+        for other_ms in [None, Some(7), Some(8)] {
+            assert!(own.may_be_newer_than(&node(3, &[1], other_ms)));
+        }
+        assert!(!own.may_be_newer_than(&node(3, &[1], Some(9))));
     }
 
     #[test]

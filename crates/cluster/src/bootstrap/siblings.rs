@@ -148,6 +148,7 @@ fn record_conflict(context: &ClusterContext, other: &Lineage, address: &str) -> 
         let _ = context.replaced_by.set(HelloError::Sibling {
             cluster,
             reported_by,
+            may_be_newer: own.may_be_newer_than(other),
         });
     } else if own.is_serving && other.is_serving {
         record_fork(

@@ -174,9 +174,10 @@ pub enum HelloError {
     /// This node was just restored or recovered, but another cluster has data of the same origin.
     #[error(
         "another cluster already has these jobs: {reported_by} belongs to cluster {cluster}, which was restored or \
-         recovered from the same cluster as this node; only one machine needs a restore or recovery; to join that \
-         cluster, run `trellis rebuild --force --data-dir DIR` on this machine, and start this node again; to use \
-         this node's data instead, see {}",
+         recovered from the same cluster as this node; only one machine needs a restore or recovery; {}; to give up \
+         this node's data and join that cluster, run `trellis rebuild --force --data-dir DIR` on this machine, and \
+         start this node again ({})",
+        compare_with_sibling(*.may_be_newer),
         manual_link("docs/errors/replaced-cluster.md")
     )]
     Sibling {
@@ -184,6 +185,8 @@ pub enum HelloError {
         cluster: ClusterId,
         /// The name and address of its node.
         reported_by: String,
+        /// Whether this node may have changes that the other cluster lacks.
+        may_be_newer: bool,
     },
     /// Another process is running with this node's ID.
     #[error(
@@ -198,6 +201,16 @@ pub enum HelloError {
         /// The peer address of the other process.
         address: String,
     },
+}
+
+fn compare_with_sibling(may_be_newer: bool) -> &'static str {
+    if may_be_newer {
+        "unless both were restored from the same backup, this node may have newer jobs that the other cluster lacks; \
+         to keep them, save a backup of that cluster, stop its nodes, rebuild them with --force, and start this node \
+         before them"
+    } else {
+        "that cluster has newer data than this node"
+    }
 }
 
 /// Decides whether a starting node may participate in Raft.

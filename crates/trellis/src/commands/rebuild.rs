@@ -12,7 +12,7 @@ use trellis_store::StoreOptions;
 use trellis_types::JobId;
 
 use crate::{
-    advice::undo_rebuild,
+    advice::{newer_jobs, undo_rebuild},
     args::ServeArgs,
     config::settings::load_settings,
     exit::{Exit, Failure},
@@ -37,7 +37,7 @@ pub(super) fn run(
     };
     trellis_store::check_rebuildable(dir).map_err(storage::open_failure)?;
     let note = if force {
-        "no other node was verified".to_owned()
+        format!("no other node was verified, so {}", newer_jobs())
     } else if trellis_store::is_being_rebuilt(dir) {
         "this completes an earlier rebuild".to_owned()
     } else {
@@ -48,7 +48,7 @@ pub(super) fn run(
     let evidence = trellis_store::rebuild(dir).map_err(storage::open_failure)?;
     print(&format!(
         "moved the data to {}; {}\n{note}\nnext, start this node with initial_members or join, so that it joins as a new \
-         member; keep the old data until `trellis member list` shows it as a voter\n",
+         member; keep the old data at least until `trellis member list` shows it as a voter\n",
         evidence.display(),
         undo_rebuild()
     ));
