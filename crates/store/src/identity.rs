@@ -3,7 +3,10 @@
 //! The identity is one named value in the log's segment files, so it is written atomically and is
 //! lost only together with the votes and entries. See design 7.2 and 12.
 
+use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -36,6 +39,10 @@ pub struct StoredIdentity {
     pub admits_initial_members: bool,
     /// The cluster that this node's cluster has replaced through a restore or a recovery.
     pub replaced_cluster: Option<ClusterId>,
+    /// Identifies the directory in which the node last ran. See [`Self::has_run_in`].
+    pub last_location: Option<String>,
+    /// The node's cluster before [`crate::bind_copy`] changed it, until the node runs again.
+    pub unbound_from: Option<ClusterId>,
 }
 
 /// The protobuf encoding of [`StoredIdentity`].
@@ -63,6 +70,11 @@ struct IdentityRecord {
     /// record, which they do at every start.
     #[prost(bool, tag = "9")]
     maintains_clock_file: bool,
+    #[prost(string, optional, tag = "10")]
+    last_location: Option<String>,
+    /// Encoded like `cluster`.
+    #[prost(bytes = "vec", tag = "11")]
+    unbound_from: Vec<u8>,
 }
 
 const VALUE_NAME: &str = "identity";
@@ -76,6 +88,7 @@ pub struct IdentityStore {
 }
 
 struct IdentityState {
+    location: Option<String>,
     engine: Arc<dyn LogEngine>,
     log: LogStore,
     failure: FailureLatch,
@@ -85,6 +98,7 @@ struct IdentityState {
 impl IdentityStore {
     /// Reads the identity. In a new log, it generates one and stores it.
     pub(crate) fn open(
+        dir: &Path,
         engine: Arc<dyn LogEngine>,
         log: LogStore,
         failure: FailureLatch,
@@ -108,12 +122,15 @@ impl IdentityStore {
                     former_address: None,
                     admits_initial_members: false,
                     replaced_cluster: None,
+                    last_location: None,
+                    unbound_from: None,
                 };
                 write(engine.as_ref(), &generated).map_err(to_open_error)?;
                 generated
             }
         };
         let state = IdentityState {
+            location: location(dir),
             engine,
             log,
             failure,
@@ -149,8 +166,13 @@ impl IdentityStore {
     /// Durably increments the epoch and returns it. Each incarnation of the node needs a new epoch
     /// (design 7.2).
     pub fn next_epoch(&self) -> io::Result<Epoch> {
-        self.update(|identity| identity.epoch = Epoch(identity.epoch.0 + 1))
-            .map(|identity| identity.epoch)
+        self.update(|identity| {
+            identity.epoch = Epoch(identity.epoch.0 + 1);
+            // A copy that its peers have rejected does not get this far.
+            identity.last_location.clone_from(&self.state.location);
+            identity.unbound_from = None;
+        })
+        .map(|identity| identity.epoch)
     }
 
     /// Binds this node to a cluster. Binding it to the same cluster again has no effect.
@@ -192,6 +214,7 @@ impl IdentityStore {
     /// Binds the node to `cluster` regardless of its current binding. See [`crate::bind_copy`].
     pub(crate) fn rebind(&self, cluster: ClusterId) -> io::Result<()> {
         self.update(|identity| {
+            identity.unbound_from = identity.original_cluster();
             identity.cluster = Some(cluster);
             identity.former_address = None;
         })?;
@@ -238,7 +261,31 @@ fn write(engine: &dyn LogEngine, identity: &StoredIdentity) -> io::Result<()> {
     engine.write(&[identity.to_log_op()])
 }
 
+/// Returns a value that differs between `dir` and its copies. A disk image has the same device and
+/// inode numbers on another machine, so the value includes the kernel's boot ID.
+fn location(dir: &Path) -> Option<String> {
+    let metadata = dir.metadata().ok()?;
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    Some(format!(
+        "{} {} {}",
+        boot_id.trim(),
+        metadata.dev(),
+        metadata.ino()
+    ))
+}
+
 impl StoredIdentity {
+    /// Whether the node last ran in `dir` itself, so that `dir` is not a copy. Returns false if the
+    /// machine has restarted since, or if the node ran a release before 0.6.0.
+    pub fn has_run_in(&self, dir: &Path) -> bool {
+        self.last_location.is_some() && self.last_location == location(dir)
+    }
+
+    /// Returns the cluster that undoes every [`crate::bind_copy`] since the node last ran.
+    pub fn original_cluster(&self) -> Option<ClusterId> {
+        self.unbound_from.or(self.cluster)
+    }
+
     /// Returns the operation that stores this identity in the log.
     pub(crate) fn to_log_op(&self) -> LogOp<'static> {
         LogOp::SetValue {
@@ -263,6 +310,8 @@ fn encode(identity: &StoredIdentity) -> Vec<u8> {
         admits_initial_members: identity.admits_initial_members,
         replaced_cluster: bytes(identity.replaced_cluster),
         maintains_clock_file: true,
+        last_location: identity.last_location.clone(),
+        unbound_from: bytes(identity.unbound_from),
     }
     .encode_to_vec()
 }
@@ -288,6 +337,8 @@ fn decode(raw: &[u8]) -> io::Result<StoredIdentity> {
         former_address: record.former_address,
         admits_initial_members: record.admits_initial_members,
         replaced_cluster: cluster(&record.replaced_cluster)?,
+        last_location: record.last_location,
+        unbound_from: cluster(&record.unbound_from)?,
     })
 }
 

@@ -215,6 +215,7 @@ impl OfflineReplica {
             cluster: Some(cluster),
             replaced_cluster: self.identity.cluster,
             admits_initial_members: true,
+            unbound_from: None,
             ..self.identity.clone()
         };
         let frames =

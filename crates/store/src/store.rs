@@ -125,7 +125,8 @@ impl Store {
             watermarks.clone(),
         )
         .map_err(log_error)?;
-        let identity_store = IdentityStore::open(engine, log.clone(), failure.clone(), log_error)?;
+        let identity_store =
+            IdentityStore::open(dir, engine, log.clone(), failure.clone(), log_error)?;
 
         let state_error =
             |error| to_open_error(dir, "cannot open the state in", error, StorePart::State);

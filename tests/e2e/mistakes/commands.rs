@@ -142,8 +142,9 @@ pub(super) fn scenarios() -> Vec<Scenario> {
         accepted("rebuild --force --data-dir DIR", &[STOPPED], UndoRebuild),
         accepted("rebuild --salvage --data-dir DIR", &[STOPPED], Start),
         refused("rebuild --addr ADMIN"),
+        refused("member unbind --new-cluster --data-dir DIR"),
         accepted(
-            "member unbind --new-cluster --data-dir DIR",
+            "member unbind --new-cluster --force --data-dir DIR",
             &[STOPPED],
             UndoUnbind,
         ),

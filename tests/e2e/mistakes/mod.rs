@@ -146,7 +146,7 @@ fn check(site: &mut Site, scenario: &Scenario) {
     );
 }
 
-/// Returns the output of the first successful run on each node.
+/// Returns the output of one successful run on each node.
 fn run_twice_on_each_target(site: &mut Site, scenario: &Scenario) -> BTreeMap<usize, String> {
     let may_succeed = scenario.accepted_in.contains(&site.situation);
     let mut outputs = BTreeMap::new();
@@ -159,6 +159,10 @@ fn run_twice_on_each_target(site: &mut Site, scenario: &Scenario) -> BTreeMap<us
             let may_change = match result {
                 Ok(output) => {
                     assert!(may_succeed, "the command did not refuse on node {node}");
+                    // The undo that a second `unbind` prints must also lead back.
+                    if scenario.step == Step::UndoUnbind {
+                        outputs.remove(&node);
+                    }
                     outputs.entry(node).or_insert(output);
                     scenario.step != Step::Nothing
                 }

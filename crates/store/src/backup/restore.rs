@@ -167,6 +167,8 @@ fn unpack<R: Read>(
         former_address: None,
         admits_initial_members: true,
         replaced_cluster: source_cluster(&header),
+        last_location: None,
+        unbound_from: None,
     };
     let mut finish = || {
         state.finish(&mut machine, &header)?;

@@ -16,6 +16,18 @@ fn a_node_id_is_unique_and_survives_a_restart() {
 }
 
 #[test]
+fn the_original_cluster_is_kept_until_the_node_runs() {
+    let dir = TestDir::new();
+    dir.open().identity_store.bind(ClusterId(1)).unwrap();
+    for cluster in [ClusterId(2), ClusterId(3)] {
+        dir.open().identity_store.rebind(cluster).unwrap();
+        assert_eq!(dir.open().identity.original_cluster(), Some(ClusterId(1)));
+    }
+    dir.open().identity_store.next_epoch().unwrap();
+    assert_eq!(dir.open().identity.original_cluster(), Some(ClusterId(3)));
+}
+
+#[test]
 fn epochs_keep_increasing_after_a_crash() {
     let dir = TestDir::new();
     let store = dir.open();

@@ -9,6 +9,7 @@ use trellis_cli::{
     output::print,
 };
 use trellis_rpc::ClusterId;
+use trellis_store::StoredIdentity;
 
 use crate::{
     args::MemberCommand,
@@ -65,8 +66,9 @@ pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
         MemberCommand::Unbind {
             new_cluster: Some(id),
             data_dir: Some(dir),
+            force,
             ..
-        } => bind_copied_dir(&dir, &id),
+        } => bind_copied_dir(&dir, &id, force),
         MemberCommand::Unbind { admin, .. } => {
             print_result(admin.connect()?.post("/v1/unbind", &json!({}))?)
         }
@@ -75,7 +77,7 @@ pub(super) fn run(command: MemberCommand) -> Result<(), Failure> {
 
 /// Binds the node in a copied data directory to the cluster `id`, or to a new random cluster ID if
 /// `id` is empty.
-fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
+fn bind_copied_dir(dir: &Path, id: &str, force: bool) -> Result<(), Failure> {
     let cluster = match id {
         "" => ClusterId(rand::random::<u128>().max(1)),
         id => ClusterId::parse(&id.to_lowercase())
@@ -86,18 +88,36 @@ fn bind_copied_dir(dir: &Path, id: &str) -> Result<(), Failure> {
                 Failure::new(Exit::Usage, reason)
             })?,
     };
-    let previous = trellis_store::read_identity(dir).and_then(|identity| identity.cluster);
+    let identity = trellis_store::read_identity(dir);
+    let original = identity.as_ref().and_then(StoredIdentity::original_cluster);
+    let is_undo = original == Some(cluster);
+    let is_member = identity.is_some_and(|identity| identity.has_run_in(dir));
+    if is_member && !is_undo && !force {
+        let reason = format!(
+            "the node has run in {}, so this seems to be a member's own directory, and its cluster would lose that \
+             member; check the machine and --data-dir; if this is a copy, pass --force",
+            dir.display()
+        );
+        return Err(Failure::new(Exit::DataDir, reason));
+    }
     restrict_umask();
     trellis_store::bind_copy(dir, cluster).map_err(storage::open_failure)?;
+    if is_undo {
+        print(&format!(
+            "the node in {} now belongs to cluster {cluster}, as it did before; you can start it\n",
+            dir.display()
+        ));
+        return Ok(());
+    }
     print(&format!(
         "the node in {} now belongs to cluster {cluster}: repeat this for the other copied directories with \
          `--new-cluster={cluster}`, then start all nodes with their new addresses in initial_members\n",
         dir.display()
     ));
-    if let Some(previous) = previous {
+    if let Some(original) = original {
         print(&format!(
             "if this directory is not a copy, undo the change before its node starts: repeat the command with \
-             `--new-cluster={previous}`\n"
+             `--new-cluster={original}`\n"
         ));
     }
     Ok(())
