@@ -478,7 +478,8 @@ fn restored_shards_are_reunited_in_any_order_and_no_other_copy_joins() {
     original[1].wait_until_ready();
     replace(&first, "1", &original[1], 1, "has been replaced");
     replace(&first, "1", &two_shards()[1], 1, "unrelated");
-    drop(original);
+    // The ports stay reserved, because another test's node there could cause a refusal.
+    original[1].kill(0);
 
     // The second time, shard 0 is restored from a backup of its first copy, and shard 1 from the
     // original's.

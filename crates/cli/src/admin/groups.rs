@@ -54,6 +54,9 @@ pub enum GroupCommand {
         /// queues are given up.
         #[arg(long)]
         empty: bool,
+        /// Proceed even if an address of the current shard accepts connections but does not answer.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         admin: AdminArgs,
     },
@@ -74,10 +77,14 @@ pub fn run(command: GroupCommand) -> Result<(), Failure> {
             group,
             address,
             empty,
+            force,
             admin,
         } => {
             let mut body = json!({ "address": address });
-            // Older releases refuse the field.
+            // Older releases refuse these fields.
+            if force {
+                body["force"] = true.into();
+            }
             if empty {
                 body["empty"] = true.into();
             }

@@ -29,6 +29,9 @@ pub(crate) struct Replacement {
     /// It is a new, empty cluster instead of a copy of the group.
     #[serde(default)]
     empty: bool,
+    /// Proceeds even if it is unknown whether the current group is still serving.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Assigns tubes to groups.
@@ -71,7 +74,7 @@ pub(crate) async fn replace(
 ) -> Response {
     run_node_change(&state, |node| async move {
         node.groups()
-            .replace_group(group, &body.address, body.empty)
+            .replace_group(group, &body.address, body.empty, body.force)
             .await
     })
     .await

@@ -145,7 +145,8 @@ async fn execute_change(context: &Arc<ClusterContext>, change: GroupChange) -> C
             number,
             address,
             empty,
-        }) => replace(context, group_id(number)?, &address, empty).await,
+            force,
+        }) => replace(context, group_id(number)?, &address, empty, force).await,
         GroupChange::Place(group_change_request::Place {
             pattern,
             to,

@@ -97,17 +97,19 @@ impl Groups {
 
     /// Replaces group `number` with the cluster at the peer address `address`, which is a restored
     /// copy of that group. With `empty`, it is a new cluster instead, and the group's jobs are
-    /// given up.
+    /// given up. With `force`, a node of the current group that does not answer counts as stopped.
     pub async fn replace_group(
         &self,
         number: u16,
         address: &str,
         empty: bool,
+        force: bool,
     ) -> Result<String, AdminError> {
         let replace = pb::group_change_request::Replace {
             number: number.into(),
             address: address.to_owned(),
             empty,
+            force,
         };
         submit_change(&self.context, GroupChange::Replace(replace)).await
     }

@@ -1,9 +1,13 @@
 //! Replaces a group with a restored or recovered copy of it, or with an empty cluster
 //! (`trellis group replace`).
 
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use tokio::time::timeout;
 use trellis_cluster::{AdminError, ClusterContext, propose};
 use trellis_queue::{GroupEntry, LeaderCommand, Machine, RoutingTable};
-use trellis_rpc::pb;
+use trellis_rpc::{Reachability, pb};
 use trellis_types::{GroupId, limits, manual_link};
 
 use super::{
@@ -11,7 +15,7 @@ use super::{
     lineage::Lineage,
     merge::{GroupView, Views},
     replace_report::report,
-    reunion::Survey,
+    reunion::{MERGE_LOG_MESSAGE, Survey},
     table::{commit_replacement, current_table, lists, local_group_entry, set_entry, with_machine},
     version::{AMENDMENT, upper_bound},
 };
@@ -21,6 +25,9 @@ use super::{
 /// that group had assigned.
 const LOST_IDS_MAX: u64 = limits::JOB_ID_MAX / 2;
 
+/// How long a connection attempt may take, including the name resolution.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Makes the cluster at `address` the group `number` in this group's routing table. It needs no
 /// consent from that cluster, so groups that were all restored can be reunited in any order.
 pub(super) async fn replace(
@@ -28,6 +35,7 @@ pub(super) async fn replace(
     number: GroupId,
     address: &str,
     is_empty: bool,
+    force: bool,
 ) -> Result<String, AdminError> {
     let guard = context.change_lock.lock().await;
     let local_group = with_machine(context, Machine::group).unwrap_or_default();
@@ -59,6 +67,7 @@ pub(super) async fn replace(
         ours: &ours,
         theirs: &theirs,
         is_empty: is_empty && !has_joined,
+        force,
     };
     let (group_0, other) = if number == GroupId(0) {
         replacement.accept_group_0().await?;
@@ -69,10 +78,18 @@ pub(super) async fn replace(
     };
     // The rollout needs the lock to distribute the table.
     drop(guard);
-    let done = format!("shard {local_group} now uses the cluster at {address} as shard {number}");
+    let mut done =
+        format!("shard {local_group} now uses the cluster at {address} as shard {number}");
+    // The merge can happen before or after this command, and can change the rules of a third group.
+    if group_0.lineage.parent().is_some() {
+        done.push_str(&format!(
+            "\nshard 0 merges the routing tables in the background once all shards have accepted it; for every rule \
+             that this drops, search the logs of its nodes for \"{MERGE_LOG_MESSAGE}\""
+        ));
+    }
     if is_older_shard(&target) {
         return Ok(format!(
-            "{done}; its release does not report its placements, so check `trellis group list`"
+            "{done}\nthe release of shard {number} does not report its placements, so check `trellis group list`"
         ));
     }
     Ok(match report(context, group_0, other).await {
@@ -91,6 +108,7 @@ struct Replacement<'a> {
     ours: &'a GroupView,
     theirs: &'a GroupView,
     is_empty: bool,
+    force: bool,
 }
 
 impl Replacement<'_> {
@@ -192,21 +210,58 @@ impl Replacement<'_> {
                 is_replaced,
             )?;
         }
-        // The original of a test restore responds too, but does not trust the copy that asks.
         if let Some(current) = table.group(number)
             && current.cluster_id != self.theirs.entry.cluster_id
-            && let Ok(reply) = adopt_in_group(self.context, current, None).await
-            && Lineage::remote(&reply).trusts(self.ours.entry.cluster_id)
         {
-            return Err(AdminError::permanent(format!(
-                "shard {number} is still serving at {} (jobs: {}): check the shard number and --addr; to give up \
-                 those jobs, stop its nodes and repeat this command",
-                reply.addresses.join(", "),
-                reply.jobs
-            )));
+            let mut checks = Vec::new();
+            for address in &current.addresses {
+                checks.push(self.check_not_serving(current, address));
+            }
+            try_join_all(checks).await?;
         }
         Ok(())
     }
+
+    /// Refuses if the group `current` is serving at `address`, or may be.
+    async fn check_not_serving(
+        &self,
+        current: &GroupEntry,
+        address: &str,
+    ) -> Result<(), AdminError> {
+        let number = current.number;
+        let reason = match adopt(self.context, address, number, None).await {
+            Ok(reply) => {
+                let is_current = [reply.cluster_high, reply.cluster_low] == current.cluster_id;
+                // The original of a test restore responds too, but does not trust the copy that asks.
+                if !is_current || !Lineage::remote(&reply).trusts(self.ours.entry.cluster_id) {
+                    return Ok(());
+                }
+                format!(
+                    "shard {number} is still serving at {} (jobs: {}): check the shard number and --addr; to give up \
+                     those jobs, stop its nodes and repeat this command",
+                    reply.addresses.join(", "),
+                    reply.jobs
+                )
+            }
+            Err(error) => {
+                let is_reused = self.target.addresses.iter().any(|new| new == address);
+                if self.force || is_reused || !accepts_connections(self.context, address).await {
+                    return Ok(());
+                }
+                format!(
+                    "cannot tell whether shard {number} is still serving, because {address} accepts connections but \
+                     gives no usable answer ({error}): check the process there and the TLS settings of both shards; if \
+                     it is a node of the old shard, stop it; if you are sure that it is not, pass --force"
+                )
+            }
+        };
+        Err(AdminError::permanent(reason))
+    }
+}
+
+async fn accepts_connections(context: &ClusterContext, address: &str) -> bool {
+    let result = timeout(CONNECT_TIMEOUT, context.peers.probe(address)).await;
+    matches!(result, Ok(Reachability::Connected))
 }
 
 /// Whether the reply comes from a group of an older release. That reports no table, but it responds

@@ -5,7 +5,7 @@
 //! cluster, one log entry replaces the table with the merged one. A crash leaves nothing half done.
 
 use futures::future::join_all;
-use tracing::info;
+use tracing::warn;
 use trellis_cluster::{AdminError, ClusterContext};
 use trellis_queue::GroupEntry;
 use trellis_types::GroupId;
@@ -15,6 +15,9 @@ use super::{
     merge::{GroupView, Views, changes},
     table::{commit_replacement, current_table, lists, local_group_entry, other_groups},
 };
+
+/// The log message for each change that a merge makes. `group replace` tells the operator of it.
+pub(super) const MERGE_LOG_MESSAGE: &str = "merging the routing tables of the shards";
 
 /// The result of asking every group for its table.
 pub(super) struct Survey {
@@ -114,7 +117,7 @@ pub(super) async fn reunite(context: &ClusterContext) -> Result<(), AdminError> 
     table.version += 1;
     // The changes are logged first, so that no crash can drop a rule without a record.
     for change in survey.views.all().flat_map(|view| changes(view, &table)) {
-        info!(%change, "merging the routing tables of the shards");
+        warn!(%change, "{MERGE_LOG_MESSAGE}");
     }
     let mut replaced = Vec::new();
     for entry in other_groups(&table) {

@@ -1,5 +1,7 @@
 //! Restoring shard 0 from a backup that precedes changes to the shards and their tubes.
 
+use std::net::TcpListener;
+
 use trellis_testkit::{
     process::{Nodes, temporary_dir},
     wait_until,
@@ -102,6 +104,13 @@ fn a_restored_shard_0_keeps_later_changes_and_reports_stranded_jobs() {
     finish(&first, "moved", later);
     wait_for_warnings(&first, &[]);
     replace(&second, "0", &first, 0, FINISHED);
+
+    // A command that did not see the merge says where its changes are.
+    let message = "merging the routing tables of the shards";
+    replace(&second, "0", &first, 0, message);
+    let log = first.log(0);
+    let is_dropped_rule = |line: &str| line.contains(message) && line.contains("drops the rule");
+    assert!(log.lines().any(is_dropped_rule), "{log}");
 }
 
 #[test]
@@ -123,15 +132,30 @@ fn a_backup_from_before_sharding_keeps_the_shards() {
 }
 
 #[test]
+fn a_shard_that_does_not_answer_is_replaced_only_by_force() {
+    let [first, mut second] = two_shards();
+    let empty = Nodes::start(1);
+    second.kill(0);
+    let _silent = TcpListener::bind(peer_address(&second)).expect("the port is free");
+    let give_up = format!("group replace 1 {} --empty", peer_address(&empty));
+    run(&first, &give_up, 1, "pass --force");
+    run(&first, &format!("{give_up} --force"), 0, "now uses");
+}
+
+#[test]
 fn a_restored_shard_0_can_give_up_a_lost_shard() {
     let dir = temporary_dir().expect("a directory");
     let directory = &dir.path().display().to_string();
-    let original = two_shards();
+    let mut original = two_shards();
     trellis_json(&original[0], &["backup", "save", "--all-groups", directory]);
     let empty = Nodes::start(1);
     let give_up = format!("group replace 1 {} --empty", peer_address(&empty));
     run(&original[0], &give_up, 1, "still serving");
-    drop(original);
+    let forced = format!("{give_up} --force");
+    run(&original[0], &forced, 1, "still serving at");
+    for shard in &mut original {
+        shard.kill(0);
+    }
 
     let first = restored_shard(directory, "0");
     run(&first, "group remove 1", 1, "--empty");

@@ -234,7 +234,11 @@ pub fn a_restored_shard_0_keeps_later_placements_across_a_crash() {
         let restored = address(&world.hosts[0].name);
         let replace = |node: Node| {
             let restored = restored.clone();
-            async move { node.groups().replace_group(0, &restored, false).await }
+            async move {
+                node.groups()
+                    .replace_group(0, &restored, false, false)
+                    .await
+            }
         };
         let watched = if crashes_after_merge { 0 } else { shard_1 };
         let version =
