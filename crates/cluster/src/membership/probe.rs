@@ -130,9 +130,9 @@ pub(crate) fn no_leader_reason(context: &ClusterContext) -> String {
         });
         format!(
             "no majority of voters is reachable, so there is no leader and membership cannot change: start {}; if \
-             their disks are permanently lost, see {}",
+             their disks are permanently lost, empty nodes cannot replace them: see {}",
             unresponsive.collect::<Vec<_>>().join(" and "),
-            manual_link("docs/operations/troubleshooting.md")
+            manual_link("docs/operations/backup.md#recover")
         )
     }
 }
