@@ -9,12 +9,11 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Large enough that `apply` never runs out of entries while the next request arrives.
-const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
-
 /// The append requests whose entries are not all applied yet. All append streams share it.
-#[derive(Default)]
-pub(crate) struct ApplyBacklog(Mutex<Requests>);
+pub(crate) struct ApplyBacklog {
+    requests: Mutex<Requests>,
+    bytes_max: usize,
+}
 
 #[derive(Default)]
 struct Requests {
@@ -24,6 +23,13 @@ struct Requests {
 }
 
 impl ApplyBacklog {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self {
+            requests: Mutex::default(),
+            bytes_max,
+        }
+    }
+
     /// Waits until there is room, and adds a request that has `bytes` of entries up to `last`.
     ///
     /// This waits only while `apply` is behind `committed`. The other entries may need this very
@@ -35,12 +41,11 @@ impl ApplyBacklog {
         applied: &watch::Sender<u64>,
         committed: impl Fn() -> u64,
     ) {
-        let has_room = |applied: &u64| {
-            self.bytes_after(*applied) < BACKLOG_BYTES_MAX || *applied >= committed()
-        };
+        let has_room =
+            |applied: &u64| self.bytes_after(*applied) < self.bytes_max || *applied >= committed();
         // This cannot fail, because the sender is borrowed.
         let _ = applied.subscribe().wait_for(has_room).await;
-        let mut requests = self.0.lock();
+        let mut requests = self.requests.lock();
         // A request that does not extend the log repeats or replaces earlier ones.
         while let Some((_, replaced)) = requests.sizes.pop_back_if(|(end, _)| *end >= last) {
             requests.bytes -= replaced;
@@ -51,7 +56,7 @@ impl ApplyBacklog {
 
     /// Forgets the requests up to the index `applied`, and returns the size of the others.
     fn bytes_after(&self, applied: u64) -> usize {
-        let mut requests = self.0.lock();
+        let mut requests = self.requests.lock();
         while let Some((_, bytes)) = requests.sizes.pop_front_if(|(end, _)| *end <= applied) {
             requests.bytes -= bytes;
         }
@@ -67,9 +72,9 @@ mod tests {
 
     #[test]
     fn a_full_backlog_waits_only_for_committed_entries() {
-        let (backlog, applied) = (ApplyBacklog::default(), watch::Sender::new(0));
+        let (backlog, applied) = (ApplyBacklog::new(1_000), watch::Sender::new(0));
         let is_admitted = |last, committed| {
-            let admission = backlog.admit(last, BACKLOG_BYTES_MAX / 2, &applied, || committed);
+            let admission = backlog.admit(last, 500, &applied, || committed);
             admission.now_or_never().is_some()
         };
         assert!(is_admitted(1, 1));

@@ -43,7 +43,7 @@ use trellis_rpc::pb::{self, append_reply::Reply};
 use trellis_types::NodeId;
 
 use crate::{
-    Position, SnapshotProgress,
+    ConsensusSettings, Position, SnapshotProgress,
     append_pipeline::pipeline,
     apply_backlog::ApplyBacklog,
     clocks::ElectionClocks,
@@ -96,7 +96,7 @@ impl RaftInbound {
         clocks: Arc<ElectionClocks>,
         state_diverged: Arc<AtomicBool>,
         applied: Arc<AppliedState>,
-        snapshot_stall_timeout: Duration,
+        settings: ConsensusSettings,
     ) -> Self {
         let download_state = DownloadState::default();
         Self(Arc::new(Inner {
@@ -111,8 +111,8 @@ impl RaftInbound {
             disk_quota: DiskQuota::default(),
             state_diverged,
             applied,
-            snapshot_stall_timeout,
-            backlog: ApplyBacklog::default(),
+            snapshot_stall_timeout: settings.snapshot_stall_timeout,
+            backlog: ApplyBacklog::new(settings.window_bytes),
             append_pause: Mutex::new(None),
             vote_grace: VoteGrace::default().into(),
             is_idle: OnceLock::new(),

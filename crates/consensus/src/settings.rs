@@ -1,4 +1,4 @@
-//! Raft's timing settings, and their translation into openraft's configuration.
+//! Raft's settings, and their translation into openraft's configuration.
 
 use std::time::Duration;
 
@@ -31,6 +31,9 @@ pub struct ConsensusSettings {
     pub read_timeout: Duration,
     /// The time limit for a membership change, after which its outcome is reported as unknown.
     pub change_timeout: Duration,
+    /// How much a node receives on a stream before reading it, and how much of a follower's log may
+    /// wait for `apply`. The leader may have twice this much in flight. An entry may be larger.
+    pub window_bytes: usize,
 }
 
 impl Default for ConsensusSettings {
@@ -45,6 +48,7 @@ impl Default for ConsensusSettings {
             snapshot_bytes_per_second: 128 * 1024 * 1024,
             read_timeout: Duration::from_secs(1),
             change_timeout: Duration::from_secs(30),
+            window_bytes: 16 * 1024 * 1024,
         }
     }
 }

@@ -22,7 +22,9 @@ use trellis_node::{CommandError, Node};
 use trellis_queue::managed::{IdempotencyKey, SendOutcome};
 use trellis_types::TubeName;
 
-use webhook::{Dispatcher, Lookup, PolicyResolver, ResolveError, WebhookClient, system_lookup};
+use webhook::{
+    Capacity, Dispatcher, Lookup, PolicyResolver, ResolveError, WebhookClient, system_lookup,
+};
 
 pub use annotations::{Annotations, Consumer, DeliveryKind};
 pub use metrics::PushMetrics;
@@ -46,8 +48,12 @@ pub struct PushSettings {
     pub url_policy: UrlPolicy,
     /// The time zone for schedules that do not specify one.
     pub default_zone: String,
-    /// The memory of the node, which limits the webhooks and scheduled messages in flight.
-    pub memory_bytes: u64,
+    /// The maximum number of concurrent webhooks, in addition to the one reserved for each queue.
+    pub webhooks_max: usize,
+    /// The memory for the bodies of the webhooks in flight.
+    pub webhook_bytes: usize,
+    /// The maximum number of schedules that are updated concurrently. It must be at least 1.
+    pub schedule_updates_max: usize,
 }
 
 /// A handle to this node's webhook dispatcher and scheduler. Clones share the same tasks.
@@ -98,7 +104,7 @@ impl Push {
                 node.clone(),
                 sender,
                 metrics,
-                settings.memory_bytes,
+                Capacity::new(settings.webhooks_max, settings.webhook_bytes),
             )),
             Err(error) => {
                 tracing::warn!(error, "webhooks are disabled on this node");
@@ -108,7 +114,8 @@ impl Push {
         if let Some(dispatcher) = &dispatcher {
             drop(tasks.spawn(dispatcher.clone().run(stopped.clone())));
         }
-        drop(tasks.spawn(schedule::run(node.clone(), settings.memory_bytes, stopped)));
+        let scheduler = schedule::run(node.clone(), settings.schedule_updates_max, stopped);
+        drop(tasks.spawn(scheduler));
         Self(Arc::new(Inner {
             node,
             settings,

@@ -36,32 +36,6 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// Scales caches, queues and memtables to a process that may use `bytes` of memory. Below 2 GiB
-    /// they shrink proportionally, down to a sixteenth of their size.
-    #[must_use]
-    pub fn scaled_to_memory(mut self, bytes: u64) -> Self {
-        let scale = |full_size: usize| {
-            let scaled = full_size as u128 * u128::from(bytes) / u128::from(FULL_SIZE_MEMORY_BYTES);
-            usize::try_from(scaled)
-                .unwrap_or(full_size)
-                .clamp(full_size / 16, full_size)
-        };
-        let Self { log, state, .. } = &mut self;
-        for bytes in [
-            &mut log.tail_bytes,
-            &mut log.queue_bytes,
-            &mut log.batch_bytes,
-            &mut state.window_bytes,
-            &mut state.body_cache_bytes,
-            &mut state.block_cache_bytes,
-            &mut state.memtable_bytes,
-        ] {
-            *bytes = scale(*bytes);
-        }
-        state.flush_bytes = state.flush_bytes.min(state.memtable_bytes as u64 / 2);
-        self
-    }
-
     /// Limits the sizes of files and flushes on a volume of `bytes`, so that a few of them cannot
     /// fill a small volume.
     #[must_use]
@@ -81,9 +55,6 @@ impl StoreOptions {
 }
 
 const MIB: u64 = 1024 * 1024;
-
-/// With at least this much memory, [`StoreOptions::scaled_to_memory`] keeps the full sizes.
-const FULL_SIZE_MEMORY_BYTES: u64 = 2 * 1024 * MIB;
 
 /// The settings of the Raft log.
 #[derive(Clone, Debug)]
@@ -153,6 +124,12 @@ pub struct StateOptions {
     pub body_read_time: Duration,
     /// The size of the written windows that triggers a flush, which makes them durable.
     pub flush_bytes: u64,
+    /// Once this much is unflushed, writes wait for the next flush to start. That limits the
+    /// memtables of all column families together to about twice this size.
+    ///
+    /// RocksDB's `db_write_buffer_size` would only start more flushes, and its write buffer manager
+    /// would stall a writer until memory is freed, even if the flush has failed.
+    pub unflushed_bytes_max: u64,
     /// A flush is also triggered when a restart would have to replay more than this many bytes of
     /// log.
     pub replay_bytes: u64,
@@ -182,6 +159,7 @@ impl Default for StateOptions {
             queued_windows_max: 2,
             body_read_time: Duration::from_millis(20),
             flush_bytes: 32 * 1024 * 1024,
+            unflushed_bytes_max: 512 * 1024 * 1024,
             replay_bytes: 256 * 1024 * 1024,
             body_cache_bytes: limits::BODY_CACHE_BYTES_DEFAULT,
             blob_bytes_min: 4 * 1024,

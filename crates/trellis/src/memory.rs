@@ -3,34 +3,15 @@
 //! The available memory is the minimum of the system's total and the limits of the process's cgroup
 //! and its ancestors. Both versions of cgroups are supported.
 
+mod sizes;
+
 use std::{fs, path::Path};
 
-use trellis_types::limits;
+pub(crate) use sizes::Sizes;
 
 /// A limit of at least this many bytes means "unlimited". cgroup v1 reports that as the largest
 /// whole number of pages.
 const NO_LIMIT: u64 = 1 << 62;
-
-/// What even the smallest node needs in addition to its jobs and to the buffers that scale with its
-/// memory.
-const FIXED_BYTES: u64 = 64 * 1024 * 1024;
-/// The most memory that is set aside for caches, write buffers and connections. Under load they
-/// take a quarter of the memory, but those of storage reach their full size on a node with 2 GiB.
-const BUFFER_BYTES_MAX: u64 = 512 * 1024 * 1024;
-
-/// Returns how many jobs fit into `bytes` of memory after overhead. The result is at least 1,000
-/// and at most [`limits::JOBS_MAX_DEFAULT`].
-pub(crate) fn jobs_max(bytes: u64) -> u64 {
-    let overhead = (FIXED_BYTES + BUFFER_BYTES_MAX.min(bytes / 4)).max(bytes / 5);
-    (bytes.saturating_sub(overhead) / limits::JOB_MEMORY_BYTES)
-        .clamp(1_000, limits::JOBS_MAX_DEFAULT)
-}
-
-/// Returns `bytes / divisor`, but at most `max`. It scales buffer sizes and other limits to the
-/// node's memory.
-pub(crate) fn share(bytes: u64, divisor: u64, max: usize) -> usize {
-    usize::try_from(bytes / divisor).map_or(max, |share| share.min(max))
-}
 
 /// Returns the bytes of memory that this process may use, or `None` if the system does not report
 /// them.
@@ -181,13 +162,5 @@ mod tests {
             ),
         ]);
         assert_eq!(available_bytes, Some(128 * MIB));
-    }
-
-    #[test]
-    fn small_nodes_keep_a_larger_part_of_their_memory_for_load() {
-        for (mib, for_jobs) in [(128, 32), (256, 128), (1_024, 704), (5_120, 4_096)] {
-            let jobs = (for_jobs << 20) / limits::JOB_MEMORY_BYTES;
-            assert_eq!(jobs_max(mib << 20), jobs, "{mib} MiB");
-        }
     }
 }

@@ -86,7 +86,7 @@ impl Consensus {
             clocks.clone(),
             state_diverged.clone(),
             applied.clone(),
-            settings.snapshot_stall_timeout,
+            settings,
         );
         let read_rounds = ReadRounds::new(me, settings, raft.clone(), transport, addresses.clone());
         Ok(Self(Arc::new(Inner {

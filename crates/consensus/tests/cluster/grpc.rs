@@ -31,6 +31,9 @@ use trellis_types::{NodeId, Timestamp};
 
 use crate::support::{Node, build_with, eventually, incarnation, put_batch};
 
+/// Less than any real node has.
+const WINDOW_BYTES: u32 = 128 * 1024;
+
 struct GrpcNode {
     node: Node,
     member: Member,
@@ -68,6 +71,7 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
     let settings = ConsensusSettings {
         election_min: Timers::TOLERANT_ELECTION.0,
         election_max: Timers::TOLERANT_ELECTION.1,
+        window_bytes: WINDOW_BYTES as usize,
         ..ConsensusSettings::default()
     };
     let node = build_with(settings, id, log, state, transport).await;
@@ -82,6 +86,7 @@ async fn serve_at(address: &str, id: u64, log: MemoryLog, state: MemoryState) ->
     });
     let (stop, stopped) = oneshot::channel::<()>();
     let serving = server_builder()
+        .initial_stream_window_size(WINDOW_BYTES)
         .layer(count_rejections)
         .layer(IdentityGuard::new(identity, &[], &[], |_| false))
         .add_service(node.consensus.service())
@@ -265,6 +270,20 @@ fn any_follower(nodes: &BTreeMap<u64, GrpcNode>) -> u64 {
     };
     let follower = nodes.values().find(is_follower).expect("a follower");
     follower.member.id.0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_larger_than_the_window_are_replicated() {
+    static BODY: [u8; 8 * WINDOW_BYTES as usize] = [0; 8 * WINDOW_BYTES as usize];
+    let nodes = start_three_nodes().await;
+    let mut index = 0;
+    for seq in 1..=4 {
+        index = propose(&nodes, put_batch(seq, 1, &BODY)).await;
+    }
+    wait_for_agreement(&nodes, index).await;
+    for (_, grpc_node) in nodes {
+        stop(grpc_node).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

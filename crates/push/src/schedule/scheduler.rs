@@ -36,11 +36,6 @@ const FINISHED_RETENTION_S: i64 = 7 * 24 * 3_600;
 const CLOCK_AHEAD_MAX_S: i64 = 24 * 3_600;
 /// The maximum number of missed runs that are counted in one update.
 const MISSED_RUNS_MAX: u32 = 10_000;
-/// The maximum number of updates that are written concurrently.
-const CONCURRENCY_MAX: u64 = 256;
-/// The scheduler allows one concurrent update per this many bytes of the node's memory. The largest
-/// message takes about 1/32 of this while it is sent.
-const MEMORY_PER_MESSAGE: u64 = 4 << 20;
 
 /// A parsed schedule and the version of its document.
 struct CachedSchedule {
@@ -60,8 +55,7 @@ struct ScheduleUpdate {
 
 /// Runs due schedules whenever this node is the leader and outgoing messages are enabled. Returns
 /// when `stop` is set.
-pub(crate) async fn run(node: Node, memory_bytes: u64, mut stop: watch::Receiver<bool>) {
-    let concurrency = (memory_bytes / MEMORY_PER_MESSAGE).clamp(1, CONCURRENCY_MAX) as usize;
+pub(crate) async fn run(node: Node, concurrency: usize, mut stop: watch::Receiver<bool>) {
     let data_plane = node.data_plane().clone();
     let mut cached: BTreeMap<String, CachedSchedule> = BTreeMap::new();
     let mut last_maintenance = Instant::now();

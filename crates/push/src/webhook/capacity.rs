@@ -1,16 +1,10 @@
-//! Limits the deliveries in flight in proportion to the node's memory.
+//! Limits the deliveries in flight, by number and by size.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use trellis_types::limits;
 
-/// The maximum number of concurrent deliveries on a node, in addition to the one reserved for each
-/// queue.
-const DELIVERIES_MAX: u64 = 2_000;
-const DELIVERIES_MIN: u64 = 16;
-/// A node with at least this much memory allows [`DELIVERIES_MAX`] deliveries.
-const FULL_MEMORY_BYTES: u64 = 4 << 30;
 /// Each body is charged at least this much memory, which also bounds the number of deliveries that
 /// use their queue's reserved permit.
 const CHARGE_MIN_BYTES: u32 = 12 * 1024;
@@ -71,12 +65,9 @@ impl BatchReservation {
 }
 
 impl Capacity {
-    /// Creates the limits for a node with this much memory. The two memory pools together get 1/32
-    /// of it.
-    pub(crate) fn new(memory_bytes: u64) -> Self {
-        let deliveries = DELIVERIES_MAX * memory_bytes.min(FULL_MEMORY_BYTES) / FULL_MEMORY_BYTES;
-        let deliveries = deliveries.max(DELIVERIES_MIN) as usize;
-        let pool_bytes = u32::try_from(memory_bytes / 64)
+    /// Creates the limits. Each of the two memory pools gets half of `bytes`.
+    pub(crate) fn new(deliveries: usize, bytes: usize) -> Self {
+        let pool_bytes = u32::try_from(bytes / 2)
             .unwrap_or(u32::MAX)
             .max(CHARGE_MIN_BYTES);
         Self {
@@ -134,23 +125,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_number_of_deliveries_scales_with_memory() {
-        for (memory, deliveries) in [
-            (0, 16),
-            (256 << 20, 125),
-            (4 << 30, 2_000),
-            (u64::MAX, 2_000),
-        ] {
-            assert_eq!(
-                Capacity::new(memory).deliveries.available_permits(),
-                deliveries
-            );
-        }
-    }
-
-    #[test]
     fn batches_leave_capacity_for_single_deliveries() {
-        let capacity = Capacity::new(4 << 30);
+        let capacity = Capacity::new(2_000, 128 << 20);
         assert!(capacity.try_reserve_batch(1).is_none());
         let batches: Vec<_> = std::iter::from_fn(|| capacity.try_reserve_batch(1_000)).collect();
         let sizes: Vec<_> = batches.iter().map(BatchReservation::messages).collect();
@@ -160,7 +136,7 @@ mod tests {
 
     #[test]
     fn bodies_within_the_limit_of_a_batch_fit_and_the_rest_is_returned() {
-        let capacity = Capacity::new(256 << 20);
+        let capacity = Capacity::new(125, 8 << 20);
         let mut batch = capacity.try_reserve_batch(10).expect("capacity");
         let largest = u32::try_from(batch.bytes_max()).expect("a small limit");
         let bodies = [0; 8].into_iter().chain([largest]);
@@ -176,7 +152,7 @@ mod tests {
 
     #[test]
     fn an_oversized_body_keeps_only_its_delivery_permit() {
-        let capacity = Capacity::new(256 << 20);
+        let capacity = Capacity::new(125, 8 << 20);
         let mut batch = capacity.try_reserve_batch(2).expect("capacity");
         assert!(batch.split([1 << 20].into_iter()).is_none());
         let _delivery = batch.into_delivery().expect("a permit");
@@ -186,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_full_shared_pool_leaves_room_for_reserved_deliveries() {
-        let capacity = Capacity::new(256 << 20);
+        let capacity = Capacity::new(125, 8 << 20);
         let acquire = |bytes: u32, is_reserved: bool| {
             capacity
                 .acquire_bytes(bytes, is_reserved)

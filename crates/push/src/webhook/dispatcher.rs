@@ -12,7 +12,8 @@ use trellis_queue::managed::QueueConfig;
 use trellis_types::TubeName;
 
 use super::{
-    config::WebhookConfig, delivery::WebhookClient, queue_worker::QueueWorker, shared::Shared,
+    capacity::Capacity, config::WebhookConfig, delivery::WebhookClient, queue_worker::QueueWorker,
+    shared::Shared,
 };
 use crate::{
     metrics::PushMetrics,
@@ -44,10 +45,10 @@ impl Dispatcher {
         node: Node,
         sender: WebhookClient,
         metrics: PushMetrics,
-        memory_bytes: u64,
+        capacity: Capacity,
     ) -> Self {
         Self {
-            shared: Arc::new(Shared::new(node, sender, metrics, memory_bytes)),
+            shared: Arc::new(Shared::new(node, sender, metrics, capacity)),
             workers: Arc::default(),
         }
     }

@@ -19,6 +19,7 @@ mod stall;
 mod throttle;
 mod url_policy;
 
+pub(crate) use capacity::Capacity;
 pub use delivery::Transport;
 pub(crate) use delivery::{DeliveryOutcome, WebhookClient};
 pub(crate) use dispatcher::Dispatcher;

@@ -34,13 +34,13 @@ impl Shared {
         node: Node,
         sender: WebhookClient,
         metrics: PushMetrics,
-        memory_bytes: u64,
+        capacity: Capacity,
     ) -> Self {
         Self {
             data_plane: node.data_plane().clone(),
             node,
             sender,
-            capacity: Capacity::new(memory_bytes),
+            capacity,
             metrics,
             tasks: TaskTracker::new(),
             idle_sessions: Mutex::default(),

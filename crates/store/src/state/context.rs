@@ -45,8 +45,8 @@ pub(super) struct StateContext {
     pub(super) pins: PinCounts,
     pub(super) dirty: Mutex<DirtySet>,
     pub(super) queue: Mutex<WindowQueue>,
-    /// Notified when a window is queued or written, when an install starts or ends, and when the
-    /// threads should stop.
+    /// Notified when a window is queued or written, when a flush starts, when an install starts or
+    /// ends, and when the threads should stop.
     pub(super) queue_changed: Condvar,
     /// Wakes `apply`, which waits asynchronously, when the writer has made space for another
     /// window.
@@ -92,16 +92,23 @@ impl StateContext {
         self.capacity_available.notify_waiters();
     }
 
-    /// Blocks until a window is queued and returns the oldest, or returns `None` once `should_stop`
-    /// is true. The window stays in the queue while it is written, so that readers still find its
-    /// bodies.
+    /// Whether writes to RocksDB must wait for the flusher.
+    fn memtables_are_full(&self, queue: &WindowQueue) -> bool {
+        queue.flush_requested && queue.unflushed_bytes >= self.options.unflushed_bytes_max
+    }
+
+    /// Blocks until a window can be written and returns the oldest, or returns `None` once
+    /// `should_stop` is true. The window stays in the queue while it is written, so that readers
+    /// still find its bodies.
     pub(super) fn next_window(&self, should_stop: impl Fn() -> bool) -> Option<Arc<WriteWindow>> {
         let mut queue = self.queue.lock();
         loop {
             if should_stop() {
                 return None;
             }
-            if let Some((_, window)) = queue.windows.front() {
+            if let Some((_, window)) = queue.windows.front()
+                && !self.memtables_are_full(&queue)
+            {
                 return Some(window.clone());
             }
             self.queue_changed.wait(&mut queue);
@@ -149,6 +156,7 @@ impl StateContext {
         let written = {
             let mut queue = self.queue.lock();
             queue.unflushed_bytes = 0;
+            self.queue_changed.notify_all();
             queue.written_index
         };
         let started_at = Instant::now();
@@ -263,7 +271,9 @@ impl StateContext {
         should_stop: impl Fn() -> bool,
     ) -> bool {
         let mut queue = self.queue.lock();
-        let is_idle = |_: &mut WindowQueue| !should_stop() && !generation.copies.is_pending();
+        let is_idle = |queue: &mut WindowQueue| {
+            !should_stop() && (!generation.copies.is_pending() || self.memtables_are_full(queue))
+        };
         self.queue_changed.wait_while(&mut queue, is_idle);
         !should_stop()
     }

@@ -355,6 +355,25 @@ fn written_windows_are_flushed_after_flush_bytes() {
 }
 
 #[test]
+fn the_writer_does_not_outrun_the_flusher() {
+    let dir = TestDir::with(|options| {
+        long_windows(options);
+        options.state.flush_bytes = 1;
+        options.state.unflushed_bytes_max = 1;
+    });
+    let mut node = Replica::new(&dir);
+    node.write_all();
+    node.store.state.flush();
+    for _ in 0..30 {
+        node.put("x");
+        node.write_all();
+        // One window is being flushed, and one waits. A third may be written as the flush starts.
+        let unflushed = node.next_index - 1 - node.store.state.durable_index().unwrap();
+        assert!(unflushed <= 3, "{unflushed} windows are in memtables");
+    }
+}
+
+#[test]
 fn a_flush_is_forced_when_a_restart_would_replay_too_much() {
     let dir = TestDir::with(|options| {
         window_per_entry(options);

@@ -14,7 +14,7 @@ use trellis_cli::{
 };
 use trellis_consensus::{Member, Position};
 use trellis_node::cluster::SurveyResponse;
-use trellis_store::{OfflineReplica, OpenError, StoreOptions};
+use trellis_store::{OfflineReplica, OpenError};
 use trellis_types::manual_link;
 
 use crate::{
@@ -95,7 +95,7 @@ pub(crate) fn run(
         return skip(format!("this node is {}, not {name}", settings.name));
     }
     restrict_umask();
-    let survivor = match OfflineReplica::open(dir, StoreOptions::default()) {
+    let survivor = match OfflineReplica::open(dir, settings.sizes().store) {
         Err(OpenError::NoNode { .. }) if if_needed => {
             let mut reasons = vec![format!("{} contains no cluster data", dir.display())];
             reasons.extend(advice::moved_data(dir));

@@ -13,8 +13,7 @@ use trellis_cli::{
     utc,
 };
 use trellis_store::{
-    BackupReader, NewNode, OpenError, RestoreError, StoreOptions, check_new_owner, contains_node,
-    restore,
+    BackupReader, NewNode, OpenError, RestoreError, check_new_owner, contains_node, restore,
 };
 use trellis_transfer::{
     Progress,
@@ -104,7 +103,7 @@ fn restore_file(
         name: settings.name.clone(),
         address: settings.peer_address.clone(),
     };
-    let options = StoreOptions::default().scaled_to_memory(settings.memory_bytes_max);
+    let options = settings.sizes().store;
     let restored = restore(dir, &mut reader, &node, options, on_progress);
     drop(progress);
     let restored = restored.map_err(|error| match error {

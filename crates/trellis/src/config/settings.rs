@@ -115,6 +115,11 @@ pub(crate) const MEMORY_BYTES_MIN: u64 = 128 * 1024 * 1024;
 const MEMORY_BYTES_FALLBACK: u64 = 1024 * 1024 * 1024;
 
 impl Settings {
+    /// Returns the sizes that follow from `memory_bytes_max`.
+    pub(crate) fn sizes(&self) -> memory::Sizes {
+        memory::Sizes::new(self.memory_bytes_max)
+    }
+
     /// Validates the configuration, and returns the first error together with the source of its
     /// value.
     pub(crate) fn check(loaded: &LoadedConfig) -> Result<Self, ConfigError> {

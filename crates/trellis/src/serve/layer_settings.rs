@@ -6,18 +6,12 @@ use trellis_node::{
     NodeSettings, ReadConsistency,
     cluster::{DiskThreshold, MemberSettings, Seed},
 };
-use trellis_types::limits;
 
-use crate::{config::settings::Settings, memory};
+use crate::config::settings::Settings;
 
 pub(super) fn frontend_settings(settings: &Settings) -> FrontendSettings {
     let (idle, interval, probes) = settings.keepalive;
-    // A buffer scales with memory, but holds at least four bodies of the maximum size unless that
-    // exceeds `max`.
-    let buffer = |divisor, max: usize| {
-        let bodies = (settings.body_bytes_max as usize).saturating_mul(4);
-        memory::share(settings.memory_bytes_max, divisor, max).max(bodies.min(max))
-    };
+    let sizes = settings.sizes();
     FrontendSettings {
         allow: settings.security.listen_allow.clone(),
         proxies: settings.security.proxy_protocol_from.clone(),
@@ -28,11 +22,11 @@ pub(super) fn frontend_settings(settings: &Settings) -> FrontendSettings {
             probes,
             user_timeout: settings.user_timeout,
         },
-        unsent_reply_bytes_max: buffer(32, limits::UNSENT_REPLY_BYTES_MAX),
-        input_bytes_max: buffer(32, limits::PARTIAL_BODY_BYTES_MAX),
-        pipelined_commands_max: memory::share(settings.memory_bytes_max, 32 * 1024, usize::MAX),
-        watches_max: memory::share(settings.memory_bytes_max, 8 * 1024, usize::MAX),
-        large_bodies_bytes_max: buffer(64, limits::LARGE_BODIES_BYTES_MAX),
+        unsent_reply_bytes_max: sizes.reply_pool_bytes,
+        input_bytes_max: sizes.body_pool_bytes,
+        pipelined_commands_max: sizes.pipelined_commands_max,
+        watches_max: sizes.watches_max,
+        large_bodies_bytes_max: sizes.body_pool_bytes / 2,
         ..FrontendSettings::new(settings.listen.clone())
     }
 }
@@ -50,11 +44,7 @@ pub(super) fn node_settings(settings: &Settings) -> NodeSettings {
         },
         body_bytes_max: settings.body_bytes_max,
         connections_max: settings.connections_max,
-        pending_bytes_max: memory::share(
-            settings.memory_bytes_max,
-            64,
-            trellis_types::limits::NODE_PENDING_BYTES_MAX,
-        ),
+        pending_bytes_max: settings.sizes().body_pool_bytes / 2,
         drain_timeout: settings.drain_timeout,
         max_downtime: settings.downtime_max,
         election_timeout_max: settings.election.1,
@@ -68,6 +58,7 @@ pub(super) fn consensus_settings(settings: &Settings) -> ConsensusSettings {
         heartbeat: settings.heartbeat,
         election_min,
         election_max,
+        window_bytes: settings.sizes().raft_window_bytes,
         ..ConsensusSettings::default()
     }
 }
@@ -87,7 +78,7 @@ pub(super) fn member_settings(settings: &Settings) -> MemberSettings {
             .collect(),
         join: settings.join.clone(),
         disk_threshold: DiskThreshold { bytes, percent },
-        jobs_max: memory::jobs_max(settings.memory_bytes_max),
+        jobs_max: settings.sizes().jobs_max,
         default_messages_max: settings.default_max_messages,
         slow_node_delay: settings.slow_node_delay,
     }

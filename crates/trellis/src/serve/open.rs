@@ -51,9 +51,8 @@ pub(super) async fn open_store(
             let dir = settings.data_dir.clone();
             let mut options = StoreOptions {
                 on_damage: Arc::new(shutdown::on_damage),
-                ..StoreOptions::default()
-            }
-            .scaled_to_memory(settings.memory_bytes_max);
+                ..settings.sizes().store
+            };
             options.log.write_timeout = settings.sync_timeout;
             move || Store::open(&dir, options)
         });

@@ -3,7 +3,10 @@
 use trellis_push::{PushSettings, Timing, UrlPolicy};
 
 use super::{checks::quoted, security::allow_list};
-use crate::config::{Config, ConfigError};
+use crate::{
+    config::{Config, ConfigError},
+    memory::Sizes,
+};
 
 pub(super) fn check(config: &Config, memory_bytes: u64) -> Result<PushSettings, ConfigError> {
     let zone = config.schedule_zone.trim();
@@ -12,9 +15,12 @@ pub(super) fn check(config: &Config, memory_bytes: u64) -> Result<PushSettings, 
         let expected = "a time zone such as Europe/Berlin or UTC";
         ConfigError::new("schedule_zone", quoted(zone), expected)
     })?;
+    let sizes = Sizes::new(memory_bytes);
     Ok(PushSettings {
         url_policy: UrlPolicy::new(allow_list("push_allow", &config.push_allow)?),
         default_zone: zone.to_owned(),
-        memory_bytes,
+        webhooks_max: sizes.webhooks_max,
+        webhook_bytes: sizes.webhook_bytes,
+        schedule_updates_max: sizes.schedule_updates_max,
     })
 }
