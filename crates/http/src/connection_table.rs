@@ -30,6 +30,18 @@ const IDLE_MIN: Duration = Duration::from_secs(1);
 const OVERFLOW_REQUEST_MAX: Duration = Duration::from_secs(3);
 /// How often a new connection to a full port looks for an idle connection that it can replace.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The sockets that a full port may have open beyond its places: a new connection that waits for a
+/// place, and evicted connections that have not closed yet.
+const UNPLACED_SOCKETS_MAX: usize = 4;
+
+/// Returns the most sockets that an HTTP port with this connection limit has open at once.
+pub fn sockets_max(connections_max: usize) -> usize {
+    connections_max + overflow_max(connections_max) + UNPLACED_SOCKETS_MAX
+}
+
+fn overflow_max(regular_max: usize) -> usize {
+    (regular_max / 8).max(16)
+}
 
 /// The connections of one port.
 pub(crate) struct ConnectionTable {
@@ -104,7 +116,8 @@ impl ConnectionTable {
 
 impl Places {
     fn insert(&mut self, eviction: &CancellationToken) -> Option<u64> {
-        let (now, overflow_max) = (Instant::now(), (self.regular_max / 8).max(16));
+        let now = Instant::now();
+        let overflow_max = overflow_max(self.regular_max);
         let is_idle = |entry: &Entry| {
             entry.activity < Activity::Request && !entry.is_sending && now >= entry.since + IDLE_MIN
         };

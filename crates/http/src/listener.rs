@@ -34,13 +34,14 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
+    sync::Semaphore,
     time::{Instant, sleep},
 };
 use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
 use crate::{
-    connection_table::{Activity, ConnectionTable, Place},
+    connection_table::{Activity, ConnectionTable, Place, sockets_max},
     stream::HttpStream,
 };
 
@@ -125,7 +126,10 @@ pub(crate) async fn serve(
     routes: Router,
 ) -> io::Result<()> {
     let table = ConnectionTable::new(connections_max);
+    let descriptors = Arc::new(Semaphore::new(sockets_max(connections_max)));
     loop {
+        let descriptor = Arc::clone(&descriptors).acquire_owned().await;
+        let descriptor = descriptor.map_err(io::Error::other)?;
         let Ok((socket, address)) = listener.accept().await else {
             sleep(ACCEPT_RETRY_DELAY).await;
             continue;
@@ -150,8 +154,18 @@ pub(crate) async fn serve(
             opened_at: Instant::now(),
             is_upgrading: Arc::default(),
         };
-        let stream = HttpStream::new(socket, Arc::clone(&connection.is_upgrading), place);
-        tokio::spawn(serve_connection(stream, connection, routes.clone()));
+        let evicted = place.evicted();
+        let is_upgrading = Arc::clone(&connection.is_upgrading);
+        let stream = HttpStream::new(socket, is_upgrading, place, descriptor);
+        let routes = routes.clone();
+        tokio::spawn(async move {
+            // An evicted connection must not linger, because the next one needs its descriptor.
+            tokio::select! {
+                biased;
+                () = serve_connection(stream, connection, routes) => {}
+                () = evicted => {}
+            }
+        });
     }
 }
 

@@ -15,6 +15,7 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::OwnedSemaphorePermit,
     time::{Sleep, sleep},
 };
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -37,6 +38,8 @@ pub(crate) struct HttpStream {
     place: Arc<Place>,
     is_write_pending: bool,
     eviction: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Counts the socket until it is closed, even if the connection has lost its place.
+    _descriptor: OwnedSemaphorePermit,
 }
 
 impl HttpStream {
@@ -44,6 +47,7 @@ impl HttpStream {
         inner: ServerStream,
         is_upgrading: Arc<AtomicBool>,
         place: Arc<Place>,
+        descriptor: OwnedSemaphorePermit,
     ) -> Self {
         Self {
             inner,
@@ -52,6 +56,7 @@ impl HttpStream {
             eviction: Box::pin(place.evicted()),
             place,
             is_write_pending: false,
+            _descriptor: descriptor,
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod access_control;
 mod adf;
+mod descriptors;
 mod groups;
 mod leases;
 mod managed;
