@@ -73,7 +73,8 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba
-  memory-check     Fill and overload nodes that have 256 MiB each; 10 minutes, needs root (CASES="jobs sends")
+  memory-check     Fill and overload nodes under a memory limit; needs root (SEEDS=1..50 JOBS=2; SEEDS=n replays one
+                   draw; CASES="jobs sends" runs single backlogs and loads)
   tolerance-check  Inject hidden faults, ask whether a node may stop, and stop it; 20 minutes, needs root (SEEDS=1..100
                    JOBS=2; SEEDS=n replays one draw)
   model            Model-check the protocol (SEED=$(SEED) SECONDS=$(SECONDS) for the random walks; MODEL=walk runs only those)
@@ -235,7 +236,7 @@ sqs-check:
 
 memory-check:
 	@$(INSTALL) build memory
-	@$(SUITE_SERVER) python3 -B tests/memory/check.py "$$server" $(CASES)
+	@$(SUITE_SERVER) python3 -B tests/memory/check.py "$$server" $(or $(strip $(CASES) $(SEEDS)),1..50) --jobs $(or $(JOBS),2) --logs "$$BUILD_CACHE/kept"
 
 tolerance-check:
 	@$(INSTALL) build tolerance

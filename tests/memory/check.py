@@ -1,142 +1,94 @@
-"""Checks that no node is killed under a memory limit of 256 MiB. Needs root.
+"""Checks that no load kills a node or leaves a client without a reply. Needs root.
 
-Usage: check.py BINARY [CASE...]
-
-A case is `state`, `overload`, `shards`, or the name of a function in one of those modules. Peaks are in MiB, for each node:
-anonymous memory, sampled every 50 ms, and VmHWM, which is exact but includes the reclaimable pages of the binary.
+The exit code is 0 only if every draw is clean. The logs of the other draws are kept.
 """
 
+import argparse
 import os
-import resource
-import signal
+import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-import overload
-import shards
-import state
-from clients import Crowd, Failure
-from cluster import Cluster, Node
-from state import Contents
+from draw import CASES, NAMED, from_name
+from trial import Outcome
 
-IN_NAMESPACE = "--in-namespace"
-KINDS = ["state", "overload", "shards"]
+TRIAL = Path(__file__).resolve().with_name("trial.py")
 
 
-@contextmanager
-def new_cluster(binary: str, index: int = 0) -> Iterator[Cluster]:
-    with (
-        tempfile.TemporaryDirectory(prefix="trellis-memory-") as directory,
-        closing(Cluster(binary, Path(directory), index=index)) as cluster,
-    ):
-        cluster.start()
-        yield cluster
+def draw_names(text: str) -> list[str]:
+    if text in CASES:
+        return list(CASES[text])
+    if text in NAMED:
+        return [text]
+    first, _, last = text.partition("..")
+    last = last or first
+    if not (first.isdecimal() and last.isdecimal() and int(first) <= int(last)):
+        raise argparse.ArgumentTypeError(f"{text} is not a seed, a range of seeds, or one of: {' '.join([*CASES, *NAMED])}")
+    return [str(seed) for seed in range(int(first), int(last) + 1)]
 
 
-def measure(name: str, cluster: Cluster, action: Callable[[], str], other_nodes: Sequence[Node] = ()) -> bool:
-    """Prints one line of the report, and returns whether the case passed."""
-    nodes = [*cluster.nodes, *other_nodes]
-    started, kills = time.monotonic(), [node.oom_kills() for node in nodes]
-    for node in nodes:
-        node.reset_peaks()
-    try:
-        outcome, passed = action(), True
-        cluster.wait_until_ready()
-    except (Failure, OSError) as error:
-        outcome, passed = str(error), False
-        # Connections break before the kernel has finished a kill.
-        time.sleep(1)
-    killed = [node.name for node, before in zip(nodes, kills, strict=True) if node.oom_kills() > before]
-    passed = passed and not killed
-    anonymous, resident = (" ".join(f"{node.peak_kib[kind] >> 10:3}" for node in nodes) for kind in ("RssAnon", "VmHWM"))
-    print(
-        f"{'ok  ' if passed else 'FAIL'} {name:18} anon {anonymous}  VmHWM {resident}  OOM kills: {','.join(killed) or 'none'}"
-        f"  {time.monotonic() - started:3.0f} s  {outcome}",
-        flush=True,
+def run_draw(binary: Path, logs: Path, name: str) -> Outcome:
+    directory = tempfile.mkdtemp(prefix=f"trellis-memory-{name}-", dir=logs)
+    started = time.monotonic()
+    result = subprocess.run(
+        ["unshare", "--net", sys.executable, "-B", str(TRIAL), str(binary), name],
+        cwd=directory,
+        # The caller's proxies and Trellis settings must not reach the nodes.
+        env={
+            "PATH": f"{os.environ['PATH']}:/usr/sbin:/sbin",
+            "LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", ""),
+            "TMPDIR": tempfile.gettempdir(),
+        },
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
     )
-    for node in nodes:
-        if not passed and node.name not in killed:
-            for line in node.log.read_text(errors="replace").splitlines()[-2:]:
-                print(f"     {node.name}: {line[:200]}", flush=True)
-    return passed
+    outcome = next((outcome for outcome in Outcome if outcome == result.returncode), Outcome.FAILED)
+    lines = [f"{outcome.name} {name}: {from_name(name)} ({time.monotonic() - started:.0f} s)"]
+    lines += (result.stdout + result.stderr).splitlines()
+    if outcome is Outcome.CLEAN:
+        shutil.rmtree(directory)
+    else:
+        lines += [f"logs: {directory}", f"replay: {shlex.join(['python3', '-B', sys.argv[0], str(binary), name])}"]
+    print("\n    ".join(lines) + "\n", end="", flush=True)
+    return outcome
 
 
-def fill(case: Callable[[Contents], None], contents: Contents) -> str:
-    case(contents)
-    return "; ".join(contents.refusals)
-
-
-def restart_and_drain(contents: Contents) -> str:
-    for node in contents.cluster.nodes:
-        node.kill()
-        node.reset_peaks()
-    contents.cluster.restart()
-    contents.drain()
-    return "restarted and drained"
-
-
-def load(case: Callable[[Cluster, Crowd], None], cluster: Cluster) -> str:
-    with closing(Crowd()) as crowd:
-        case(cluster, crowd)
-        return crowd.summary() or "done"
-
-
-def check_state(binary: str, case: Callable[[Contents], None]) -> bool:
-    with new_cluster(binary) as cluster:
-        contents = Contents(cluster)
-        filled = measure(case.__name__, cluster, partial(fill, case, contents))
-        return measure("  restart", cluster, partial(restart_and_drain, contents)) and filled
-
-
-def check_overload(binary: str, cases: Sequence[Callable[[Cluster, Crowd], None]]) -> bool:
-    """The cases share a cluster, so each also meets the memory that earlier ones have left allocated."""
-    with new_cluster(binary) as cluster:
-        contents = Contents(cluster)
-        if not measure("nearly full", cluster, partial(fill, overload.prepare, contents)):
-            return False
-        passed = True
-        for case in cases:
-            if not measure(case.__name__, cluster, partial(load, case, cluster)):
-                passed = False
-                cluster.restart()
-        return measure("  restart", cluster, partial(restart_and_drain, contents)) and passed
-
-
-def check_shards(binary: str, case: Callable[[Cluster, Crowd], None]) -> bool:
-    with new_cluster(binary) as first, new_cluster(binary, index=1) as second:
-        shards.join(binary, first, second)
-        return measure(case.__name__, first, partial(load, case, first), second.nodes)
-
-
-def main(arguments: list[str]) -> int:
-    if not arguments or arguments[0] in ("-h", "--help"):
-        sys.exit(__doc__)
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument(
+        "draws",
+        type=draw_names,
+        nargs="+",
+        help="a seed, an inclusive range such as 1..50, the name of a backlog or a load, or a set of those: state, overload or shards",
+    )
+    parser.add_argument("--jobs", type=int, default=1, help="how many draws run at a time")
+    parser.add_argument("--logs", type=Path, default=tempfile.gettempdir(), help="where logs are kept")
+    parser.add_argument("--list", action="store_true", help="describe the draws without running them")
+    arguments = parser.parse_args()
+    names = [name for names in arguments.draws for name in names]
+    if arguments.list:
+        print("\n".join(f"{name}: {from_name(name)}" for name in names))
+        return 0
     if os.geteuid() != 0:
         sys.exit("memory-check: cgroups and network namespaces need root")
-    if arguments[0] != IN_NAMESPACE:
-        os.execvp("unshare", ["unshare", "--net", sys.executable, "-B", __file__, IN_NAMESPACE, *arguments])
-    binary, names = arguments[1], arguments[2:] or KINDS
-    known = [*KINDS, *(case.__name__ for case in state.CASES), *(case.__name__ for case in overload.CASES + shards.CASES)]
-    if unknown := [name for name in names if name not in known]:
-        sys.exit(f"memory-check: unknown case {unknown[0]}; choose from {' '.join(known)}")
-    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
-    # Unwinding stops the nodes and removes their cgroups.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-
-    results = [check_state(binary, case) for case in state.CASES if {"state", case.__name__} & set(names)]
-    if cases := [case for case in overload.CASES if {"overload", case.__name__} & set(names)]:
-        results.append(check_overload(binary, cases))
-    results += [check_shards(binary, case) for case in shards.CASES if {"shards", case.__name__} & set(names)]
-    return 0 if all(results) else 1
+    arguments.logs.mkdir(parents=True, exist_ok=True)
+    run = partial(run_draw, arguments.binary.resolve(), arguments.logs)
+    with ThreadPoolExecutor(arguments.jobs) as pool:
+        results = list(zip(names, pool.map(run, names), strict=True))
+    # The other draws may have starved an inconclusive one, so it runs once more, alone.
+    results = [(name, run(name) if outcome is Outcome.INCONCLUSIVE else outcome) for name, outcome in results]
+    unclean = [f"{name} {outcome.name.lower()}" for name, outcome in results if outcome is not Outcome.CLEAN]
+    print("; ".join([f"{len(names) - len(unclean)} of {len(names)} draws are clean", *unclean]))
+    return 1 if unclean else 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(main())

@@ -1,13 +1,10 @@
-"""Clients that cost little CPU time: one thread drives many connections."""
+"""Encodes requests, and sends those that prepare or inspect a cluster."""
 
 import json
-import selectors
 import socket
 import struct
 import time
-from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from itertools import islice
 from typing import Any, BinaryIO, TypeVar
 
@@ -107,74 +104,3 @@ class Http:
 
     def call(self, method: str, path: str, body: object = None) -> dict[str, Any]:
         return self.call_all([request(method, path, body)])[0]
-
-
-@dataclass
-class Client:
-    unsent: memoryview
-    start: bytes = b""
-
-
-class Crowd:
-    """Connections that stay open until `close`, whatever the node responds."""
-
-    def __init__(self) -> None:
-        self.sockets: list[socket.socket] = []
-        self.clients: list[Client] = []
-        self.selector = selectors.DefaultSelector()
-
-    def add(self, port: int, payloads: Iterable[bytes], *, reads: bool = True, handshake: bytes = b"") -> None:
-        """Opens a connection for each payload, until the node stops accepting them."""
-        for payload in payloads:
-            connection, client = socket.socket(), Client(memoryview(payload))
-            self.sockets.append(connection)
-            if not reads:
-                connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            connection.settimeout(3)
-            try:
-                connection.connect((HOST, port))
-                if handshake:
-                    connection.sendall(handshake)
-                    client.start = connection.recv(4096)[:12]
-            except OSError:
-                return
-            self.clients.append(client)
-            connection.setblocking(False)
-            self.selector.register(connection, selectors.EVENT_WRITE | (selectors.EVENT_READ if reads else 0), client)
-
-    def run(self, seconds: float = 10, quiet: float = 2) -> None:
-        """Sends and receives until the time is over, or nothing has moved for `quiet` seconds."""
-        deadline, buffer = time.monotonic() + seconds, bytearray(1 << 20)
-        while time.monotonic() < deadline and (ready := self.selector.select(quiet)):
-            for key, events in ready:
-                connection, client, wanted = key.fileobj, key.data, key.events
-                assert isinstance(connection, socket.socket)
-                try:
-                    if events & selectors.EVENT_READ:
-                        count = connection.recv_into(buffer)
-                        client.start = client.start or bytes(buffer[: min(count, 12)])
-                        wanted = wanted if count else 0
-                    if events & selectors.EVENT_WRITE:
-                        client.unsent = client.unsent[connection.send(client.unsent[: 1 << 18]) :]
-                        wanted = wanted if client.unsent else wanted & ~selectors.EVENT_WRITE
-                except BlockingIOError:
-                    continue
-                except OSError:
-                    wanted = 0
-                if not wanted:
-                    self.selector.unregister(connection)
-                elif wanted != key.events:
-                    self.selector.modify(connection, wanted, client)
-
-    def summary(self) -> str:
-        """Counts the connections by their first HTTP status or beanstalkd reply."""
-        starts = (client.start.removeprefix(b"HTTP/1.1 ").split() for client in self.clients)
-        counts = Counter(words[0].decode(errors="replace") if words else "no response read" for words in starts)
-        return ", ".join(f"{count} x {start}" for start, count in counts.most_common())
-
-    def close(self) -> None:
-        self.selector.close()
-        for connection in self.sockets:
-            # A reset frees the port at once, and discards what the node has not read.
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            connection.close()

@@ -83,8 +83,8 @@ def measure_lookups(binary: str) -> None:
             for node in cluster.nodes:
                 node.reset_peaks()
             look_up(http, kept)
-            peaks.append(max(node.peak_kib["RssAnon"] for node in cluster.nodes))
-            print(f"  anonymous memory: {' '.join(str(node.peak_kib['RssAnon'] >> 10) for node in cluster.nodes)} MiB", flush=True)
+            peaks.append(max(node.peak_heap for node in cluster.nodes))
+            print(f"  anonymous memory: {' '.join(str(node.peak_heap >> 20) for node in cluster.nodes)} MiB", flush=True)
         print(f"memory of the largest node, 1,000,000 to 100,000: {peaks[1] / peaks[0]:.2f}")
 
 

@@ -1,8 +1,8 @@
-"""Cases that fill an empty cluster with one kind of replicated state until it refuses more."""
+"""Backlogs, each of which fills a cluster with one kind of replicated state."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import count
+from itertools import count, islice, repeat
 from typing import Any
 
 from clients import HOST, Connection, Failure, chunks, put, request
@@ -10,8 +10,14 @@ from cluster import Cluster, wait_for
 
 REFUSALS = {"memory_full", "storage_low", "OUT_OF_MEMORY"}
 RECEIVER_PORT = 11400
+BACKLOG_TUBE = "backlog"
+# A backlog of either size grows until it is refused. A nearly full cluster then frees some memory, so that it accepts writes.
+FULL = 1.0
+NEARLY_FULL = 0.97
 ALERT_FRACTION = 0.8
 LABELS = {f"label{n}": "v" * 58 for n in range(8)}
+
+Backlog = Callable[["Contents"], None]
 
 
 @dataclass
@@ -19,11 +25,28 @@ class Contents:
     """What the cluster has acknowledged, and so must have after a restart."""
 
     cluster: Cluster
+    fraction: float
     refusals: list[str] = field(default_factory=list)
     jobs: list[int] = field(default_factory=list)
     messages: dict[str, int] = field(default_factory=dict)
     leases: list[str] = field(default_factory=list)
     paths: list[str] = field(default_factory=list)
+
+    def fill(self, backlog: Backlog) -> None:
+        if self.fraction == NEARLY_FULL:
+            self.create_queue("spare")
+            self.cluster.http().call_all(repeat(batch("spare", repeat({}, 100)), 50), 8)
+        backlog(self)
+        if self.fraction == NEARLY_FULL:
+            self.delete_queue("spare")
+
+    def rounds(self, width: int, count_max: int | None = None) -> Iterator[list[int]]:
+        """Numbers the items to create. A smaller backlog ends here, before the cluster refuses it."""
+        for index, numbers in enumerate(chunks(islice(count(), count_max), width)):
+            # Reading the metrics can cost more than a round.
+            if self.fraction < NEARLY_FULL and index % 3 == 1 and self.cluster.leader.memory_fraction() >= self.fraction:
+                return
+            yield numbers
 
     def refused(self, accepted: int, what: str, code: str) -> None:
         self.refusals.append(f"{code} after {accepted:,} {what}")
@@ -36,7 +59,8 @@ class Contents:
 
     def put_until_refused(self, what: str, commands: Callable[[int], list[bytes]]) -> None:
         connection, before = Connection(self.cluster.leader.port), len(self.jobs)
-        for numbers in chunks(count(), 1000):
+        connection.commands([f"use {BACKLOG_TUBE}\r\n".encode()])
+        for numbers in self.rounds(1000):
             replies = connection.commands([command for n in numbers for command in commands(n)])
             self.jobs += [int(reply[9:]) for reply in replies if reply.startswith(b"INSERTED")]
             if refusal := next((reply for reply in replies if not reply.startswith((b"INSERTED", b"USING"))), None):
@@ -44,7 +68,7 @@ class Contents:
 
     def send_until_refused(self, queue: str, what: str, send: Callable[[int], bytes], width: int = 8) -> None:
         http = self.cluster.http()
-        for numbers in chunks(count(), width):
+        for numbers in self.rounds(width):
             results = [result for response in http.concurrently([send(n) for n in numbers]) for result in results_of(response)]
             self.messages[queue] += sum("code" not in result for result in results)
             if code := first_code(results):
@@ -54,9 +78,11 @@ class Contents:
         self.create_queue(queue, **settings)
         self.send_until_refused(queue, what, lambda n: batch(queue, (fields(100 * n + i) for i in range(100))))
 
-    def create_until_refused(self, what: str, method: str, path: Callable[[int], str], body: object, width: int = 64) -> list[str]:
+    def create_until_refused(
+        self, what: str, method: str, path: Callable[[int], str], body: object, width: int = 64, count_max: int | None = None
+    ) -> list[str]:
         http, created = self.cluster.http(), list[str]()
-        for numbers in chunks(count(), width):
+        for numbers in self.rounds(width, count_max):
             responses = http.concurrently([request(method, path(n), body) for n in numbers])
             for n, response in zip(numbers, responses, strict=True):
                 if "code" not in response:
@@ -117,6 +143,8 @@ def jobs(contents: Contents) -> None:
 
 
 def tubes(contents: Contents) -> None:
+    # The tube for the remaining jobs must exist before the limit on tubes is reached.
+    Connection(contents.cluster.leader.port).commands([f"use {BACKLOG_TUBE}\r\n".encode(), put(b"x")])
     contents.put_until_refused("tubes", lambda n: [b"use %0200d\r\n" % n, put(b"x")])
     jobs(contents)
 
@@ -150,7 +178,7 @@ def failures(contents: Contents) -> None:
 
     contents.fill_queue("q", "messages", fields, max_retries=0, exhausted="bury")
     # The last sample was taken just before the batches that were refused.
-    if fractions[-2] <= ALERT_FRACTION:
+    if contents.refusals and fractions[-2] <= ALERT_FRACTION:
         raise Failure(f"the memory gauge showed only {fractions[-2]:.0%} shortly before the first refusal")
     settle_all(contents.cluster, "q", lambda leases: {"fail": [{"lease_id": lease, "error": "e" * 4000} for lease in leases]})
 
@@ -185,8 +213,13 @@ def idempotency(contents: Contents) -> None:
 def queues(contents: Contents) -> None:
     """A message gives each queue statistics. Jobs fill the memory that the limit on queues leaves."""
     contents.paths = contents.create_until_refused("queues", "PUT", lambda n: f"/v1/queues/{n:0200}", {}, 128)
-    sent = contents.cluster.http().call_all((request("POST", f"{path}/messages", {"body": 1}) for path in contents.paths), 128)
-    contents.jobs += [int(response["messages"][0]["id"].removeprefix("msg_")) for response in sent]
+    http = contents.cluster.http()
+    for paths in chunks(contents.paths, 128):
+        responses = http.concurrently([request("POST", f"{path}/messages", {"body": 1}) for path in paths])
+        results = [result for response in responses for result in results_of(response)]
+        contents.jobs += [int(result["id"].removeprefix("msg_")) for result in results if "code" not in result]
+        if code := first_code(results):
+            return contents.refused(len(contents.jobs), "messages", code)
     jobs(contents)
 
 
@@ -213,10 +246,13 @@ def small_webhooks(contents: Contents) -> None:
 
 
 def fill_with_webhooks(contents: Contents, consumer: object, queue_count: int) -> None:
-    contents.paths = [f"/v1/queues/{n:0200}" for n in range(queue_count)]
+    contents.paths = [f"/v1/queues/{n:0200}" for n in range(int(queue_count * contents.fraction))]
     contents.cluster.http().call_all(request("PUT", path, {}) for path in contents.paths)
-    contents.create_until_refused("webhooks", "PUT", lambda n: f"/v1/queues/{n:0200}/consumer", consumer, 32)
+    contents.create_until_refused("webhooks", "PUT", lambda n: f"{contents.paths[n]}/consumer", consumer, 32, len(contents.paths))
     jobs(contents)
 
 
-CASES = [jobs, tubes, keys, limited_keys, labels, failures, leases, dedup, idempotency, queues, schedules, tokens, webhooks, small_webhooks]
+BACKLOGS: list[Backlog] = [
+    *(jobs, tubes, keys, limited_keys, labels, failures, leases, dedup, idempotency),
+    *(queues, schedules, tokens, webhooks, small_webhooks),
+]

@@ -1,6 +1,7 @@
 //! Faults that require root: network partitions, small disks, little memory, and the death of a
 //! parent that runs as another user.
 
+mod memory;
 mod parent;
 mod partition;
 mod resource_limits;
