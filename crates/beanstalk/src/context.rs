@@ -3,22 +3,18 @@
 use std::{
     fs,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
+use trellis_node::Budget;
 use trellis_tls::{HandshakePool, RateLimitedLog};
-use trellis_types::AllowList;
+use trellis_types::{AllowList, limits};
 
 use crate::{
-    connection::outbox::Outbox,
-    error_replies::ErrorReplies,
-    identity::Clients,
-    limits::{
-        allowance::AllowancePool, large_bodies::LargeBodyLimiter, memory_budget::MemoryBudget,
-    },
-    settings::FrontendSettings,
-    socket::KeepAlive,
+    allowance::AllowancePool, error_replies::ErrorReplies, identity::Clients,
+    settings::FrontendSettings, socket::KeepAlive,
 };
 
 /// The number of threads that may read bodies from disk at once, for all connections together.
@@ -28,9 +24,8 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 /// connections have used up the node-wide limits.
 const GUARANTEED_ITEMS: usize = 8;
 
-/// Every connection may pipeline puts of this total size, even if other connections have used up
-/// the node-wide limit.
-const GUARANTEED_PUT_BYTES: usize = 4 * 1024;
+/// The initial read size. A connection returns to it whenever it has to wait for input.
+pub(crate) const READ_BYTES_MIN: usize = 2 * 1024;
 
 /// The number of connections that may be waiting for their PROXY header at once. At this limit, the
 /// accept loop pauses.
@@ -61,22 +56,24 @@ pub(crate) struct FrontendContext {
     pub body_bytes_max: u32,
     /// See [`FrontendSettings::keep_alive`].
     pub keep_alive: KeepAlive,
-    /// See [`FrontendSettings::unsent_reply_bytes_max`].
-    pub reply_budget: Arc<MemoryBudget<Outbox>>,
-    /// See [`FrontendSettings::input_bytes_max`].
-    pub input_budget: Arc<MemoryBudget<Outbox>>,
-    /// See [`FrontendSettings::large_bodies_bytes_max`].
-    pub large_bodies: Arc<LargeBodyLimiter>,
+    /// See [`FrontendSettings::stall_timeout`].
+    pub stall_timeout: Duration,
+    /// A quarter of [`FrontendSettings::unsent_reply_bytes_max`], for replies that were at hand and
+    /// that their socket did not accept.
+    pub unsent_replies: Arc<AllowancePool>,
+    /// The rest of that limit, for bodies that wait for a permit before they are fetched. The two
+    /// are separate, so that the other replies of waiting connections cannot block every fetch.
+    pub fetched_bodies: Budget,
+    /// The most that one fetch reserves. Two bodies of any size can thus be sent at once.
+    pub fetch_charge_max: usize,
+    /// See [`FrontendSettings::read_ahead_bytes_max`].
+    pub read_ahead: Arc<AllowancePool>,
     /// See [`FrontendSettings::pipelined_commands_max`].
     pub pipelines: Arc<AllowancePool>,
-    /// Limits the total size of pipelined puts. The limit is only half of
-    /// [`FrontendSettings::input_bytes_max`], because all of these puts can reach the log at once,
-    /// and writing to the log copies each body several times.
-    pub pipelined_puts: Arc<AllowancePool>,
     /// See [`FrontendSettings::watches_max`].
     pub watches: Arc<AllowancePool>,
     /// See [`CONCURRENT_FETCHES_MAX`].
-    pub fetch_permits: Arc<Semaphore>,
+    pub fetch_permits: Semaphore,
     /// Counts error replies, for metrics.
     pub errors: Arc<ErrorReplies>,
     /// Logs refused connections.
@@ -88,6 +85,8 @@ pub(crate) struct FrontendContext {
 
 impl FrontendContext {
     pub(crate) fn new(settings: &FrontendSettings) -> Self {
+        let unsent_bytes = settings.unsent_reply_bytes_max / 4;
+        let fetched_bytes = settings.unsent_reply_bytes_max - unsent_bytes;
         Self {
             allow: settings.allow.clone(),
             proxies: settings.proxies.clone(),
@@ -98,16 +97,14 @@ impl FrontendContext {
             tls_runtime: OnceLock::new(),
             body_bytes_max: settings.body_bytes_max,
             keep_alive: settings.keep_alive,
-            reply_budget: MemoryBudget::new(
-                settings.unsent_reply_bytes_max,
-                settings.stall_timeout,
-            ),
-            input_budget: MemoryBudget::new(settings.input_bytes_max, settings.stall_timeout),
-            large_bodies: LargeBodyLimiter::new(settings.large_bodies_bytes_max),
+            stall_timeout: settings.stall_timeout,
+            unsent_replies: AllowancePool::new(unsent_bytes, limits::UNBUDGETED_BYTES),
+            fetched_bodies: Budget::new(fetched_bytes / 2),
+            fetch_charge_max: fetched_bytes / 4,
+            read_ahead: AllowancePool::new(settings.read_ahead_bytes_max, READ_BYTES_MIN),
             pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_ITEMS),
-            pipelined_puts: AllowancePool::new(settings.input_bytes_max / 2, GUARANTEED_PUT_BYTES),
             watches: AllowancePool::new(settings.watches_max, GUARANTEED_ITEMS),
-            fetch_permits: Arc::new(Semaphore::new(CONCURRENT_FETCHES_MAX)),
+            fetch_permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
             errors: Arc::default(),
             refusal_log: RateLimitedLog::new("refusing connections"),
             eviction_log: RateLimitedLog::new("closing connections"),

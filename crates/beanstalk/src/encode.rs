@@ -44,16 +44,6 @@ impl PendingBodyReply {
         }
     }
 
-    /// Returns whether both replies refer to the same copy of a body. Replies from another shard
-    /// each have their own copy, even for the same job.
-    pub(crate) fn shares_memory_with(&self, other: &Self) -> bool {
-        self.job == other.job
-            && match (self.body.in_memory(), other.body.in_memory()) {
-                (Some(body), Some(other)) => body.as_ptr() == other.as_ptr(),
-                _ => false,
-            }
-    }
-
     /// Returns the complete reply if its body is in memory.
     pub(crate) fn in_memory(&self) -> Option<Reply> {
         self.body.in_memory().map(|body| self.with_body(body))
@@ -149,23 +139,5 @@ pub(crate) fn append_reply(reply: &Reply, out: &mut BytesMut) -> Option<Bytes> {
             reply.encode(out);
             None
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn separate_copies_of_one_jobs_body_share_no_memory() {
-        let found = |body: Bytes| PendingBodyReply {
-            is_reserved: false,
-            job: JobId(1),
-            body: PinnedBody::from_bytes(body),
-        };
-        let body = Bytes::from(vec![0; 100]);
-        let first = found(body.clone());
-        assert!(!first.shares_memory_with(&found(Bytes::copy_from_slice(&body))));
-        assert!(first.shares_memory_with(&found(body)));
     }
 }

@@ -45,7 +45,9 @@ impl ErrorReplies {
             SessionReply::NotIgnored => 5,
             SessionReply::OutOfMemory | SessionReply::Invalid(ProtocolError::OutOfMemory) => 6,
             SessionReply::InternalError => 7,
-            SessionReply::Draining | SessionReply::WrongGroup => 8,
+            SessionReply::Draining
+            | SessionReply::WrongGroup
+            | SessionReply::Invalid(ProtocolError::Draining) => 8,
             SessionReply::Inserted(_)
             | SessionReply::Using(_)
             | SessionReply::Watching(_)
@@ -88,6 +90,7 @@ mod tests {
             ProtocolError::ExpectedCrlf,
             ProtocolError::JobTooBig,
             ProtocolError::OutOfMemory,
+            ProtocolError::Draining,
         ];
         let errors = protocol_errors.map(SessionReply::Invalid);
         let others = [

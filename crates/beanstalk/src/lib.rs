@@ -2,9 +2,8 @@
 //! node's sessions, and encodes their replies.
 //!
 //! The frontend only translates: it has no access to cluster time, the log or the state machine. A
-//! client that sends too much or stops reading does not block other clients. Buffering is bounded
-//! per connection, and two `MemoryBudget`s bound the unsubmitted input and the unsent replies of
-//! all connections together.
+//! client that sends too much or stops reading does not block other clients. A job's body is read
+//! from a socket or from disk only after its memory has been reserved (ADR 0039).
 //!
 //! Each connection's `Reader` decodes the complete commands that have arrived and submits them
 //! together. The node replies through the connection's `Outbox`, which writes to the socket from
@@ -12,13 +11,13 @@
 //! accept, bodies that are on disk, and TLS encryption.
 
 mod accept;
+mod allowance;
 mod connection;
 mod context;
 mod encode;
 mod error_replies;
 mod frontend;
 mod identity;
-mod limits;
 mod listener;
 mod node_handle;
 mod proxy_header;

@@ -4,8 +4,8 @@ use std::{future::Future, sync::Arc};
 
 use tokio::{sync::watch, time::Instant};
 use trellis_node::{
-    ClientRights, Node, OpenSessionError, ProxyStatus, ReplySink, ServingState, Session,
-    SessionJobs, SessionRequest,
+    BodyPool, ClientRights, Node, OpenSessionError, ProxyStatus, PutTarget, ReplySink,
+    ServingState, Session, SessionJobs, SessionRequest,
 };
 use trellis_types::{ResumeRequest, SessionKey};
 use trellis_wire::beanstalk::proxy::Heartbeat;
@@ -24,6 +24,9 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
     /// Opens a session for a new connection. This fails at the connection limit, or if the node is
     /// not serving clients.
     fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Self::Session, OpenSessionError>;
+
+    /// Returns the pool that grants the memory for the bodies of puts.
+    fn body_pool(&self) -> &Arc<BodyPool>;
 
     /// Returns whether a proxy can use this node, and the ID of the node's cluster.
     fn proxy_status(&self) -> (ProxyStatus, Option<String>);
@@ -50,9 +53,8 @@ pub trait SessionHandle: Send + Sync + 'static {
     /// Waits until [`Self::may_read`] is true.
     fn wait_readable(&self) -> impl Future<Output = ()> + Send;
 
-    /// Waits until the node's budget has capacity for a body of `bytes`, without reserving that
-    /// capacity.
-    fn wait_for_capacity(&self, bytes: usize) -> impl Future<Output = ()> + Send;
+    /// Returns where the session's puts go, as of its latest reply.
+    fn put_target(&self) -> PutTarget;
 
     /// Reports that the client has half-closed, although some of its input is still unread.
     fn on_hang_up(&self);
@@ -80,6 +82,10 @@ impl NodeHandle for Node {
 
     fn connect(&self, sink: Arc<dyn ReplySink>) -> Result<Session, OpenSessionError> {
         Node::connect(self, sink)
+    }
+
+    fn body_pool(&self) -> &Arc<BodyPool> {
+        self.data_plane().body_pool()
     }
 
     fn proxy_status(&self) -> (ProxyStatus, Option<String>) {
@@ -117,9 +123,8 @@ impl SessionHandle for Session {
         Session::wait_readable(self).await;
     }
 
-    async fn wait_for_capacity(&self, bytes: usize) {
-        // The bytes that do arrive are charged to the frontend's input budget.
-        Session::wait_for_capacity(self, bytes).await;
+    fn put_target(&self) -> PutTarget {
+        Session::put_target(self)
     }
 
     fn on_hang_up(&self) {

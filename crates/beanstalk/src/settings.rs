@@ -21,19 +21,15 @@ pub struct FrontendSettings {
     pub body_bytes_max: u32,
     /// The TCP settings that detect vanished clients.
     pub keep_alive: KeepAlive,
-    /// The memory limit for the unsent replies of all connections together. Above it, the
-    /// connection that has made no progress for longest is closed. Bodies on disk stay there until
-    /// they fit.
+    /// The memory for the unsent replies of all connections together. Bodies stay in the store
+    /// until they fit.
     pub unsent_reply_bytes_max: usize,
-    /// A connection whose buffered replies make no progress for this long may be closed, to free
-    /// memory for bodies that other connections must fetch from disk.
+    /// A client that stops for this long while it sends a body or reads replies is disconnected if
+    /// others need its memory.
     pub stall_timeout: Duration,
-    /// The memory limit for the partial bodies and unsubmitted commands of all connections
-    /// together. Above it, the connection that has stalled for longest is closed.
-    pub input_bytes_max: usize,
-    /// The limit on the total size of the large bodies that are being received. A single body may
-    /// exceed it.
-    pub large_bodies_bytes_max: usize,
+    /// The memory that busy connections share to read many commands at once. At the limit, reads
+    /// get smaller.
+    pub read_ahead_bytes_max: usize,
     /// The limit on the pipelined commands of all connections together, beyond a few guaranteed to
     /// each. At the limit, pipelines get shorter.
     pub pipelined_commands_max: usize,
@@ -53,8 +49,7 @@ impl FrontendSettings {
             keep_alive: KeepAlive::default(),
             unsent_reply_bytes_max: limits::UNSENT_REPLY_BYTES_MAX,
             stall_timeout: STALL_TIMEOUT_DEFAULT,
-            input_bytes_max: limits::PARTIAL_BODY_BYTES_MAX,
-            large_bodies_bytes_max: limits::LARGE_BODIES_BYTES_MAX,
+            read_ahead_bytes_max: usize::MAX,
             pipelined_commands_max: usize::MAX,
             watches_max: usize::MAX,
         }

@@ -117,7 +117,14 @@ impl Socket {
     /// Like [`Self::try_write`], for several slices.
     pub(crate) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Self::Tcp(stream) => stream.try_write_vectored(slices),
+            // The kernel reports a full socket as writable only once a third of its buffer is free.
+            // Writing regardless reveals the progress of a slow reader.
+            Self::Tcp(stream) => match stream.try_write_vectored(slices) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    SockRef::from(stream).send_vectored(slices)
+                }
+                written => written,
+            },
             Self::Unix(stream) => stream.try_write_vectored(slices),
             Self::Tls(stream) => stream.try_write_vectored(slices),
             Self::Simulated(stream) => {

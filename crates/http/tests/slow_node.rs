@@ -1,4 +1,5 @@
-//! Tests that a slow node ends the HTTP and WebSocket connections that were open before.
+//! Tests that a slow node ends the HTTP and WebSocket connections that were open before, and that
+//! an overloaded node keeps them.
 
 use std::{
     io::{Read as _, Write as _},
@@ -9,6 +10,7 @@ use std::{
 
 use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
 use trellis_http::{AdfSettings, ApiPort, ApiSettings};
+use trellis_node::MemoryProbe;
 use trellis_types::Seconds;
 use tungstenite::{Message, protocol::frame::coding::CloseCode};
 
@@ -47,13 +49,18 @@ fn connect(address: SocketAddr) -> TcpStream {
 /// Sends a request, and returns whether its response ends the connection.
 fn is_closed_by_response(stream: &mut TcpStream) -> bool {
     let request = b"HEAD /v1/queues HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n";
+    response_head(stream, request).contains("connection: close")
+}
+
+/// Sends a request, and reads up to the end of the next response's headers.
+fn response_head(stream: &mut TcpStream, request: &[u8]) -> String {
     stream.write_all(request).expect("it reads");
     let (mut head, mut byte) = (String::new(), [0]);
     while !head.ends_with("\r\n\r\n") {
         stream.read_exact(&mut byte).expect("a response");
         head.push(byte[0].into());
     }
-    head.contains("connection: close")
+    head
 }
 
 #[test]
@@ -91,5 +98,37 @@ fn an_idle_worker_is_told_to_reconnect() {
             }
         };
         assert_eq!(frame.map(|frame| frame.code), Some(CloseCode::Away));
+    }
+}
+
+#[test]
+fn a_request_that_gets_no_memory_keeps_its_connection() {
+    struct NoMemory;
+    impl MemoryProbe for NoMemory {
+        fn is_short(&self, _: usize) -> bool {
+            true
+        }
+
+        fn spare_bytes(&self) -> usize {
+            0
+        }
+    }
+    let (cluster, [api, adf]) = start();
+    let node = cluster.node("a");
+    let pool = node.data_plane().body_pool();
+    pool.set_probe(Box::new(NoMemory));
+    let _whole_pool = pool
+        .ordinary()
+        .try_reserve("test", 1 << 30)
+        .expect("the pool is unused");
+    let body = "x".repeat(100_000);
+    for (address, path) in [(api, "/v1/queues/a/messages"), (adf, "/queue/rpush.json")] {
+        let mut stream = connect(address);
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: 100000\r\n\r\n{body}"
+        );
+        let head = response_head(&mut stream, request.as_bytes());
+        assert!(head.starts_with("HTTP/1.1 503"), "{head}");
+        assert!(!is_closed_by_response(&mut stream));
     }
 }

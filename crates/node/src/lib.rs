@@ -14,6 +14,7 @@
 //! `session` explains exactly-once submission, `leader::leases` delivery leases, and `clock`
 //! cluster time. See design 4 to 9, 11, 14 and 17.
 
+mod body_pool;
 mod boot;
 mod budget;
 mod clock;
@@ -52,7 +53,9 @@ mod tube_series;
 mod tube_shares;
 mod worker;
 
+pub use body_pool::{BodyPool, BodyRefusal, MemoryProbe, PutTarget};
 pub use boot::{BootParts, boot, boot_with};
+pub use budget::{Budget, Permit};
 pub use clock::{ClockReading, ClusterClock};
 pub use counters::Counters;
 pub use data_plane::{

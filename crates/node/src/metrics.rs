@@ -1,4 +1,5 @@
-//! Prometheus metrics of commit latency, entry size, read index requests and refused commands.
+//! Prometheus metrics of commit latency, entry size, read index requests, the body pool and
+//! refusals.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use prometheus_client::{
     metrics::{
         counter::Counter,
         family::Family,
+        gauge::Gauge,
         histogram::{Histogram, exponential_buckets},
     },
     registry::Registry,
@@ -27,6 +29,10 @@ pub struct NodeMetrics {
     pub read_index_requests: Counter,
     /// The beanstalkd commands that lacked a permission, by client and permission.
     pub refused_commands: Family<[(&'static str, String); 2], Counter>,
+    /// The bytes for which the body pool has granted permits.
+    pub body_pool_used_bytes: Gauge,
+    /// The bodies that got no permit, by reason.
+    pub bodies_refused: Family<[(&'static str, &'static str); 1], Counter>,
     set: MetricSet,
 }
 
@@ -51,6 +57,14 @@ impl Default for NodeMetrics {
             refused_commands: set.family(
                 "refused_commands",
                 "beanstalkd commands that lacked a permission",
+            ),
+            body_pool_used_bytes: set.gauge(
+                "body_pool_used_bytes",
+                "Memory reserved for bodies that are being received or replicated",
+            ),
+            bodies_refused: set.family(
+                "bodies_refused",
+                "Puts and HTTP requests that got no memory for their body",
             ),
             set,
         }

@@ -12,9 +12,8 @@ use trellis_queue::{Command, ResumeCommand};
 use trellis_types::{ConnectionId, ResumeRequest, SessionKey};
 
 use crate::{
-    ClientRights, OpenSessionError, ReplySink, SessionRequest,
+    ClientRights, OpenSessionError, PutTarget, ReplySink, SessionRequest,
     context::NodeContext,
-    groups::put_budget::PutAccount,
     reply_queue::ReplyQueue,
     router::{RouterHandle, RouterInput},
     session::SessionKind,
@@ -30,8 +29,8 @@ pub struct Session {
     context: Arc<NodeContext>,
     /// In a sharded cluster, the channel to the client's router, which then receives all requests.
     routing: Option<RouterHandle>,
-    /// Counts the puts that are sent to the router.
-    routed_puts: Option<Arc<Mutex<PutAccount>>>,
+    /// In a sharded cluster, where the router sends puts.
+    put_target: Option<Arc<Mutex<PutTarget>>>,
     /// Whether dropping the handle means that the client has disconnected. That counts as a failed
     /// delivery of the messages that it has reserved.
     pub(crate) drop_is_disconnect: bool,
@@ -51,7 +50,7 @@ impl Session {
             reply_queue,
             context,
             routing: None,
-            routed_puts: None,
+            put_target: None,
             drop_is_disconnect: true,
             may_be_resumed: AtomicBool::new(false),
         }
@@ -74,14 +73,14 @@ impl Session {
         reply_queue: Arc<ReplyQueue>,
         context: Arc<NodeContext>,
         routing: RouterHandle,
-        puts: Arc<Mutex<PutAccount>>,
+        put_target: Arc<Mutex<PutTarget>>,
     ) -> Self {
         Self {
             id,
             reply_queue,
             context,
             routing: Some(routing),
-            routed_puts: Some(puts),
+            put_target: Some(put_target),
             drop_is_disconnect: true,
             may_be_resumed: AtomicBool::new(false),
         }
@@ -98,9 +97,6 @@ impl Session {
     pub fn submit(&self, requests: &mut Vec<SessionRequest>) {
         if requests.is_empty() {
             return;
-        }
-        if let Some(puts) = &self.routed_puts {
-            puts.lock().on_submit(requests);
         }
         if let Some(routing) = &self.routing {
             routing.send(RouterInput::Requests(std::mem::take(requests)));
@@ -146,37 +142,23 @@ impl Session {
         SessionRequest::Command(Box::new(Command::Resume(Box::new(resume))))
     }
 
-    /// Returns whether the frontend may read more requests. That requires capacity both in the
-    /// session's pipeline and in the node's budget (design 11).
+    /// Returns whether the session's pipeline has room for more requests (design 11).
     pub fn may_read(&self) -> bool {
-        !self.reply_queue.is_full() && self.context.budget.has_capacity()
+        !self.reply_queue.is_full()
     }
 
     /// Waits until [`Self::may_read`] is true. The caller should watch the socket for a hang-up
     /// meanwhile.
     pub async fn wait_readable(&self) {
         while !self.may_read() {
-            if self.reply_queue.is_full() {
-                self.reply_queue.wait_not_full().await;
-            } else {
-                self.context.budget.wait_for_capacity().await;
-            }
+            self.reply_queue.wait_not_full().await;
         }
     }
 
-    /// Waits until a body of `bytes` fits both in the node's budget and in the budget for puts to
-    /// the group that owns the used tube.
-    ///
-    /// Nothing is reserved, so that a client that announces a large body and sends nothing blocks
-    /// nobody.
-    pub async fn wait_for_capacity(&self, bytes: usize) {
-        // A body that needed the whole budget would be starved by smaller ones.
-        let bytes = bytes.min(self.context.budget.max() / 2);
-        self.context.budget.wait_until_fits(bytes).await;
-        let puts = self.routed_puts.as_ref();
-        if let Some(budget) = puts.and_then(|puts| puts.lock().next_budget()) {
-            budget.wait_until_fits(bytes).await;
-        }
+    /// Returns where the session's puts go, as of its latest reply.
+    pub fn put_target(&self) -> PutTarget {
+        let target = self.put_target.as_ref();
+        target.map_or(PutTarget::Local, |target| *target.lock())
     }
 
     /// Reports that the client has half-closed, although some of its input is still unread. A

@@ -29,8 +29,8 @@ pub struct NodeSettings {
     pub body_bytes_max: u32,
     /// The maximum number of beanstalkd connections on this node.
     pub connections_max: usize,
-    /// The limit on the bytes that clients have submitted and that are not applied yet.
-    pub pending_bytes_max: usize,
+    /// The memory for the bodies that are being received or wait for their reply, on all ports.
+    pub body_pool_bytes: usize,
     /// The maximum jump of cluster time after the whole cluster was down (design 4).
     pub max_downtime: Duration,
     /// How long `stats` waits for the other nodes' counters.
@@ -72,7 +72,7 @@ impl Default for NodeSettings {
             cluster_name: String::new(),
             body_bytes_max: limits::BODY_BYTES_DEFAULT,
             connections_max: limits::CONNECTIONS_MAX_DEFAULT,
-            pending_bytes_max: limits::NODE_PENDING_BYTES_MAX,
+            body_pool_bytes: 128 * 1024 * 1024,
             max_downtime: Duration::from_secs(30 * 24 * 3600),
             stats_timeout: Duration::from_secs(1),
             election_timeout_max: Duration::from_millis(900),

@@ -66,7 +66,7 @@ impl Overload {
     }
 
     /// Whether `problem` was created by [`Self::refuse`].
-    pub(crate) fn is_overload(problem: &Problem) -> bool {
+    pub fn is_overload(problem: &Problem) -> bool {
         problem.code() == Code::NotServing && problem.detail().starts_with(OVERLOADED)
     }
 

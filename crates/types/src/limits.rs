@@ -267,11 +267,6 @@ pub const LARGE_ENTRY_BYTES_MIN: usize = 256 * 1024;
 /// single entry may exceed it.
 pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The maximum size of the commands that a node's clients have submitted and that are not yet
-/// applied. A node with little memory uses a lower limit. If nothing is pending, one command is
-/// admitted regardless of its size.
-pub const NODE_PENDING_BYTES_MAX: usize = 64 * 1024 * 1024;
-
 /// The maximum number of pipelined commands of one connection that await a reply.
 pub const CONNECTION_PIPELINE_MAX: usize = 1_024;
 
@@ -295,32 +290,27 @@ pub const API_SESSIONS_MAX: usize = 80_000;
 /// one client at one node.
 pub const API_CONNECTIONS_MAX: usize = 10_000;
 
-/// The memory that one node may use for replies that slow beanstalkd clients have not read. Above
-/// it, the node closes the connection that has been stalled longest. Bodies that are still on disk
-/// do not count. A node with little memory uses a lower limit.
+/// The memory that one node may use for replies that beanstalkd clients have not read. Bodies that
+/// the store still holds do not count. A node with little memory uses a lower limit.
 pub const UNSENT_REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The default size of a node's cache of the newest bodies. It covers a queue of ordinary length;
 /// older bodies are read from disk.
 pub const BODY_CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 
-/// The memory that one node may use for partially received job bodies, over all connections. Above
-/// it, the node closes the connection that has been stalled longest. A node with little memory uses
-/// a lower limit.
-pub const PARTIAL_BODY_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// A connection needs no permit for this many bytes of requests or responses. The limit on
+/// connections bounds the total.
+pub const UNBUDGETED_BYTES: usize = 4 * 1024;
 
-/// A job body of at least this size is *large*. Large bodies have a budget of their own while they
-/// are received, so that they neither exhaust the memory nor delay small ones.
-pub const LARGE_BODY_BYTES_MIN: usize = 1024 * 1024;
+/// A body above this size is *large*. Large bodies wait apart, so that they do not delay others.
+pub const ORDINARY_BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The maximum total size of the large bodies that one node receives at the same time. A node with
-/// little memory uses a lower limit. If there is no other, one body is admitted regardless of its
-/// size.
-pub const LARGE_BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A stream of large bodies takes up to this many times the size of one, because each stage of
+/// replication and storage holds a copy.
+pub const LARGE_BODY_COPIES: usize = 10;
 
-/// The average rate, after a grace period of 30 s, at which a client must send a large body while
-/// other large bodies wait for the budget.
-pub const LARGE_BODY_BYTES_PER_SECOND_MIN: usize = 256 * 1024;
+/// A body up to this size is never too large for a node. It is the size of the largest SQS request.
+pub const FITTING_BODY_BYTES: usize = 8 * 1024 * 1024;
 
 /// The maximum number of jobs that `trellis import` has in flight. If it or a server crashes, up to
 /// this many jobs may be duplicated. The value is high enough to amortize the cost of a commit.

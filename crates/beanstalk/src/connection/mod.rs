@@ -1,7 +1,8 @@
 //! One client connection: the task that reads its requests, and the outbox and buffer that write
 //! its replies.
 
-pub(crate) mod outbox;
+mod admission;
+mod outbox;
 mod proxied;
 mod reader;
 mod write_buffer;

@@ -22,22 +22,18 @@ use std::{
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
-    sync::{Notify, Semaphore},
-    time::{sleep, sleep_until},
+    sync::Notify,
+    time::{Instant, sleep},
 };
-use trellis_node::{CloseReason, ReplySink, SessionReply};
+use trellis_node::{BodyPool, CloseReason, Permit, ReplySink, SessionReply};
 use trellis_types::limits;
 use trellis_wire::beanstalk::proxy::Notice;
 
 use super::write_buffer::{BUFFERED_BYTES_MAX, WriteBuffer, WriteChunk, WriteStep};
 use crate::{
+    allowance::Allowance,
+    context::FrontendContext,
     encode::{self, PendingBodyReply},
-    error_replies::ErrorReplies,
-    limits::{
-        allowance::Allowance,
-        memory_budget::{BudgetEntry, Evictable, MemoryBudget},
-        pipelined_puts::PipelinedPuts,
-    },
     socket::Socket,
 };
 
@@ -45,9 +41,11 @@ use crate::{
 /// dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How often a connection whose socket is full checks whether its client has stalled.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Receives the replies of one connection and writes them to its socket, in order.
 pub(crate) struct Outbox {
-    weak_self: Weak<Self>,
     /// A second reference to the socket, so that a hang-up can be checked without locking `state`.
     socket: Weak<Socket>,
     address: Option<IpAddr>,
@@ -57,19 +55,10 @@ pub(crate) struct Outbox {
     writer_wakeup: Notify,
     /// Wakes the reader when it may submit requests again.
     reader_wakeup: Notify,
-    evicted: AtomicBool,
     /// The reader has input that it has not submitted.
     has_buffered_input: AtomicBool,
-    /// Limits the number of connections that read bodies from disk at the same time.
-    fetch_permits: Arc<Semaphore>,
-    errors: Arc<ErrorReplies>,
-}
-
-/// A new connection's shares of the limits that apply to all connections together.
-pub(crate) struct Allowances {
-    pub pipeline: Allowance,
-    pub pipelined_puts: Allowance,
-    pub watches: Allowance,
+    context: Arc<FrontendContext>,
+    body_pool: Arc<BodyPool>,
 }
 
 struct OutboxState {
@@ -84,10 +73,8 @@ struct OutboxState {
     input_ended: bool,
     /// Set when the node has ended the session. Buffered replies are still written.
     close_reason: Option<CloseReason>,
-    budget_entry: BudgetEntry<Outbox>,
     /// Counts the unanswered requests and the buffered chunks of replies.
     pipeline: Allowance,
-    pipelined_puts: PipelinedPuts,
     /// The length of the watch list, as of the latest reply.
     watches: Allowance,
 }
@@ -96,7 +83,7 @@ impl OutboxState {
     /// Returns how many more requests may be submitted.
     fn available(&self) -> usize {
         if self.has_unbounded_reply
-            || self.pipelined_puts.is_blocked()
+            || self.buffer.is_over_allowance()
             || self.buffer.bytes() >= BUFFERED_BYTES_MAX
         {
             return 0;
@@ -129,59 +116,38 @@ impl Outbox {
     pub(crate) fn new(
         socket: Arc<Socket>,
         address: Option<IpAddr>,
-        budget: &Arc<MemoryBudget<Self>>,
-        allowances: Allowances,
-        fetch_permits: Arc<Semaphore>,
-        errors: Arc<ErrorReplies>,
+        context: Arc<FrontendContext>,
+        body_pool: Arc<BodyPool>,
     ) -> Arc<Self> {
-        Arc::new_cyclic(|weak_self| Self {
-            weak_self: weak_self.clone(),
+        Arc::new(Self {
             socket: Arc::downgrade(&socket),
             address,
             proxied_address: OnceLock::new(),
             state: Mutex::new(OutboxState {
-                buffer: WriteBuffer::new(socket),
+                buffer: WriteBuffer::new(socket, context.unsent_replies.allowance()),
                 unanswered: 0,
                 has_unbounded_reply: false,
                 reader_waits: false,
                 input_ended: false,
                 close_reason: None,
-                budget_entry: budget.new_entry(),
-                pipeline: allowances.pipeline,
-                pipelined_puts: PipelinedPuts::new(allowances.pipelined_puts),
-                watches: allowances.watches,
+                pipeline: context.pipelines.allowance(),
+                watches: context.watches.allowance(),
             }),
             writer_wakeup: Notify::new(),
             reader_wakeup: Notify::new(),
-            evicted: AtomicBool::new(false),
             has_buffered_input: AtomicBool::new(false),
-            fetch_permits,
-            errors,
+            context,
+            body_pool,
         })
     }
 
-    /// Returns the handle through which a memory budget can evict this connection.
-    pub(crate) fn evictable(&self) -> &Weak<Self> {
-        &self.weak_self
-    }
-
-    /// Returns how many more requests may be submitted now.
-    pub(crate) fn submit_capacity(&self) -> usize {
+    /// Returns how many more requests may be submitted now, and how many are unanswered.
+    pub(crate) fn submit_capacity(&self) -> (usize, usize) {
         let state = self.state.lock();
-        if state.close_reason.is_some() {
-            0
-        } else {
-            state.available()
+        match state.close_reason {
+            Some(_) => (0, state.unanswered),
+            None => (state.available(), state.unanswered),
         }
-    }
-
-    /// Returns whether the reader may decode a put. `unsubmitted` is the number of earlier requests
-    /// that the reader has decoded but not yet submitted. After a result of false, the outbox
-    /// reports no capacity until the next reply.
-    pub(crate) fn try_admit_put(&self, unsubmitted: usize, body_bytes: usize) -> bool {
-        let mut state = self.state.lock();
-        let unanswered = state.unanswered + unsubmitted;
-        state.pipelined_puts.try_admit(unanswered, body_bytes)
     }
 
     /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so
@@ -190,12 +156,12 @@ impl Outbox {
         self.state.lock().watches.available() > 0
     }
 
-    /// Waits until [`Self::submit_capacity`] is above zero.
-    pub(crate) async fn wait_for_capacity(&self) {
+    /// Waits until another request may be submitted, and at most `unanswered_max` are unanswered.
+    pub(crate) async fn wait_for_capacity(&self, unanswered_max: usize) {
         loop {
             {
                 let mut state = self.state.lock();
-                let full = state.available() == 0;
+                let full = state.available() == 0 || state.unanswered > unanswered_max;
                 state.reader_waits = full;
                 // Once the session has ended, this never returns. The writer then closes the
                 // connection.
@@ -274,7 +240,10 @@ impl Outbox {
             None => true,
             Some(written) => {
                 self.update_accounting(&mut state);
-                written.is_err() || !state.buffer.is_empty() || state.is_finished()
+                written.is_err()
+                    || state.buffer.is_closed()
+                    || !state.buffer.is_empty()
+                    || state.is_finished()
             }
         };
         drop(state);
@@ -286,89 +255,78 @@ impl Outbox {
     /// Writes buffered replies, fetching their bodies from disk where necessary, until the
     /// connection ends.
     pub(crate) async fn run_writer(&self, socket: &Socket) -> WriteEnd {
+        let mut stalled_since = None;
         loop {
             let (step, is_finished) = {
                 let mut state = self.state.lock();
-                if state.buffer.flush().is_err() || self.evicted.load(Ordering::Relaxed) {
+                let flushed = state.buffer.flush();
+                self.update_accounting(&mut state);
+                if flushed.is_err() || state.buffer.is_closed() {
                     return WriteEnd::Broken;
                 }
-                self.update_accounting(&mut state);
+                if state.buffer.take_progress() {
+                    stalled_since = None;
+                }
                 (state.buffer.next_step(), state.is_finished())
             };
             match step {
                 WriteStep::Idle if is_finished => return WriteEnd::Graceful,
                 WriteStep::Idle => self.writer_wakeup.notified().await,
                 WriteStep::WaitWritable => {
-                    // The wakeup lets an eviction end the wait even if the client never reads.
+                    let stalled_for = stalled_since.get_or_insert_with(Instant::now).elapsed();
+                    if is_finished && stalled_for >= CLOSE_TIMEOUT {
+                        return WriteEnd::Broken;
+                    }
+                    if stalled_for >= self.context.stall_timeout && self.is_memory_wanted() {
+                        let reason = "a client stopped reading replies, and others need the memory";
+                        self.context.eviction_log.record(&reason);
+                        return WriteEnd::Broken;
+                    }
                     tokio::select! {
+                        biased;
                         ready = socket.writable() => {
                             if ready.is_err() {
                                 return WriteEnd::Broken;
                             }
                         }
                         () = self.writer_wakeup.notified() => {}
-                        () = sleep(CLOSE_TIMEOUT), if is_finished => return WriteEnd::Broken,
+                        () = sleep(STALL_CHECK_INTERVAL.min(self.context.stall_timeout)) => {}
                     }
                 }
-                WriteStep::Fetch(pending) => {
-                    if !self
-                        .wait_for_fetch_budget(pending.iter().map(PendingBodyReply::bytes).sum())
-                        .await
-                    {
-                        return WriteEnd::Broken;
-                    }
-                    match self.fetch(pending).await {
-                        Ok(chunks) => self.state.lock().buffer.complete_fetch(chunks),
-                        Err(_) => return WriteEnd::Broken,
-                    }
-                }
+                WriteStep::Fetch(pending) => match self.fetch(pending).await {
+                    Ok((chunks, permit)) => self.state.lock().buffer.complete_fetch(chunks, permit),
+                    Err(_) => return WriteEnd::Broken,
+                },
             }
         }
     }
 
-    /// Waits until the memory budget admits a fetch of `bytes`. Returns false if the connection is
-    /// evicted first.
-    async fn wait_for_fetch_budget(&self, bytes: usize) -> bool {
-        let budget = {
-            let mut state = self.state.lock();
-            state.budget_entry.mark_waiting();
-            self.update_accounting(&mut state);
-            Arc::clone(state.budget_entry.budget())
-        };
-        let turn = budget.wait_for_turn();
-        tokio::pin!(turn);
-        let _turn = loop {
-            tokio::select! {
-                turn = &mut turn => break turn,
-                () = self.writer_wakeup.notified() => if self.is_evicted() { return false },
-            }
-        };
-        loop {
-            if self.is_evicted() {
-                return false;
-            }
-            let retry_at = {
-                let mut state = self.state.lock();
-                match state.budget_entry.try_grow(bytes, &self.weak_self) {
-                    Ok(()) => {
-                        state.buffer.admit_fetch();
-                        self.update_accounting(&mut state);
-                        return true;
-                    }
-                    Err(retry_at) => retry_at,
-                }
-            };
-            tokio::select! {
-                () = budget.wait_for_release() => {}
-                () = sleep_until(retry_at) => {}
-                () = self.writer_wakeup.notified() => {}
-            }
-        }
+    /// Returns whether other clients need the memory of this connection's replies.
+    fn is_memory_wanted(&self) -> bool {
+        let state = self.state.lock();
+        let delays_fetch =
+            state.buffer.has_fetch_permit() && self.context.fetched_bodies.has_waiters();
+        delays_fetch || state.buffer.is_over_allowance() || self.body_pool.is_short()
     }
 
-    /// Reads bodies from disk on a blocking thread, and encodes their replies.
-    async fn fetch(&self, pending: Vec<PendingBodyReply>) -> io::Result<Vec<WriteChunk>> {
-        let _permit = self
+    /// Waits for memory, reads bodies from the store on a blocking thread, and encodes their
+    /// replies.
+    async fn fetch(&self, pending: Vec<PendingBodyReply>) -> io::Result<(Vec<WriteChunk>, Permit)> {
+        let context = &self.context;
+        let bytes: usize = pending.iter().map(PendingBodyReply::bytes).sum();
+        // All large bodies have one owner, which leaves half of the budget to the others.
+        let is_large = bytes > limits::ORDINARY_BODY_BYTES_MAX;
+        let owner = if is_large {
+            0
+        } else {
+            std::ptr::from_ref(self).addr()
+        };
+        let charge = bytes.min(context.fetch_charge_max);
+        let reserving = context
+            .fetched_bodies
+            .reserve(&owner, charge, Duration::MAX);
+        let permit = reserving.await.ok_or(io::ErrorKind::TimedOut)?;
+        let _thread = context
             .fetch_permits
             .acquire()
             .await
@@ -387,7 +345,7 @@ impl Outbox {
                 }
             }
             chunks.push(WriteChunk::Encoded(encoded));
-            Ok(chunks)
+            Ok((chunks, permit))
         });
         read.await.map_err(io::Error::other)?
     }
@@ -396,20 +354,18 @@ impl Outbox {
     /// reader if it may continue.
     fn update_accounting(&self, state: &mut OutboxState) {
         state.update_pipeline();
-        let (memory_bytes, progressed) =
-            (state.buffer.memory_bytes(), state.buffer.take_progress());
-        state
-            .budget_entry
-            .set(memory_bytes, progressed, &self.weak_self);
+        state.buffer.update_allowance();
+        // Lists, statistics and bodies from other groups are in memory before they can be counted.
+        // Only closing a connection frees them.
+        if state.buffer.is_over_allowance() && self.body_pool.is_short() {
+            let reason = "a client has unread replies, and this node is short of memory";
+            self.context.eviction_log.record(&reason);
+            state.buffer.close();
+        }
         if state.reader_waits && state.available() > 0 {
             state.reader_waits = false;
             self.reader_wakeup.notify_one();
         }
-    }
-
-    /// Returns whether the connection was evicted to free its memory.
-    pub(crate) fn is_evicted(&self) -> bool {
-        self.evicted.load(Ordering::Relaxed)
     }
 
     /// Drops the socket and the buffered replies now, because the node may keep the outbox alive
@@ -430,14 +386,13 @@ impl ReplySink for Outbox {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
         let mut state = self.state.lock();
         state.unanswered = state.unanswered.saturating_sub(replies.len());
-        state.pipelined_puts.on_replies(replies.len());
         // Only the last request can have an unbounded reply, so the flag clears when all are
         // answered.
         state.has_unbounded_reply &= state.unanswered > 0;
         let replies = replies.drain(..);
         self.write(state, |state, scratch| {
             for reply in replies {
-                self.errors.record(&reply);
+                self.context.errors.record(&reply);
                 if let SessionReply::Watching(count) = &reply {
                     state.watches.set(*count);
                 }
@@ -466,19 +421,6 @@ impl ReplySink for Outbox {
     fn has_unsubmitted_input(&self) -> bool {
         self.has_buffered_input.load(Ordering::Relaxed)
             || (self.socket.upgrade()).is_some_and(|socket| socket.has_input())
-    }
-}
-
-impl Evictable for Outbox {
-    fn evict(&self) {
-        self.evicted.store(true, Ordering::Relaxed);
-        // The budget counts these bytes as free from now on, but one round of replies can evict
-        // thousands of connections before any of their tasks runs. The buffer is therefore freed
-        // here if possible. Waiting for the lock could deadlock.
-        if let Some(mut state) = self.state.try_lock() {
-            state.buffer.close();
-        }
-        self.writer_wakeup.notify_one();
     }
 }
 

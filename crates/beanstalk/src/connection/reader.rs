@@ -1,9 +1,9 @@
 //! The task of one connection. It reads, decodes and submits requests, and concurrently runs the
 //! writer of its [`Outbox`].
 //!
-//! Backpressure leaves input in the kernel: the reader stops while the session's pipeline, the
-//! outbox or the node's budget is full. It still watches for a half-close or reset meanwhile,
-//! because a blocked reserve must end when its client goes away.
+//! Backpressure leaves input in the kernel: the reader stops while the session's pipeline or the
+//! outbox is full, or a put waits for its permit. It still watches for a half-close or reset
+//! meanwhile, because a blocked reserve must end when its client goes away.
 
 use std::{future::Future, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -17,39 +17,23 @@ use trellis_wire::beanstalk::{
 };
 
 use super::{
-    outbox::{Allowances, Outbox, WriteEnd},
+    admission::PutAdmission,
+    outbox::{Outbox, WriteEnd},
     proxied::{Proxied, ProxyAction},
 };
 use crate::{
-    context::FrontendContext,
+    allowance::Allowance,
+    context::{FrontendContext, READ_BYTES_MIN},
     identity::Identity,
-    limits::{
-        large_bodies::{LargeBodyLimiter, LargeBodyPermit},
-        memory_budget::BudgetEntry,
-    },
     node_handle::{NodeHandle, SessionHandle},
     socket::Socket,
 };
 
-/// The initial read size. A connection returns to it whenever it has to wait for input.
-const READ_BYTES_MIN: usize = 2 * 1024;
-
 /// The limit to which the read size of a busy connection grows.
 const READ_BYTES_MAX: usize = 64 * 1024;
 
-/// How often a connection that is waiting for a large body checks whether that body is overdue.
-const LARGE_BODY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// How long a connection may hold a permit to read a large job body while it waits for memory for
-/// that body. Without this limit, puts to a failed shard would hold all permits and block large
-/// puts to every other shard.
-const PERMIT_WAIT_MAX: Duration = Duration::from_millis(500);
-
 /// How long input is discarded after the node has closed a connection on its own initiative.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Buffered input up to this size is not charged to the input budget.
-const UNCOUNTED_INPUT_BYTES: usize = 4 * 1024;
 
 /// A connection that has a session.
 pub(crate) struct Connection<B: NodeHandle> {
@@ -71,24 +55,11 @@ impl<B: NodeHandle> Connection<B> {
         socket: Socket,
         address: Option<IpAddr>,
         identity: Option<Box<Identity>>,
-        context: &FrontendContext,
+        context: &Arc<FrontendContext>,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
-        let fetch_permits = Arc::clone(&context.fetch_permits);
-        let errors = Arc::clone(&context.errors);
-        let allowances = Allowances {
-            pipeline: context.pipelines.allowance(),
-            pipelined_puts: context.pipelined_puts.allowance(),
-            watches: context.watches.allowance(),
-        };
-        let outbox = Outbox::new(
-            Arc::clone(&socket),
-            address,
-            &context.reply_budget,
-            allowances,
-            fetch_permits,
-            errors,
-        );
+        let body_pool = Arc::clone(node.body_pool());
+        let outbox = Outbox::new(Arc::clone(&socket), address, Arc::clone(context), body_pool);
         match node.connect(outbox.clone()) {
             Ok(session) => Some(Self {
                 node: node.clone(),
@@ -137,14 +108,12 @@ pub(crate) async fn serve<B: NodeHandle>(
         socket: &socket,
         outbox: &outbox,
         decoder,
-        body_bytes_max: context.body_bytes_max,
+        context: &context,
         proxied: None,
-        read_bytes: READ_BYTES_MIN,
+        read_ahead: context.read_ahead.allowance(),
         allocated: 0,
         requests: Vec::new(),
-        input_budget: context.input_budget.new_entry(),
-        large_bodies: &context.large_bodies,
-        large_body_permit: None,
+        puts: PutAdmission::default(),
         hung_up: false,
         must_yield: false,
     };
@@ -183,11 +152,6 @@ pub(crate) async fn serve<B: NodeHandle>(
             },
         }
     };
-    if outbox.is_evicted() {
-        context.eviction_log.record(
-            &"slow clients exceeded the limit of buffered bytes, and this one was the slowest",
-        );
-    }
     if write_end == WriteEnd::Graceful {
         socket.close_gracefully();
     }
@@ -240,20 +204,16 @@ struct Reader<'a, B: NodeHandle> {
     socket: &'a Socket,
     outbox: &'a Arc<Outbox>,
     decoder: Decoder,
-    body_bytes_max: u32,
+    context: &'a FrontendContext,
     /// Set if the client is `trellis proxy`.
     proxied: Option<Box<Proxied>>,
-    /// The buffer space to provide for the next read.
-    read_bytes: usize,
+    /// The size of the next read, if it has grown beyond [`READ_BYTES_MIN`].
+    read_ahead: Allowance,
     /// The size of the input buffer's allocation, including the part that has been decoded.
     allocated: usize,
     /// The decoded requests to submit. The allocation is reused while the connection is busy.
     requests: Vec<SessionRequest>,
-    /// Charges the input that is buffered and not yet submitted.
-    input_budget: BudgetEntry<Outbox>,
-    large_bodies: &'a Arc<LargeBodyLimiter>,
-    /// Set while a large body is being received.
-    large_body_permit: Option<LargeBodyPermit>,
+    puts: PutAdmission,
     /// The session has already been told of a half-close.
     hung_up: bool,
     /// The last read did not have to wait, so the task must yield to give other connections a turn.
@@ -266,6 +226,8 @@ enum DecodeOutcome {
     NeedMore,
     /// A limit was reached. More complete requests may be buffered.
     Full,
+    /// The next request is a put that has no permit. It follows this many unanswered requests.
+    NeedPermit(usize),
     /// `quit` was submitted.
     Quit,
     /// A proxy has reported the end of its client's input.
@@ -284,18 +246,23 @@ impl<B: NodeHandle> Reader<'_, B> {
                 DecodeOutcome::End => break,
                 DecodeOutcome::Foreign(protocol) => return ReadEnd::Foreign(protocol),
                 DecodeOutcome::Full => {
-                    self.count_input();
                     self.shrink();
                     if self.wait_for_capacity().await.is_err() {
                         return ReadEnd::Broken;
                     }
                     continue;
                 }
-                DecodeOutcome::NeedMore => self.count_input(),
+                DecodeOutcome::NeedPermit(unanswered) => {
+                    self.shrink();
+                    // Boxing the future saves its memory in connections that never wait.
+                    if Box::pin(self.wait_for_permit(unanswered)).await.is_err() {
+                        return ReadEnd::Broken;
+                    }
+                    continue;
+                }
+                DecodeOutcome::NeedMore => {}
             }
-            // A client that always has more to send must not monopolize its thread. Yielding
-            // between a read and its submission would let every connection fill its buffer before
-            // the node has counted any of them.
+            // A client that always has more to send must not monopolize its thread.
             if std::mem::take(&mut self.must_yield) {
                 self.shrink();
                 yield_now().await;
@@ -308,8 +275,10 @@ impl<B: NodeHandle> Reader<'_, B> {
                 Err(_) => return ReadEnd::Broken,
             }
         }
-        self.input_budget.set(0, false, self.outbox.evictable());
-        self.large_body_permit = None;
+        // An incomplete body will never be submitted.
+        self.puts.set_permit(None);
+        *self.decoder.buffer_mut() = BytesMut::new();
+        self.release_idle_memory();
         self.session.on_input_ended();
         self.outbox.on_input_ended();
         // If the connection does not break, the writer finishes and this future is dropped.
@@ -320,25 +289,29 @@ impl<B: NodeHandle> Reader<'_, B> {
     /// Decodes and submits the complete requests in the input buffer, as far as the limits allow.
     fn submit_buffered(&mut self) -> DecodeOutcome {
         loop {
-            let available = self.outbox.submit_capacity();
+            let (mut available, unanswered) = self.outbox.submit_capacity();
             if available == 0 || !self.session.may_read() {
-                self.report_buffered_input();
-                return DecodeOutcome::Full;
+                // Pausing within a body would keep its permit or its socket buffer in use.
+                if !self.puts.has_permit() && self.decoder.bytes_to_discard() == 0 {
+                    self.report_buffered_input();
+                    return DecodeOutcome::Full;
+                }
+                available = 1;
             }
+            if unanswered == 0 {
+                self.puts.on_all_answered();
+            }
+            let pool = self.node.body_pool();
+            let target = self.session.put_target();
             let mut outcome = None;
             let mut has_hung_up = false;
             let mut has_unbounded_reply = false;
             while self.requests.len() < available && !has_unbounded_reply && outcome.is_none() {
-                if let Some(bytes) = self.decoder.peek_body_bytes()
-                    && !self
-                        .outbox
-                        .try_admit_put(self.requests.len(), bytes as usize)
-                {
-                    self.read_bytes = READ_BYTES_MIN;
-                    outcome = Some(DecodeOutcome::Full);
+                let Some(step) = self.puts.step(&mut self.decoder, pool, target) else {
+                    outcome = Some(DecodeOutcome::NeedPermit(unanswered + self.requests.len()));
                     break;
-                }
-                let request = match self.decoder.step() {
+                };
+                let request = match step {
                     DecodeStep::NeedMore => {
                         outcome = Some(DecodeOutcome::NeedMore);
                         break;
@@ -383,9 +356,6 @@ impl<B: NodeHandle> Reader<'_, B> {
                 self.outbox.on_submit(replies_expected, has_unbounded_reply);
                 self.session.submit(&mut self.requests);
                 self.requests.clear();
-                // Release the permit to read a large job body. If a permit is held, its put has
-                // just been submitted, and the next large body needs a new permit.
-                self.large_body_permit = None;
             }
             if has_hung_up {
                 self.session.on_hang_up();
@@ -403,8 +373,12 @@ impl<B: NodeHandle> Reader<'_, B> {
 
     fn on_proxy_message(&mut self, message: ProxyMessage) -> ProxyAction {
         let connection = (self.node, self.session, self.outbox);
-        let action =
-            Proxied::on_message(&mut self.proxied, message, connection, self.body_bytes_max);
+        let action = Proxied::on_message(
+            &mut self.proxied,
+            message,
+            connection,
+            self.context.body_bytes_max,
+        );
         if self.proxied.is_some() {
             self.decoder.allow_proxy_messages();
         }
@@ -415,12 +389,32 @@ impl<B: NodeHandle> Reader<'_, B> {
     async fn wait_for_capacity(&mut self) -> io::Result<()> {
         let (session, outbox) = (self.session, self.outbox);
         self.while_connected(async {
-            outbox.wait_for_capacity().await;
+            outbox.wait_for_capacity(usize::MAX).await;
             while !session.may_read() {
                 session.wait_readable().await;
             }
         })
         .await
+    }
+
+    /// Waits until the next put has its permit or is refused. If the put follows `unanswered`
+    /// requests, this waits only for one of their replies.
+    async fn wait_for_permit(&mut self, unanswered: usize) -> io::Result<()> {
+        let pool = self.node.body_pool();
+        let result = if unanswered > 0 {
+            let reply = self.outbox.wait_for_capacity(unanswered - 1);
+            self.while_connected(pool.unless_short(reply)).await?
+        } else {
+            let bytes = self.decoder.announced_body_bytes().unwrap_or(0) as usize;
+            let target = self.session.put_target();
+            let reserving = PutAdmission::reserve(pool, target, bytes, self.proxied.is_some());
+            let reserved = self.while_connected(reserving).await?;
+            reserved.map(|permit| self.puts.set_permit(Some(permit)))
+        };
+        if let Err(refusal) = result {
+            self.decoder.refuse_body(refusal.into());
+        }
+        Ok(())
     }
 
     /// Awaits `future` without reading, and fails if the connection breaks first. It watches for a
@@ -451,49 +445,39 @@ impl<B: NodeHandle> Reader<'_, B> {
 
     /// Reads once into the decoder's buffer. Returns 0 at the end of the input.
     async fn read(&mut self) -> io::Result<usize> {
-        let missing = self.decoder.pending_body_bytes();
-        let wanted = match missing {
-            None => self.read_bytes,
-            Some(remaining) => remaining.min(READ_BYTES_MAX).max(self.read_bytes),
+        let discarded = self.decoder.bytes_to_discard().min(READ_BYTES_MAX as u64) as usize;
+        // The rest of a body is read at once if it has a permit or is not kept.
+        let missing = match self.decoder.pending_body_bytes() {
+            Some(missing) if self.puts.has_permit() => missing,
+            _ => discarded,
         };
+        let read_bytes = self.read_ahead.count().max(READ_BYTES_MIN);
+        let wanted = missing.max(read_bytes);
+        // A read fills all spare space, so the buffer of an earlier body must not be reused.
+        if self.allocated > 2 * (self.decoder.buffered() + wanted) {
+            self.shrink();
+        }
         let mut waited = false;
         loop {
-            // The node may have filled up since the last round. Until it has capacity, input stays
-            // in the kernel.
-            if !self.session.may_read() {
-                self.shrink();
-                self.wait_for_capacity().await?;
-            }
-            if missing.is_some() {
-                self.admit_body().await?;
-            }
-            if wanted > READ_BYTES_MIN && self.input_budget.budget().has_pending_evictions() {
-                let budget = Arc::clone(self.input_budget.budget());
-                self.while_connected(budget.evictions_finished()).await?;
-                continue;
-            }
             let buffer = self.decoder.buffer_mut();
             // Reserving more than the rest of a long body would double its buffer.
             let spare = buffer.capacity() - buffer.len();
-            if buffer.len() <= UNCOUNTED_INPUT_BYTES
-                || missing.is_none_or(|remaining| remaining > spare)
-            {
+            if !self.puts.has_permit() || missing > spare {
                 buffer.reserve(wanted);
             }
             self.allocated = self.allocated.max(buffer.capacity());
             match self.socket.try_read_buf(buffer) {
                 Ok(count) => {
-                    if count >= self.read_bytes {
-                        self.read_bytes = if self.input_budget.budget().is_half_used() {
-                            READ_BYTES_MIN
-                        } else {
-                            (self.read_bytes * 2).min(READ_BYTES_MAX)
-                        };
+                    if count >= read_bytes {
+                        let allowed = self
+                            .read_ahead
+                            .available()
+                            .saturating_add(self.read_ahead.count());
+                        self.read_ahead
+                            .set(allowed.min(2 * read_bytes).min(READ_BYTES_MAX));
                     }
-                    // After a short read of a body, the next read waits anyway. A waiting task also
-                    // frees its buffer sooner when it is evicted.
-                    let is_short =
-                        missing.is_some_and(|remaining| count < remaining.min(READ_BYTES_MAX));
+                    // After a short read of a body, the next read waits anyway.
+                    let is_short = count < missing.min(READ_BYTES_MAX);
                     self.must_yield = !waited && !is_short;
                     if let Some(proxied) = &mut self.proxied {
                         proxied.on_read(count);
@@ -510,60 +494,19 @@ impl<B: NodeHandle> Reader<'_, B> {
                 proxied.on_wait();
             }
             self.readable().await?;
-            // Input has arrived, even if the node has no capacity to read it yet.
-            if let Some(proxied) = &mut self.proxied {
-                proxied.on_read(0);
-            }
         }
     }
 
-    /// Charges the input that is still buffered to the input budget.
-    fn count_input(&mut self) {
-        let bytes = match self.decoder.buffered() {
-            ..=UNCOUNTED_INPUT_BYTES => 0,
-            bytes => bytes,
-        };
-        self.input_budget.set(bytes, true, self.outbox.evictable());
-    }
-
-    /// Waits until the node has capacity for the body that is being received. A large body also
-    /// needs a permit.
-    async fn admit_body(&mut self) -> io::Result<()> {
-        let (session, body_bytes) = (
-            self.session,
-            self.decoder.announced_body_bytes().unwrap_or(0) as usize,
-        );
-        if body_bytes < limits::LARGE_BODY_BYTES_MIN {
-            return self.while_connected(session.wait_for_capacity(0)).await;
-        }
-        while self.large_body_permit.is_none() {
-            self.while_connected(session.wait_for_capacity(body_bytes))
-                .await?;
-            let permit = Arc::clone(self.large_bodies).acquire(body_bytes);
-            let permit = self.while_connected(permit).await?;
-            // Check the capacity again, because other connections may have used it up while this
-            // one waited for the permit.
-            let capacity = timeout(PERMIT_WAIT_MAX, session.wait_for_capacity(body_bytes));
-            if self.while_connected(capacity).await?.is_ok() {
-                self.large_body_permit = permit;
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until the socket is readable. Fails if a large body is overdue while other connections
-    /// are waiting for a permit.
-    async fn readable(&self) -> io::Result<()> {
-        let Some(permit) = &self.large_body_permit else {
-            return self.socket.readable().await;
-        };
-        loop {
-            if permit.is_overdue() {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            if let Ok(ready) = timeout(LARGE_BODY_CHECK_INTERVAL, self.socket.readable()).await {
-                return ready;
+    /// Waits until the socket is readable. Fails if the client stalls within a body while others
+    /// wait for its memory.
+    async fn readable(&mut self) -> io::Result<()> {
+        tokio::select! {
+            biased;
+            ready = self.socket.readable() => ready,
+            () = self.puts.stalled(&self.decoder, self.context.stall_timeout) => {
+                let reason = "a client stalled within a put, and others need the memory";
+                self.context.eviction_log.record(&reason);
+                Err(io::ErrorKind::TimedOut.into())
             }
         }
     }
@@ -571,15 +514,15 @@ impl<B: NodeHandle> Reader<'_, B> {
     /// Shrinks the buffers before a wait for input, which may last for hours.
     fn release_idle_memory(&mut self) {
         self.shrink();
-        self.read_bytes = READ_BYTES_MIN;
+        self.read_ahead.set(0);
     }
 
-    /// Shrinks a mostly empty input buffer, because the budget counts only its contents. The buffer
-    /// of a partly received body is kept, since the rest will fill it.
+    /// Shrinks a mostly empty input buffer. The buffer of a body with a permit is kept, since the
+    /// rest will fill it.
     fn shrink(&mut self) {
-        let is_body = self.decoder.pending_body_bytes().is_some();
         let buffer = self.decoder.buffer_mut();
-        if buffer.len() <= UNCOUNTED_INPUT_BYTES || !is_body && buffer.len() < self.allocated / 2 {
+        let is_mostly_empty = buffer.len() <= limits::UNBUDGETED_BYTES.max(self.allocated / 2);
+        if is_mostly_empty && !self.puts.has_permit() {
             *buffer = BytesMut::from(&buffer[..]);
             self.allocated = buffer.capacity();
         }

@@ -11,10 +11,11 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use trellis_node::SessionReply;
+use trellis_node::{Permit, SessionReply};
 use trellis_wire::beanstalk::Reply;
 
 use crate::{
+    allowance::Allowance,
     encode::{self, EncodedReply, PendingBodyReply},
     socket::Socket,
 };
@@ -46,8 +47,12 @@ pub(crate) struct WriteBuffer {
     /// The size of the bodies that were removed from the front to be read from disk. Nothing may be
     /// written until they are back.
     fetching_bytes: Option<usize>,
-    /// The memory budget has admitted the current fetch.
-    fetch_admitted: bool,
+    /// The unwritten bytes of the latest fetch, which are at the front.
+    fetched_bytes: usize,
+    /// Held until `fetched_bytes` are written.
+    fetch_permit: Option<Permit>,
+    /// Counts the rest of `memory_bytes`.
+    allowance: Allowance,
     /// Only the connection's own task writes, because the socket uses TLS.
     defers_writes: bool,
 }
@@ -98,7 +103,7 @@ impl WriteChunk {
 }
 
 impl WriteBuffer {
-    pub(crate) fn new(socket: Arc<Socket>) -> Self {
+    pub(crate) fn new(socket: Arc<Socket>, allowance: Allowance) -> Self {
         Self {
             defers_writes: socket.encrypts(),
             socket: Some(socket),
@@ -107,7 +112,9 @@ impl WriteBuffer {
             memory_bytes: 0,
             progressed: false,
             fetching_bytes: None,
-            fetch_admitted: false,
+            fetched_bytes: 0,
+            fetch_permit: None,
+            allowance,
         }
     }
 
@@ -122,23 +129,23 @@ impl WriteBuffer {
         self.chunks.len()
     }
 
-    /// Returns the bytes in memory, including those of an admitted fetch.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        let reserved = self
-            .fetching_bytes
-            .filter(|_| self.fetch_admitted)
-            .unwrap_or(0);
-        self.memory_bytes + reserved
+    /// Counts the bytes in memory that have no permit.
+    pub(crate) fn update_allowance(&mut self) {
+        self.allowance.set(self.memory_bytes - self.fetched_bytes);
+    }
+
+    /// Returns whether the memory for unsent replies is used up, and this buffer has a part of it.
+    pub(crate) fn is_over_allowance(&self) -> bool {
+        self.allowance.available() == 0
+    }
+
+    pub(crate) fn has_fetch_permit(&self) -> bool {
+        self.fetch_permit.is_some()
     }
 
     /// Returns whether bytes were written, or a fetch completed, since the last call.
     pub(crate) fn take_progress(&mut self) -> bool {
         std::mem::take(&mut self.progressed)
-    }
-
-    /// Records that the memory budget has admitted the current fetch.
-    pub(crate) fn admit_fetch(&mut self) {
-        self.fetch_admitted = true;
     }
 
     /// Returns whether everything has been written.
@@ -157,6 +164,9 @@ impl WriteBuffer {
         self.bytes = 0;
         self.memory_bytes = 0;
         self.fetching_bytes = None;
+        self.fetched_bytes = 0;
+        self.fetch_permit = None;
+        self.allowance.set(0);
     }
 
     /// Appends a reply. Encoded bytes collect in `scratch`, which logically follows the queued
@@ -173,26 +183,23 @@ impl WriteBuffer {
             // A body in memory is encoded at once only while little is buffered. Otherwise it stays
             // pinned, so that memory does not fill with copies for a client that is not reading.
             EncodedReply::NeedsBody(pending) => {
-                match pending
-                    .in_memory()
-                    .filter(|_| scratch.len() + self.bytes < BUFFERED_BYTES_MAX)
+                if scratch.len() + self.bytes < BUFFERED_BYTES_MAX
+                    && let Some(reply) = self.reply_at_hand(&pending)
                 {
-                    Some(reply) => self.append(&reply, scratch),
-                    None => {
-                        self.push_scratch(scratch);
-                        // If consecutive replies share one copy of a body, only the first reply is
-                        // charged for the memory. Each later reply is charged when it reaches the
-                        // front of the buffer and is encoded.
-                        let is_shared = matches!(
-                            self.chunks.back(),
-                            Some(WriteChunk::Pending(last, _)) if last.shares_memory_with(&pending)
-                        );
-                        let memory_bytes = if is_shared { 0 } else { pending.memory_bytes() };
-                        self.push(WriteChunk::Pending(pending, memory_bytes));
-                    }
+                    self.append(&reply, scratch);
+                } else {
+                    self.push_scratch(scratch);
+                    let memory_bytes = pending.memory_bytes();
+                    self.push(WriteChunk::Pending(pending, memory_bytes));
                 }
             }
         }
+    }
+
+    /// Returns the complete reply if its body is in memory, and this buffer may keep it there.
+    fn reply_at_hand(&self, pending: &PendingBodyReply) -> Option<Reply> {
+        let may_keep = pending.bytes() <= self.allowance.available() || pending.memory_bytes() > 0;
+        if may_keep { pending.in_memory() } else { None }
     }
 
     fn append(&mut self, reply: &Reply, scratch: &mut BytesMut) {
@@ -294,7 +301,7 @@ impl WriteBuffer {
             return !self.chunks.is_empty();
         };
         let (Some(reply), bytes, memory_bytes) =
-            (pending.in_memory(), pending.bytes(), *memory_bytes)
+            (self.reply_at_hand(pending), pending.bytes(), *memory_bytes)
         else {
             return false;
         };
@@ -320,6 +327,10 @@ impl WriteBuffer {
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
         self.memory_bytes -= written;
+        self.fetched_bytes = self.fetched_bytes.saturating_sub(written);
+        if self.fetched_bytes == 0 {
+            self.fetch_permit = None;
+        }
         self.progressed |= written > 0;
         while let Some(front) = self.chunks.front_mut() {
             let length = front.bytes();
@@ -349,9 +360,10 @@ impl WriteBuffer {
     }
 
     /// Puts the fetched replies back at the front.
-    pub(crate) fn complete_fetch(&mut self, chunks: Vec<WriteChunk>) {
+    pub(crate) fn complete_fetch(&mut self, chunks: Vec<WriteChunk>, permit: Permit) {
         self.bytes -= self.fetching_bytes.take().unwrap_or(0);
-        self.fetch_admitted = false;
+        self.fetched_bytes = chunks.iter().map(WriteChunk::bytes).sum();
+        self.fetch_permit = Some(permit);
         // This counts as progress, so that the time spent on the disk does not make the client look
         // stalled.
         self.progressed = true;

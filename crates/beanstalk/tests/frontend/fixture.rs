@@ -19,8 +19,8 @@ use tokio::{
 };
 use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress, NodeHandle, SessionHandle};
 use trellis_node::{
-    CloseReason, OpenSessionError, ProxyStatus, ReplySink, ServingState, SessionReply,
-    SessionRequest,
+    BodyPool, CloseReason, MemoryProbe, NodeMetrics, NodeSettings, OpenSessionError, ProxyStatus,
+    PutTarget, ReplySink, ServingState, SessionReply, SessionRequest,
 };
 use trellis_types::{IncarnationId, JobId, ResumeRequest, SessionKey};
 use trellis_wire::beanstalk::{Request, proxy::Heartbeat};
@@ -33,6 +33,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Fixture(Arc<FakeNode>);
 
 struct FakeNode {
+    body_pool: Arc<BodyPool>,
+    metrics: NodeMetrics,
     serving_state: watch::Sender<ServingState>,
     connections_max: usize,
     /// Whether the frontend has reported that it is listening.
@@ -71,9 +73,29 @@ impl Fixture {
     }
 
     pub(crate) fn with_connections_max(connections_max: usize) -> Self {
-        Self(Arc::new(FakeNode {
-            serving_state: watch::Sender::new(open_state()),
+        Self::with_settings(&NodeSettings {
             connections_max,
+            ..NodeSettings::default()
+        })
+    }
+
+    /// A node whose body pool has room for one put of 60,000 bytes per owner. Puts wait up to
+    /// `commit_timeout`.
+    pub(crate) fn with_small_pool(commit_timeout: Duration) -> Self {
+        Self::with_settings(&NodeSettings {
+            body_pool_bytes: 200_000,
+            commit_timeout,
+            ..NodeSettings::default()
+        })
+    }
+
+    fn with_settings(settings: &NodeSettings) -> Self {
+        let metrics = NodeMetrics::default();
+        Self(Arc::new(FakeNode {
+            body_pool: Arc::new(BodyPool::new(settings, &metrics)),
+            metrics,
+            serving_state: watch::Sender::new(open_state()),
+            connections_max: settings.connections_max,
             listening: watch::Sender::new(true),
             replies_inline: AtomicBool::new(true),
             body: Mutex::new(Bytes::from_static(b"body")),
@@ -105,10 +127,32 @@ impl Fixture {
         address
     }
 
-    /// Starts a frontend with this memory budget for input on a free port.
-    pub(crate) async fn start_with_input_budget(&self, input_bytes: usize) -> std::net::SocketAddr {
+    pub(crate) fn pool_bytes(&self) -> i64 {
+        self.0.metrics.body_pool_used_bytes.get()
+    }
+
+    pub(crate) fn refusals(&self, reason: &'static str) -> u64 {
+        let refused = &self.0.metrics.bodies_refused;
+        refused.get_or_create(&[("reason", reason)]).get()
+    }
+
+    /// Gives the node 90 MB of spare memory, and returns the switch that makes its memory short.
+    pub(crate) fn limit_memory(&self) -> Arc<AtomicBool> {
+        let is_short = Arc::new(AtomicBool::new(false));
+        self.0
+            .body_pool
+            .set_probe(Box::new(FakeMemory(Arc::clone(&is_short))));
+        is_short
+    }
+
+    /// Starts a frontend that accepts bodies of 10 MB on a free port.
+    pub(crate) async fn start_with_stall_timeout(
+        &self,
+        stall_timeout: Duration,
+    ) -> std::net::SocketAddr {
         let settings = FrontendSettings {
-            input_bytes_max: input_bytes,
+            body_bytes_max: 10_000_000,
+            stall_timeout,
             ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
         };
         match self.start_with(settings).await {
@@ -261,6 +305,18 @@ impl trellis_consensus::BodySource for DiskBody {
     }
 }
 
+struct FakeMemory(Arc<AtomicBool>);
+
+impl MemoryProbe for FakeMemory {
+    fn is_short(&self, _: usize) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn spare_bytes(&self) -> usize {
+        90_000_000
+    }
+}
+
 fn open_state() -> ServingState {
     ServingState::Open {
         incarnation: IncarnationId::default(),
@@ -292,6 +348,10 @@ impl FakeSessionState {
 
 impl NodeHandle for Fixture {
     type Session = FakeSession;
+
+    fn body_pool(&self) -> &Arc<BodyPool> {
+        &self.0.body_pool
+    }
 
     fn proxy_status(&self) -> (ProxyStatus, Option<String>) {
         (ProxyStatus::Unsupported, None)
@@ -370,7 +430,9 @@ impl SessionHandle for FakeSession {
         self.state.resumed.notified().await;
     }
 
-    async fn wait_for_capacity(&self, _: usize) {}
+    fn put_target(&self) -> PutTarget {
+        PutTarget::Local
+    }
 
     fn on_hang_up(&self) {
         self.state.half_closed.store(true, Ordering::Relaxed);

@@ -201,9 +201,7 @@ async fn run_slow_readers(on_disk: bool) {
     let fixture = Fixture::new();
     fixture.set_peek_body(Bytes::from(vec![b'x'; 60_000]), on_disk);
     let settings = FrontendSettings {
-        // Bodies in memory cannot wait for the budget, and each client can have 64 KiB and two of
-        // them. Fetches of 256 KiB for each client still exceed it.
-        unsent_reply_bytes_max: 1_500_000,
+        unsent_reply_bytes_max: 500_000,
         stall_timeout: fixture::TIMEOUT,
         ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
     };
@@ -235,30 +233,6 @@ async fn run_slow_readers(on_disk: bool) {
     for reader in readers {
         reader.await.expect("it got everything");
     }
-}
-
-/// The input budget counts the bytes received, not the announced size of a body (design 11).
-#[tokio::test]
-async fn the_longest_stalled_sender_of_a_body_is_evicted() {
-    let fixture = Fixture::new();
-    let address = fixture.start_with_input_budget(100_000).await;
-    let mut first = fixture.connect_client(address).await;
-    let partial_put = [b"put 0 0 1 60000\r\n".as_slice(), &[b'x'; 40_000]].concat();
-    first.send_bytes(&partial_put).await;
-    let mut second = fixture.connect_client(address).await;
-    second.send_bytes(&partial_put).await;
-    first.expect_silence(Duration::from_millis(50)).await;
-    let mut third = fixture.connect_client(address).await;
-    third.send_bytes(&partial_put).await;
-
-    first.expect_eof().await;
-    for client in [&mut second, &mut third] {
-        client
-            .send_bytes(&[[b'x'; 20_000].as_slice(), b"\r\n"].concat())
-            .await;
-    }
-    second.expect_text("INSERTED ").await;
-    third.expect_text("INSERTED ").await;
 }
 
 #[tokio::test]
@@ -313,43 +287,6 @@ async fn long_watch_lists_stop_growing_at_the_limit_and_short_ones_do_not() {
     }
 }
 
-/// A large body needs a permit, so it delays only other large bodies.
-#[tokio::test]
-async fn a_stalled_large_body_does_not_delay_small_ones() {
-    let fixture = Fixture::new();
-    let settings = FrontendSettings {
-        body_bytes_max: 4_000_000,
-        large_bodies_bytes_max: 4_000_000,
-        ..FrontendSettings::new(vec![ListenAddress::Tcp(([127, 0, 0, 1], 0).into())])
-    };
-    let ListenAddress::Tcp(address) = fixture.start_with(settings).await else {
-        panic!("asked for TCP");
-    };
-    let mut first = fixture.connect_client(address).await;
-    first.send_text("put 0 0 1 4000000\r\n").await;
-    first.send_bytes(&vec![b'x'; 1_000_000]).await;
-    let mut second = fixture.connect_client(address).await;
-    second.send_text("put 0 0 1 3000000\r\n").await;
-    let sending = tokio::spawn(async move {
-        second
-            .send_bytes(&[vec![b'x'; 3_000_000].as_slice(), b"\r\n"].concat())
-            .await;
-        second
-    });
-    let mut third = fixture.connect_client(address).await;
-    third
-        .send_bytes(&[b"put 0 0 1 65000\r\n".as_slice(), &[b'x'; 65_000], b"\r\n"].concat())
-        .await;
-    third.expect_text("INSERTED 1\r\n").await;
-
-    first
-        .send_bytes(&[vec![b'x'; 3_000_000].as_slice(), b"\r\n"].concat())
-        .await;
-    first.expect_text("INSERTED 2\r\n").await;
-    let mut second = sending.await.expect("its body is read at last");
-    second.expect_text("INSERTED 3\r\n").await;
-}
-
 #[tokio::test]
 async fn one_connection_too_many_is_accepted_and_closed() {
     let fixture = Fixture::with_connections_max(2);
@@ -371,37 +308,4 @@ async fn one_connection_too_many_is_accepted_and_closed() {
     let mut joe = fixture.connect_client(address).await;
     joe.send_text("use a\r\n").await;
     joe.expect_text("USING a\r\n").await;
-}
-
-#[tokio::test]
-async fn pipelined_puts_beyond_the_limit_stay_unread_and_block_no_other_client() {
-    let put = format!("put 0 0 60 60000\r\n{}\r\n", "x".repeat(60_000));
-    for (first, reply) in [("reserve", "TIMED_OUT"), ("peek-ready", "NOT_FOUND")] {
-        let fixture = Fixture::new();
-        fixture.defer_replies();
-        // Pipelined puts may use half of the input budget: 140,000 bytes, enough for two puts.
-        let address = fixture.start_with_input_budget(280_000).await;
-        let mut greedy = fixture.connect_client(address).await;
-        greedy.send_text(&format!("reserve\r\n{put}{put}")).await;
-        let session = fixture.session(1).await;
-        until_true("both puts are read", || session.unanswered() == 3).await;
-
-        let mut waiting = fixture.connect_client(address).await;
-        waiting.send_text(&format!("{first}\r\n{put}")).await;
-        let session = fixture.session(2).await;
-        until_true("a request is read", || session.unanswered() > 0).await;
-
-        let mut producer = fixture.connect_client(address).await;
-        producer.send_text(&put).await;
-        let producers_session = fixture.session(3).await;
-        until_true("its put is read", || producers_session.unanswered() == 1).await;
-        assert_eq!(session.unanswered(), 1, "the put behind {first} was read");
-
-        fixture.reply_while(&session, |_| true);
-        until_true("the waiting put is read", || session.unanswered() == 1).await;
-        fixture.reply_while(&session, |_| true);
-        waiting
-            .expect_text(&format!("{reply}\r\nINSERTED 1\r\n"))
-            .await;
-    }
 }

@@ -58,7 +58,7 @@ impl ApiPort {
             .clone();
         let authenticator = Authenticator::new(local.clone(), settings.access.clone());
         let adf = AdfState {
-            admission: Admission::new(authenticator, &settings),
+            admission: Admission::new(local.clone(), authenticator, &settings),
             local,
             settings: adf,
             waiting_ids: Arc::default(),

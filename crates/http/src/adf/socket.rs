@@ -275,12 +275,12 @@ impl AdfConnection {
             .reserve_wait(&self.caller)
             .map_err(|error| error_text(&error, &request.queue))?;
         // A request ID in the binary encoding can have 64 KiB, and is kept until the pull is
-        // settled, so a large one counts against the request budget.
+        // settled, so a large one counts against the body pool.
         let id_memory = match id.len() {
             ..=UNBUDGETED_BYTES => Some(Permit::default()),
             bytes => {
                 let account = self.adf.admission.account(&self.caller);
-                account.budget.try_reserve(&account.owner, bytes)
+                (account.budget)().and_then(|budget| budget.try_reserve(&account.owner, bytes))
             }
         };
         let id_memory = id_memory.ok_or_else(|| {

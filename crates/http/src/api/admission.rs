@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    body::Body,
+    body::{Body, BodyDataStream},
     extract::{ConnectInfo, Request, State},
     http::{HeaderMap, HeaderValue, header},
     middleware::Next,
@@ -13,13 +13,15 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 use trellis_api::{Code, Problem, RawResponse};
-use trellis_service::{Authenticator, Budget, Caller, Overload, Permit, UNBUDGETED_BYTES};
+use trellis_service::{Authenticator, Caller, LocalQueues, Overload, Permit, UNBUDGETED_BYTES};
 use trellis_types::limits;
 
 use super::{read_budget::ReadBudget, settings::ApiSettings};
 use crate::{browser, listener::Connection, websocket::BudgetAccount};
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may send nothing while other requests wait for its memory.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a large request waits for memory before it is refused.
 const MEMORY_WAIT: Duration = Duration::from_secs(10);
 /// The values of `Content-Encoding` that are refused. Others are ignored, because a value such as a
@@ -33,17 +35,21 @@ pub(crate) struct Admission(Arc<AdmissionState>);
 struct AdmissionState {
     authenticator: Authenticator,
     allowed_hosts: Vec<String>,
-    request_budget: Arc<Budget>,
+    local: LocalQueues,
     read_budget: ReadBudget,
     lookup_budget: ReadBudget,
 }
 
 impl Admission {
-    pub(crate) fn new(authenticator: Authenticator, settings: &ApiSettings) -> Self {
+    pub(crate) fn new(
+        local: LocalQueues,
+        authenticator: Authenticator,
+        settings: &ApiSettings,
+    ) -> Self {
         Self(Arc::new(AdmissionState {
             authenticator,
             allowed_hosts: settings.hosts.clone(),
-            request_budget: Arc::new(Budget::new(settings.capacity.share_bytes)),
+            local,
             read_budget: ReadBudget::new(settings.capacity),
             lookup_budget: ReadBudget::new(settings.capacity),
         }))
@@ -64,8 +70,12 @@ impl Admission {
     /// The account that a caller's WebSocket messages count against. They share the budget of
     /// request bodies.
     pub(crate) fn account(&self, caller: &Caller) -> BudgetAccount {
+        let local = self.0.local.clone();
         BudgetAccount {
-            budget: Arc::clone(&self.0.request_budget),
+            budget: Arc::new(move || {
+                let pool = local.node().ok()?.data_plane().body_pool();
+                Some(pool.ordinary().clone())
+            }),
             owner: caller.budget_owner(),
             address: caller.address(),
         }
@@ -120,8 +130,8 @@ impl Admission {
         Err(Problem::new(Code::NotAllowed, detail))
     }
 
-    /// Reads a request body. A large one counts against the caller's share of the request budget
-    /// until it is dropped.
+    /// Reads a request body. A large one counts against the caller's share of the body pool until
+    /// it is dropped.
     pub(crate) async fn read_body(
         &self,
         caller: &Caller,
@@ -148,16 +158,7 @@ impl Admission {
         let (mut chunks, mut buffer, mut permit) =
             (body.into_data_stream(), Vec::new(), None::<Permit>);
         let mut deadline = Instant::now() + BODY_TIMEOUT;
-        while let Some(chunk) = timeout_at(deadline, chunks.next())
-            .await
-            .map_err(|_| body_timeout_problem())?
-        {
-            let chunk = chunk.map_err(|error| {
-                Problem::new(
-                    Code::Malformed,
-                    format!("the request body is incomplete or invalid: {error}"),
-                )
-            })?;
+        while let Some(chunk) = next_chunk(&mut chunks, deadline, permit.as_ref()).await? {
             let size = buffer.len() + chunk.len();
             if size > max {
                 return Err(Problem::request_exceeds(max));
@@ -165,16 +166,18 @@ impl Admission {
             // Memory is reserved only once the data arrives, so that a client cannot hold it by
             // announcing a body and sending nothing.
             if size > UNBUDGETED_BYTES && permit.is_none() {
-                let (owner, bytes) = (caller.budget_owner(), length.unwrap_or(max));
-                let reserved = self
-                    .0
-                    .request_budget
-                    .reserve(&owner, bytes, MEMORY_WAIT)
-                    .await;
-                permit =
-                    Some(reserved.ok_or_else(|| Overload::Requests.refuse(&caller.address()))?);
-                buffer.reserve_exact(length.unwrap_or(0).saturating_sub(buffer.len()));
+                let pool = self.0.local.node()?.data_plane().body_pool();
+                let owner = caller.budget_owner();
+                // Boxing keeps the future of a small request small.
+                let reserving = Box::pin(pool.reserve(&owner, length.unwrap_or(max), MEMORY_WAIT));
+                permit = reserving.await.ok();
                 deadline = Instant::now() + BODY_TIMEOUT;
+                if permit.is_none() {
+                    // Discarding the body empties the socket, and keeps the connection usable.
+                    while next_chunk(&mut chunks, deadline, None).await?.is_some() {}
+                    return Err(Overload::Requests.refuse(&caller.address()));
+                }
+                buffer.reserve_exact(length.unwrap_or(0).saturating_sub(buffer.len()));
             }
             buffer.extend_from_slice(&chunk);
         }
@@ -186,6 +189,26 @@ impl Admission {
             None => buffer.into(),
         })
     }
+}
+
+async fn next_chunk(
+    chunks: &mut BodyDataStream,
+    deadline: Instant,
+    permit: Option<&Permit>,
+) -> Result<Option<Bytes>, Problem> {
+    let stalled = async {
+        permit?.overdue(Instant::now() + STALL_TIMEOUT).await;
+        Some("the client stopped sending the request while the node needed its memory")
+    };
+    let chunk = tokio::select! {
+        biased;
+        chunk = timeout_at(deadline, chunks.next()) => chunk.map_err(|_| body_timeout_problem())?,
+        Some(detail) = stalled => return Err(Problem::new(Code::Malformed, detail)),
+    };
+    chunk.transpose().map_err(|error| {
+        let detail = format!("the request body is incomplete or invalid: {error}");
+        Problem::new(Code::Malformed, detail)
+    })
 }
 
 fn body_timeout_problem() -> Problem {
@@ -245,6 +268,10 @@ pub(crate) fn refuse(problem: Problem) -> Response {
 /// Refuses a request whose body has not been read. If it has one, the connection cannot be reused,
 /// and the response says so.
 pub(crate) fn refuse_unread(problem: Problem, request: &HeaderMap) -> Response {
+    // The body of a request that got no memory has been discarded.
+    if Overload::is_overload(&problem) {
+        return refuse(problem);
+    }
     close_if_unread(refuse(problem), request)
 }
 

@@ -41,7 +41,7 @@ pub(super) fn router(node: Arc<OnceLock<Node>>, settings: ApiSettings) -> Router
         authenticator.clone(),
         settings.sqs.clone(),
     ));
-    let admission = Admission::new(authenticator, &settings);
+    let admission = Admission::new(service.local().clone(), authenticator, &settings);
     let mut router = Router::new();
     for (id, route) in ROUTES {
         let method = MethodFilter::try_from(route.method.clone()).expect("a standard method");

@@ -7,6 +7,7 @@ use axum::{
     response::Response,
 };
 use trellis_api::{Code, Problem, RawResponse};
+use trellis_service::Overload;
 use trellis_sqs::{Action, AdmittedRequest, Frontend};
 
 use super::admission::{Admission, close_if_unread};
@@ -59,7 +60,11 @@ async fn call(
     let body = admission
         .read_body_up_to(admitted.request_bytes_max(), caller, &parts.headers, body)
         .await;
-    let call = match admitted.decode(parts, body.map_err(refuse)?, action) {
+    let body = match body {
+        Err(problem) if Overload::is_overload(&problem) => return Ok(problem.into()),
+        body => body.map_err(refuse)?,
+    };
+    let call = match admitted.decode(parts, body, action) {
         Ok(call) => call,
         Err(refusal) => return Ok(*refusal),
     };

@@ -28,17 +28,19 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const MEMORY_WAIT: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The share of a port's request budget that a connection's messages count against.
+/// The share of the body pool that a connection's messages count against.
 #[derive(Clone)]
 pub(crate) struct BudgetAccount {
-    pub(crate) budget: Arc<Budget>,
+    /// Returns the pool once the node has started.
+    pub(crate) budget: Arc<dyn Fn() -> Option<Budget> + Send + Sync>,
     pub(crate) owner: String,
     pub(crate) address: IpAddr,
 }
 
 impl BudgetAccount {
     async fn reserve(self, bytes: usize) -> Option<Permit> {
-        let permit = self.budget.reserve(&self.owner, bytes, MEMORY_WAIT).await;
+        let budget = (self.budget)()?;
+        let permit = budget.reserve(&self.owner, bytes, MEMORY_WAIT).await;
         if permit.is_none() {
             drop(Overload::Requests.refuse(&self.address));
         }
@@ -236,11 +238,12 @@ mod tests {
     const SHARE: usize = 100_000;
 
     /// A socket whose client has sent `input`.
-    async fn socket(budget: &Arc<Budget>, input: &[u8]) -> (WebSocket<DuplexStream>, DuplexStream) {
+    async fn socket(budget: &Budget, input: &[u8]) -> (WebSocket<DuplexStream>, DuplexStream) {
         let (server, mut client) = duplex(4 * SHARE);
         client.write_all(input).await.expect("written");
+        let budget = budget.clone();
         let account = BudgetAccount {
-            budget: Arc::clone(budget),
+            budget: Arc::new(move || Some(budget.clone())),
             owner: "client".to_owned(),
             address: IpAddr::from([127, 0, 0, 1]),
         };
@@ -249,7 +252,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_message_waits_until_an_earlier_one_is_dropped() {
-        let (budget, large) = (Arc::new(Budget::new(SHARE)), frame(0x82, &[7; SHARE]));
+        let (budget, large) = (Budget::new(SHARE), frame(0x82, &[7; SHARE]));
         let (mut first, _first_client) = socket(&budget, &large).await;
         let (mut second, _second_client) = socket(&budget, &large).await;
         let (mut small, _small_client) = socket(&budget, &frame(0x81, b"{}")).await;
@@ -266,7 +269,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unfinished_message_returns_its_memory_at_its_deadline() {
-        let (budget, large) = (Arc::new(Budget::new(SHARE)), frame(0x82, &[7; SHARE]));
+        let (budget, large) = (Budget::new(SHARE), frame(0x82, &[7; SHARE]));
         let (mut server, _client) = socket(&budget, &large[..10_000]).await;
         let short = Duration::from_millis(20);
         assert!(timeout(short, server.recv()).await.is_err());
@@ -279,7 +282,7 @@ mod tests {
     #[tokio::test]
     async fn pings_and_close_frames_get_replies() {
         let input = [frame(0x89, b"a"), frame(0x88, b"\x03\xe9")].concat();
-        let (mut server, mut client) = socket(&Arc::new(Budget::new(SHARE)), &input).await;
+        let (mut server, mut client) = socket(&Budget::new(SHARE), &input).await;
         assert!(matches!(server.recv().await, Some(Ok(Message::Ping(_)))));
         assert!(server.send(Message::text("b")).await);
         assert!(matches!(server.recv().await, Some(Ok(Message::Close(_)))));

@@ -33,10 +33,10 @@ use trellis_types::{ConnectionId, IncarnationId, NodeId, SessionId, Timestamp, T
 
 use self::read_queue::ReadQueue;
 use crate::{
-    CloseReason, ClusterClock, NodeSettings, PeerCalls, QueueMetrics, ServingState, WallClock,
-    budget::Budget,
+    BodyPool, CloseReason, ClusterClock, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
+    ServingState, WallClock,
     drain_policy::ClientDrain,
-    groups::{put_budget::PutBudgets, state::ShardingState},
+    groups::state::ShardingState,
     incidents::{IncidentReport, Incidents},
     leader::LeaderHandle,
     session::{Effects, PendingRead, Phase, ReadQuery, SessionTable},
@@ -49,8 +49,7 @@ pub(crate) struct NodeContext {
     pub(crate) node_id: NodeId,
     pub(crate) settings: NodeSettings,
     pub(crate) sessions: Mutex<SessionTable>,
-    pub(crate) budget: Arc<Budget>,
-    pub(crate) put_budgets: PutBudgets,
+    pub(crate) body_pool: Arc<BodyPool>,
     pub(crate) sharding: ShardingState,
     pub(crate) bodies: Arc<dyn BodyStore>,
     pub(crate) clock: ClusterClock,
@@ -115,18 +114,19 @@ impl NodeContext {
         settings: NodeSettings,
         bodies: Arc<dyn BodyStore>,
     ) -> Self {
-        let budget = Arc::new(Budget::new(settings.pending_bytes_max));
-        let sessions = SessionTable::new(
-            budget.clone(),
+        let metrics = NodeMetrics::default();
+        let body_pool = Arc::new(BodyPool::new(&settings, &metrics));
+        let mut sessions = SessionTable::new(
+            body_pool.ordinary().clone(),
             settings.commit_timeout,
             settings.connections_max,
         );
+        sessions.metrics = metrics;
         Self {
             node_id,
             settings,
             sessions: Mutex::new(sessions),
-            put_budgets: PutBudgets::new(budget.max()),
-            budget,
+            body_pool,
             sharding: ShardingState::default(),
             bodies,
             clock: ClusterClock::new(wall_clock),

@@ -29,8 +29,8 @@ use trellis_types::{ConnectionId, Epoch, JobId, NodeId, SessionId, Timestamp, Tu
 
 use crate::tasks::unused_tubes::{UnusedTubes, find_unused_tubes, serve_idle_references};
 use crate::{
-    CloseReason, Counters, DataPlaneObserver, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
-    ServingState, ShareExhausted, TubeKind, WallClock,
+    BodyPool, CloseReason, Counters, DataPlaneObserver, NodeMetrics, NodeSettings, PeerCalls,
+    QueueMetrics, ServingState, ShareExhausted, TubeKind, WallClock,
     context::{NodeContext, RunningParts},
     leader::LeaderEvent,
     session::Phase,
@@ -254,6 +254,11 @@ impl DataPlane {
     /// Returns the metrics of the data plane. Clones share them.
     pub fn metrics(&self) -> NodeMetrics {
         self.0.with_sessions(|sessions| sessions.metrics.clone())
+    }
+
+    /// Returns the pool from which all frontends reserve memory before they read a body.
+    pub fn body_pool(&self) -> &Arc<BodyPool> {
+        &self.0.body_pool
     }
 
     /// Returns this node's own command and connection counters.

@@ -18,12 +18,10 @@ use trellis_consensus::time;
 use trellis_queue::RoutingTable;
 use trellis_types::{ConnectionId, GroupId};
 
-use super::{
-    link::{self, client::RemoteSession, session::GroupSession},
-    put_budget::PutAccount,
-};
+use super::link::{self, client::RemoteSession, session::GroupSession};
 use crate::{
-    CloseReason, DataPlane, OpenSessionError, ReplySink, Session, SessionReply, SessionRequest,
+    CloseReason, DataPlane, OpenSessionError, PutTarget, ReplySink, Session, SessionReply,
+    SessionRequest,
     drain_policy::{CHECK_INTERVAL, ClientDrain},
     reply_queue::ReplyQueue,
     request::RequestStats,
@@ -52,15 +50,14 @@ pub(crate) fn connect(
     let id = home_session.session().id();
     let group_timeout = data_plane.0.settings.commit_timeout;
     let router = Router::new(home, table, group_timeout);
-    let puts = PutAccount::new(&data_plane.0.put_budgets, router.put_target());
-    let puts = Arc::new(Mutex::new(puts));
+    let put_target = Arc::new(Mutex::new(router.put_target()));
     let task = RouterTask {
         data_plane: data_plane.clone(),
         reply_queue: reply_queue.clone(),
         home,
         id,
         router,
-        puts: puts.clone(),
+        put_target: put_target.clone(),
         home_session: Some(home_session),
         remote_sessions: BTreeMap::new(),
         last_session_number: 0,
@@ -79,7 +76,7 @@ pub(crate) fn connect(
         reply_queue,
         data_plane.0.clone(),
         RouterHandle(sender),
-        puts,
+        put_target,
     ))
 }
 
@@ -100,7 +97,7 @@ struct RouterTask {
     home: GroupId,
     id: ConnectionId,
     router: Router,
-    puts: Arc<Mutex<PutAccount>>,
+    put_target: Arc<Mutex<PutTarget>>,
     /// The session in the home group, which is on this node.
     home_session: Option<GroupSession>,
     /// The sessions in other groups, each with its number.
@@ -272,9 +269,8 @@ impl RouterTask {
         // itself.
         self.record_stats(&mut stats);
         self.send_batch(&mut batch);
-        // Release the memory budget of answered puts before delivering the replies, because the
-        // client may send its next put as soon as it has a reply.
-        self.update_put_account(replies.len());
+        // The client may send a put as soon as it has the reply to `use`.
+        *self.put_target.lock() = self.router.put_target();
         let mut must_deliver = !replies.is_empty() && self.reply_queue.push(replies.into_iter());
         self.reply_queue
             .set_full(self.router.is_full() && close_reason.is_none());
@@ -298,12 +294,6 @@ impl RouterTask {
             }
         }
         close_reason.is_some()
-    }
-
-    fn update_put_account(&self, replies: usize) {
-        let mut puts = self.puts.lock();
-        puts.on_replies(replies);
-        puts.set_target(&self.data_plane.0.put_budgets, self.router.put_target());
     }
 
     fn record_stats(&self, stats: &mut Vec<RequestStats>) {

@@ -43,7 +43,6 @@ mod merge;
 pub(crate) mod notify;
 mod overview;
 pub(crate) mod probe;
-pub(crate) mod put_budget;
 pub(crate) mod reachability;
 mod replace;
 mod replace_report;

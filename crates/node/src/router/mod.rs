@@ -47,7 +47,7 @@ use self::{
     pending::{Confirmation, MultiGroupReserve},
 };
 use crate::{
-    ClientRights, CloseReason, SessionReply, SessionRequest, TubeRefChange, WriteTag,
+    ClientRights, CloseReason, PutTarget, SessionReply, SessionRequest, TubeRefChange, WriteTag,
     request::RequestStats, spare_capacity::SpareCapacity as _,
 };
 
@@ -253,9 +253,12 @@ impl Router {
         self.table.version
     }
 
-    /// Returns the group that accepts puts to the used tube, or `None` during its reassignment.
-    pub(crate) fn put_target(&self) -> Option<GroupId> {
-        self.table.put_target(&self.used)
+    pub(crate) fn put_target(&self) -> PutTarget {
+        match self.table.put_target(&self.used) {
+            Some(group) if group == self.home => PutTarget::Local,
+            Some(group) => PutTarget::Remote(group),
+            None => PutTarget::Moving,
+        }
     }
 
     pub(crate) fn take_actions(&mut self) -> Vec<RouterAction> {

@@ -148,6 +148,13 @@ impl Router {
         let request = &slot.request;
         let command = match request {
             SessionRequest::Beanstalk(command) => command,
+            // The frontend has refused a put that a proxy has repeated. The error would say that
+            // the put had no effect, which is unknown.
+            SessionRequest::Invalid { .. }
+                if self.may_have_run_elsewhere(index, self.table.owner(&self.used)) =>
+            {
+                return Plan::Reply(SessionReply::NotResumed(ResumeRefusal::OtherGroup));
+            }
             SessionRequest::Invalid { error, .. } => {
                 return Plan::Reply(SessionReply::Invalid(*error));
             }

@@ -63,7 +63,8 @@ impl Router {
     /// knows an older one.
     fn tag_of_rerouted(&self, index: usize) -> Option<&WriteTag> {
         let slot = &self.slots[index];
-        let names_tube = slot.request.properties().writes_tube;
+        let is_refused_put = matches!(slot.request, SessionRequest::Invalid { .. });
+        let names_tube = is_refused_put || slot.request.properties().writes_tube;
         let tag = slot.tag.as_deref();
         tag.filter(|tag| names_tube && tag.routing_version != self.table.version)
     }

@@ -105,7 +105,6 @@ impl SessionTable {
         let Some(batch) = self.outbound.batches.inflight.pop_front() else {
             return;
         };
-        self.outbound.budget.release(batch.budget_bytes);
         if let Some(waiting_since) = batch.oldest_waiting_since {
             self.metrics
                 .observe_commit(entry.now.saturating_duration_since(waiting_since));

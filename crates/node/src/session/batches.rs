@@ -58,8 +58,10 @@ pub(crate) struct UnsentBatch {
     builder: BatchBuilder,
     /// The total weight of its commands, which estimates the cost of applying them.
     weight: usize,
-    /// The bytes charged to the node's budget for this batch.
-    budget_bytes: usize,
+    /// The estimated size of its commands.
+    memory_bytes: usize,
+    /// The bytes to which the permits of closed sessions' commands are attached.
+    permits: Vec<Bytes>,
 }
 
 /// A batch that a leader may have received. Its sequence number and bytes never change.
@@ -70,7 +72,8 @@ pub(crate) struct InflightBatch {
     pub(crate) bytes: Bytes,
     pub(crate) items: Vec<PendingItem>,
     pub(crate) oldest_waiting_since: Option<Instant>,
-    pub(crate) budget_bytes: usize,
+    memory_bytes: usize,
+    permits: Vec<Bytes>,
 }
 
 /// The unapplied batches of one incarnation, in order.
@@ -183,23 +186,22 @@ impl BatchQueue {
             bytes: batch.builder.finish(incarnation, self.last_seq),
             items: batch.items,
             oldest_waiting_since: batch.oldest_waiting_since,
-            budget_bytes: batch.budget_bytes,
+            memory_bytes: batch.memory_bytes,
+            permits: batch.permits,
         });
         self.inflight.back()
     }
 
     /// Encodes the unsent batches again, dropping the requests for which `command_for` returns
-    /// `None`. Returns the budget bytes that this frees.
+    /// `None`.
     ///
     /// `command_for` receives the batch ID, session and slot number. The remaining items stay in
     /// their batches, because the commands after a reserve must not be separated from it.
     pub(crate) fn rebuild_unsent(
         &mut self,
         mut command_for: impl FnMut(u64, ConnectionId, u64) -> Option<(Command, Option<Instant>, usize)>,
-    ) -> usize {
-        let mut freed_bytes = 0;
+    ) {
         for batch in &mut self.unsent {
-            freed_bytes += batch.budget_bytes;
             let mut rebuilt = UnsentBatch::new(batch.id);
             for pending in batch.items.drain(..) {
                 let (item, waiting_since, bytes) = match &pending {
@@ -220,24 +222,26 @@ impl BatchQueue {
                 };
                 rebuilt.push(&item, pending, waiting_since, bytes);
             }
-            freed_bytes -= rebuilt.budget_bytes;
             *batch = rebuilt;
         }
         self.unsent.retain(|batch| !batch.items.is_empty());
-        freed_bytes
     }
 
-    /// Returns the bytes charged to the node's budget for all batches.
-    pub(crate) fn budget_bytes(&self) -> usize {
-        self.unsent
-            .iter()
-            .map(|batch| batch.budget_bytes)
-            .sum::<usize>()
-            + self
-                .inflight
-                .iter()
-                .map(|batch| batch.budget_bytes)
-                .sum::<usize>()
+    /// Returns the estimated size of all unapplied commands.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let unsent = self.unsent.iter().map(|batch| batch.memory_bytes);
+        let inflight = self.inflight.iter().map(|batch| batch.memory_bytes);
+        unsent.chain(inflight).sum()
+    }
+
+    /// Keeps the permit for a closed session's command until the batch `id` is applied, or is
+    /// rebuilt without that command.
+    pub(crate) fn keep_permit(&mut self, id: u64, permit: Bytes) {
+        if let Some(batch) = self.inflight.iter_mut().find(|batch| batch.id == id) {
+            batch.permits.push(permit);
+        } else if let Some(batch) = self.unsent.iter_mut().find(|batch| batch.id == id) {
+            batch.permits.push(permit);
+        }
     }
 
     /// Discards all batches and restarts the sequence numbers for a new incarnation. Local IDs keep
@@ -306,7 +310,8 @@ impl UnsentBatch {
             oldest_waiting_since: None,
             builder: BatchBuilder::new(),
             weight: 0,
-            budget_bytes: 0,
+            memory_bytes: 0,
+            permits: Vec::new(),
         }
     }
 
@@ -331,7 +336,7 @@ impl UnsentBatch {
         self.builder.push(item);
         self.weight += item.command.properties().weight;
         self.items.push(pending);
-        self.budget_bytes += bytes;
+        self.memory_bytes += bytes;
         if let Some(waiting_since) = waiting_since {
             self.oldest_waiting_since = Some(
                 self.oldest_waiting_since

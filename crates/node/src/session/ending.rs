@@ -99,6 +99,9 @@ impl SessionTable {
                 self.counters.workers -= u64::from(session.is_worker);
             }
         }
+        for slot in &session.slots {
+            slot.leave_permit(&mut self.outbound);
+        }
         let mut remove_ref = |tube, kind| match cause {
             EndCause::ByCluster | EndCause::Detached => self.outbound.abandon_tube_ref(tube, kind),
             EndCause::Finished | EndCause::Disconnected => {

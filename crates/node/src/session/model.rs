@@ -78,7 +78,7 @@ impl ModelSessionTable {
 
     /// Creates a table without an incarnation. `start` is the instant at which `now` is zero.
     pub fn new(start: Instant) -> Self {
-        let mut table = SessionTable::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100);
+        let mut table = SessionTable::new(Budget::new(1024), COMMIT_TIMEOUT, 100);
         table.orphan_ms = Self::ORPHAN_MS;
         Self {
             table,
@@ -456,7 +456,6 @@ impl Clone for ModelSessionTable {
         outbound.batches = old.outbound.batches.clone();
         outbound.tubes = old.outbound.tubes.clone();
         outbound.level = old.outbound.level;
-        outbound.budget.charge(old.outbound.batches.budget_bytes());
         // A struct literal, so that a new field of the table does not compile until it is copied
         // here.
         copy.table = SessionTable {

@@ -1,6 +1,6 @@
 //! The outgoing side of the session table: batches, tube references and the memory that they use.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
 use trellis_queue::{BatchItem, Feature};
 use trellis_types::{ConnectionId, TubeName};
@@ -9,7 +9,7 @@ use super::{
     batches::{BatchQueue, INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::{TubeRefKind, TubeRefs},
 };
-use crate::budget::{Budget, Charge};
+use crate::budget::Budget;
 
 /// The log is *congested* once this node's unapplied commands reach this number or this size.
 const CONGESTED_COMMANDS: usize = 4_096;
@@ -19,10 +19,8 @@ const CONGESTED_BYTES: usize = 2 * 1024 * 1024;
 pub(crate) struct Outbound {
     pub(crate) batches: BatchQueue,
     pub(crate) tubes: TubeRefs,
-    pub(crate) budget: Arc<Budget>,
-    /// Counts the bytes of *held* requests, which wait in their sessions while the log is
-    /// congested.
-    held: Arc<Budget>,
+    /// The body pool. The commands of closed sessions are charged to it.
+    pub(crate) budget: Budget,
     /// The cluster's feature level, as of the last entry or snapshot.
     pub(super) level: u32,
 }
@@ -31,7 +29,7 @@ impl Outbound {
     /// Whether the log is congested. Pipelined requests should then wait in their sessions, because
     /// submitting them would only delay the next command of every other client.
     pub(crate) fn is_congested(&self) -> bool {
-        if self.budget.used() >= CONGESTED_BYTES {
+        if self.batches.memory_bytes() >= CONGESTED_BYTES {
             return true;
         }
         let unsent = self.batches.unsent.iter().map(|batch| batch.items.len());
@@ -39,19 +37,8 @@ impl Outbound {
         unsent.chain(inflight).sum::<usize>() >= CONGESTED_COMMANDS
     }
 
-    /// Counts `bytes` of requests that are held back in their session while the log is congested.
-    /// Returns `None` if too many bytes are held already. The caller must then submit the requests,
-    /// because only submitted requests make the node stop reading from clients when memory is
-    /// short.
-    pub(crate) fn try_hold(&self, bytes: usize) -> Option<Charge> {
-        self.held
-            .has_capacity()
-            .then(|| Charge::new(self.held.clone(), bytes))
-    }
-
-    pub(crate) fn new(budget: Arc<Budget>) -> Self {
+    pub(crate) fn new(budget: Budget) -> Self {
         Self {
-            held: Arc::new(Budget::new(budget.max())),
             batches: BatchQueue::default(),
             tubes: TubeRefs::default(),
             budget,
@@ -63,7 +50,7 @@ impl Outbound {
         feature.is_enabled_at(self.level)
     }
 
-    /// Charges `bytes` to the budget and adds an item to a batch. Returns the batch's ID.
+    /// Adds an item of about `bytes` to a batch. Returns the batch's ID.
     pub(crate) fn push(
         &mut self,
         item: &BatchItem,
@@ -71,7 +58,6 @@ impl Outbound {
         waiting_since: Option<Instant>,
         bytes: usize,
     ) -> u64 {
-        self.budget.charge(bytes);
         self.batches.push(item, pending, waiting_since, bytes)
     }
 
@@ -137,7 +123,6 @@ impl Outbound {
 
     /// Discards all batches and tube references, because the incarnation has ended.
     pub(crate) fn reset(&mut self) {
-        self.budget.release(self.batches.budget_bytes());
         self.batches.reset();
         self.tubes.clear();
     }

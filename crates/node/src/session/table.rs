@@ -103,11 +103,7 @@ pub(crate) struct SessionTable {
 }
 
 impl SessionTable {
-    pub(crate) fn new(
-        budget: Arc<Budget>,
-        commit_timeout: Duration,
-        connections_max: usize,
-    ) -> Self {
+    pub(crate) fn new(budget: Budget, commit_timeout: Duration, connections_max: usize) -> Self {
         Self {
             phase: Phase::Fenced,
             sessions: FxHashMap::default(),

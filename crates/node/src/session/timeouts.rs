@@ -84,6 +84,7 @@ impl SessionTable {
                     // An API session gets only the close reason, because its frontend takes
                     // `InternalError` to mean that the command had no effect.
                     if session.kind != SessionKind::Api {
+                        session.slots[index].leave_permit(&mut self.outbound);
                         session.slots[index].state =
                             RequestState::Done(SessionReply::InternalError);
                         session.collect_replies();
@@ -111,7 +112,7 @@ impl SessionTable {
         }
         if needs_rebuild {
             let sessions = &self.sessions;
-            let freed_bytes = self.outbound.batches.rebuild_unsent(|batch, id, slot| {
+            self.outbound.batches.rebuild_unsent(|batch, id, slot| {
                 let Some(session) = sessions.get(&id) else {
                     // The session has ended. Its command cannot be encoded again without the
                     // session's slot, so it is dropped. That is intended: the command was never
@@ -121,7 +122,6 @@ impl SessionTable {
                 };
                 session.unsent_command(session.slot_index(slot)?, batch)
             });
-            self.outbound.budget.release(freed_bytes);
         }
         for id in to_drive {
             self.drive(id, now, Some(cutoff));

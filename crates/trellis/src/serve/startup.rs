@@ -20,6 +20,7 @@ use super::{
     backups::BackupSource,
     control::{NodeControl, run_until_stopped},
     layer_settings::{consensus_settings, member_settings, node_settings},
+    memory_probe,
     metrics::MetricsCollector,
     open::{check_can_rejoin, open_store, will_open_empty},
     process::PidFile,
@@ -175,6 +176,7 @@ pub(super) async fn run(
     // A single-node cluster can serve at once, but must not report readiness before the client port
     // is open.
     node.set_listening(false);
+    memory_probe::install(node.data_plane(), &settings);
     node.cluster().add_inspector(scrubber.clone());
     tokio::spawn(Arc::clone(&scrubber).hand_over_while_damaged(node.cluster().clone()));
     tokio::spawn(scrubber.run());

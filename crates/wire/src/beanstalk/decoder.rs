@@ -72,8 +72,11 @@ enum State {
     LongLine { after_cr: bool },
     /// Waiting for the body of a put and its CRLF.
     Body(PutHeader),
-    /// Discarding an oversized body. `remaining` includes the two bytes after it.
-    SkipBody { remaining: u64 },
+    /// Discarding an oversized or refused body. `remaining` includes the two bytes after it.
+    SkipBody {
+        remaining: u64,
+        error: ProtocolError,
+    },
     /// Discarding all input, because the client uses another protocol.
     Discard,
 }
@@ -149,22 +152,39 @@ impl Decoder {
         }
     }
 
-    /// Returns the body length of the put whose command line the next step will decode. Returns
-    /// `None` if that step starts anything else, or will discard the body.
-    pub fn peek_body_bytes(&self) -> Option<u32> {
-        let State::Line { scanned } = self.state else {
-            return None;
-        };
-        // Only a put has a body. Skip parsing other commands here, because `step` will parse them.
-        if !self.buffer.starts_with(b"put") {
-            return None;
-        }
+    /// Decodes the next line if it is that of a valid put, so that the caller can decide on the
+    /// body before [`Self::step`] takes it. Returns [`Self::announced_body_bytes`].
+    pub fn start_body(&mut self) -> Option<u32> {
         let window = &self.buffer[..self.buffer.len().min(LINE_BYTES_MAX)];
-        match parser::parse(&window[..find_crlf(window, scanned)?]) {
-            Ok(ParsedLine::Put(header)) if header.body_bytes <= self.body_bytes_max => {
-                Some(header.body_bytes)
+        if let State::Line { scanned } = self.state
+            && window.starts_with(b"put")
+            && let Some(length) = find_crlf(window, scanned)
+            && let Ok(ParsedLine::Put(header)) = parser::parse(&window[..length])
+            && header.body_bytes <= self.body_bytes_max
+        {
+            if self.proxy_lines == ProxyLines::Hello {
+                self.proxy_lines = ProxyLines::None;
             }
-            _ => None,
+            self.leading_empty_lines = None;
+            self.buffer.advance(length + 2);
+            self.state = State::Body(header);
+        }
+        self.announced_body_bytes()
+    }
+
+    /// Discards the current body as it arrives. A step reports `error` after its end.
+    pub fn refuse_body(&mut self, error: ProtocolError) {
+        if let State::Body(header) = self.state {
+            let remaining = u64::from(header.body_bytes) + 2;
+            self.state = State::SkipBody { remaining, error };
+        }
+    }
+
+    /// Returns how many bytes of an oversized or refused body remain to be discarded.
+    pub fn bytes_to_discard(&self) -> u64 {
+        match self.state {
+            State::SkipBody { remaining, .. } => remaining,
+            _ => 0,
         }
     }
 
@@ -228,6 +248,7 @@ impl Decoder {
                         {
                             self.state = State::SkipBody {
                                 remaining: u64::from(header.body_bytes) + 2,
+                                error: ProtocolError::JobTooBig,
                             };
                         }
                         Ok(ParsedLine::Put(header)) => self.state = State::Body(header),
@@ -290,12 +311,13 @@ impl Decoder {
                     self.buffer.clear();
                     return DecodeStep::NeedMore;
                 }
-                State::SkipBody { remaining } => {
+                State::SkipBody { remaining, error } => {
                     let available = self.buffer.len() as u64;
                     if available < remaining {
                         self.buffer.clear();
                         self.state = State::SkipBody {
                             remaining: remaining - available,
+                            error,
                         };
                         return DecodeStep::NeedMore;
                     }
@@ -303,7 +325,7 @@ impl Decoder {
                     self.buffer.advance(remaining as usize);
                     self.state = State::Line { scanned: 0 };
                     return DecodeStep::Error {
-                        error: ProtocolError::JobTooBig,
+                        error,
                         counter: Some(StatsCounter::Put),
                     };
                 }

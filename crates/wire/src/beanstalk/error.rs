@@ -11,8 +11,10 @@ pub enum ProtocolError {
     ExpectedCrlf,
     /// The body exceeds the size limit. It was read and discarded.
     JobTooBig,
-    /// The node has no memory for the request. The decoder never returns this.
+    /// The node has no memory for the request.
     OutOfMemory,
+    /// The node is too busy to receive the body. It was read and discarded.
+    Draining,
 }
 
 impl ProtocolError {

@@ -69,6 +69,7 @@ impl From<ProtocolError> for Reply {
             ProtocolError::ExpectedCrlf => Self::ExpectedCrlf,
             ProtocolError::JobTooBig => Self::JobTooBig,
             ProtocolError::OutOfMemory => Self::OutOfMemory,
+            ProtocolError::Draining => Self::Draining,
         }
     }
 }

@@ -20,7 +20,7 @@ use trellis_rpc::{
     pb::{ForwardedCaller, ForwardedChunk, ForwardedRequest, WorkerDownstream, WorkerUpstream},
     responder_cluster,
 };
-use trellis_types::GroupId;
+use trellis_types::{GroupId, limits};
 
 use crate::groups::{Groups, PeerApi};
 
@@ -216,8 +216,13 @@ impl ForwardedResponse {
 /// drops the call.
 pub(super) async fn serve_request(
     groups: &Groups,
-    request: ForwardedRequest,
+    mut request: ForwardedRequest,
 ) -> Result<BoxStream<'static, Result<ForwardedChunk, Status>>, Status> {
+    if request.body.len() > limits::UNBUDGETED_BYTES {
+        let pool = groups.data_plane.body_pool();
+        pool.admit_forwarded(&mut request.body)
+            .map_err(|refusal| Status::unavailable(refusal.to_string()))?;
+    }
     let response = api(groups)?.serve_request(request).await;
     let routing = groups.routing();
     let routing_version = routing.map_or(0, |(_, table)| table.version);

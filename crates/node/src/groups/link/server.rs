@@ -18,10 +18,11 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 use trellis_consensus::blocking;
 use trellis_rpc::pb;
+use trellis_wire::beanstalk::Request;
 
 use super::{client::BATCH_BYTES, codec, session::GroupSession};
 use crate::{
-    CloseReason, DataPlane, SessionReply,
+    BodyPool, CloseReason, DataPlane, SessionReply, SessionRequest,
     router::{EventCallback, GroupEvent, GroupRequest, GroupSessionEnd},
     session::{Phase, SessionTable},
 };
@@ -123,7 +124,12 @@ impl ServedSessions {
             }
         };
         match (codec::decode_group_request(request), group_session) {
-            (Some(request), Some(group_session)) => group_session.handle(request),
+            (Some(mut request), Some(group_session)) => {
+                if let GroupRequest::Requests(requests) = &mut request {
+                    admit_puts(self.data_plane.body_pool(), requests);
+                }
+                group_session.handle(request);
+            }
             // The request comes from a newer version and cannot be decoded.
             (None, group_session) => {
                 if group_session.take().is_some() {
@@ -131,6 +137,21 @@ impl ServedSessions {
                 }
             }
             (Some(_), None) => {}
+        }
+    }
+}
+
+/// Gives each put a permit, or replaces the put with its refusal.
+fn admit_puts(pool: &BodyPool, requests: &mut [SessionRequest]) {
+    for request in requests {
+        if let SessionRequest::Routed(routed) = request
+            && let Request::Put { body, .. } = &mut routed.request
+            && let Err(refusal) = pool.admit_forwarded(body)
+        {
+            *request = SessionRequest::Invalid {
+                error: refusal.into(),
+                counter: None,
+            };
         }
     }
 }

@@ -31,6 +31,21 @@ impl ShardedFixture {
 
     /// Sends the first write of the session, from a proxy that knows the first routing table.
     fn first_put_replies(&mut self, client: usize, is_repeated: bool) -> Vec<String> {
+        let put = Request::Put {
+            priority: Priority(0),
+            delay: Seconds(0),
+            ttr: Seconds(9),
+            body: "job".into(),
+        };
+        self.first_write(client, is_repeated, put.into())
+    }
+
+    fn first_write(
+        &mut self,
+        client: usize,
+        is_repeated: bool,
+        request: SessionRequest,
+    ) -> Vec<String> {
         let time = self.groups[&HOME].machine.now();
         let write = WriteNumber {
             number: 1,
@@ -43,15 +58,9 @@ impl ShardedFixture {
             routing_version: 1,
             is_repeated,
         };
-        let put = Request::Put {
-            priority: Priority(0),
-            delay: Seconds(0),
-            ttr: Seconds(9),
-            body: "job".into(),
-        };
         self.request(
             client,
-            SessionRequest::Numbered(Box::new(tag), Box::new(put.into())),
+            SessionRequest::Numbered(Box::new(tag), Box::new(request)),
         )
     }
 
@@ -120,5 +129,23 @@ fn a_delayed_write_does_not_follow_its_tube_to_another_group_after_a_resume() {
             fixture.total_jobs(),
             [is_resumed, !is_resumed].map(u64::from)
         );
+    }
+}
+
+#[test]
+fn a_lack_of_memory_does_not_deny_a_put_that_another_group_may_have_stored() {
+    for (name, is_repeated, expected) in [
+        ("home", true, "Draining"),
+        ("away", false, "Draining"),
+        ("away", true, "OtherGroup"),
+    ] {
+        let mut fixture = ShardedFixture::new();
+        let client = fixture.producer(name);
+        let refused = SessionRequest::Invalid {
+            error: crate::BodyRefusal::LowMemory.into(),
+            counter: None,
+        };
+        let replies = fixture.first_write(client, is_repeated, refused);
+        assert!(replies.concat().contains(expected), "{name}: {replies:?}");
     }
 }

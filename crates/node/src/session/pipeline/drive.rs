@@ -37,7 +37,7 @@ impl SessionState {
         // Requests that are held back by congestion have no timeout of their own, because a busy
         // log must not fail them. They fail when an earlier request times out. Otherwise each of
         // them would wait for a whole timeout in turn.
-        let fails_held = self.held.take().is_some() && context.timeout_cutoff.is_some();
+        let fails_held = std::mem::take(&mut self.is_held) && context.timeout_cutoff.is_some();
         while self.queued > 0 && !self.is_reading() {
             let index = self.slots.len() - self.queued;
             if index == 0
@@ -91,12 +91,8 @@ impl SessionState {
         if self.kick_inflight || (kick_progress.is_throttled(context.now) && !self.closing) {
             return false;
         }
-        if !timed_out
-            && self.may_hold(index, bytes)
-            && context.outbound.is_congested()
-            && let Some(charge) = context.outbound.try_hold(self.queued_bytes)
-        {
-            self.held = Some(charge);
+        if !timed_out && self.may_hold(index, bytes) && context.outbound.is_congested() {
+            self.is_held = true;
             return false;
         }
         let action = match &self.rights {

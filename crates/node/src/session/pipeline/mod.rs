@@ -38,7 +38,8 @@ use std::{
     time::Instant,
 };
 
-use trellis_types::{ConnectionId, JobId, Seconds, SessionId, TubeName};
+use bytes::Bytes;
+use trellis_types::{ConnectionId, JobId, Seconds, SessionId, TubeName, limits};
 use trellis_wire::beanstalk::Request;
 
 use self::kick_progress::KickProgress;
@@ -51,7 +52,7 @@ use super::{
 };
 use crate::{
     ClientRights, CloseReason, Counters, NodeMetrics, SessionReply, SessionRequest, WriteTag,
-    budget::Charge, reply_queue::ReplyQueue, spare_capacity::SpareCapacity as _,
+    reply_queue::ReplyQueue, spare_capacity::SpareCapacity as _,
 };
 
 pub(crate) use undelivered::RevokeOutcome;
@@ -114,9 +115,8 @@ pub(crate) struct SessionState {
     reserve_chunk_size: usize,
     /// A chunk of a large kick is submitted and not yet applied. Later requests must wait.
     kick_inflight: bool,
-    /// Accounts for the memory of requests that are held back because the Raft log is congested.
-    /// `None` if no request is held back.
-    held: Option<Charge>,
+    /// The queued requests are held back because the Raft log is congested.
+    is_held: bool,
     /// The replies that have left their slots and are not in the reply queue yet.
     ready_replies: Vec<SessionReply>,
     /// Whether the session is on the table's list of sessions to drive after the current entry.
@@ -175,6 +175,29 @@ pub(crate) struct Slot {
     undo: Option<Undo>,
     /// Used only by a kick that runs in chunks.
     kick_progress: KickProgress,
+}
+
+impl Slot {
+    /// Keeps a submitted request counted after its session has ended, because its batch has a copy.
+    /// A request that carries no permit is charged to the body pool.
+    pub(crate) fn leave_permit(&self, outbound: &mut Outbound) {
+        let RequestState::Submitted { batch } = self.state else {
+            return;
+        };
+        let permit = match self.request.as_beanstalk() {
+            Some(Request::Put { body, .. }) if body.len() > limits::UNBUDGETED_BYTES => {
+                body.clone()
+            }
+            _ => {
+                let bytes = self.request.memory_bytes();
+                outbound
+                    .budget
+                    .charge("closed sessions", bytes)
+                    .attach(Bytes::new())
+            }
+        };
+        outbound.batches.keep_permit(batch, permit);
+    }
 }
 
 pub(crate) enum RequestState {
@@ -254,7 +277,7 @@ impl SessionState {
             undelivered_jobs: Vec::new(),
             reserve_chunk_size: usize::MAX,
             kick_inflight: false,
-            held: None,
+            is_held: false,
             ready_replies: Vec::new(),
             dirty: false,
             kind: SessionKind::Beanstalk,

@@ -50,7 +50,7 @@ impl SessionState {
             undelivered_jobs: self.undelivered_jobs.clone(),
             reserve_chunk_size: self.reserve_chunk_size,
             kick_inflight: self.kick_inflight,
-            held: self.held.clone(),
+            is_held: self.is_held,
             ready_replies: Vec::new(),
             dirty: self.dirty,
             kind: self.kind,
@@ -65,7 +65,7 @@ impl SessionState {
         (self.id, self.first_slot_number, self.queued).hash(hash);
         (&self.used, &self.watched).hash(hash);
         (
-            (self.has_hung_up, self.held.is_some()),
+            (self.has_hung_up, self.is_held),
             self.closing,
             self.input_ended,
             self.cancel_pending,

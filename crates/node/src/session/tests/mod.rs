@@ -131,7 +131,7 @@ impl SessionFixture {
 
     pub(super) fn without_lease(level: u32) -> Self {
         let mut fixture = Self {
-            table: SessionTable::new(Arc::new(Budget::default()), COMMIT_TIMEOUT, 100),
+            table: SessionTable::new(Budget::new(1024), COMMIT_TIMEOUT, 100),
             machine: Machine::new(),
             // The offset ensures that subtracting a timeout from `now` cannot underflow.
             now: Instant::now() + Duration::from_secs(1_000),

@@ -73,25 +73,6 @@ fn congestion_holds_only_deep_or_large_requests_of_a_client_that_has_not_hung_up
 }
 
 #[test]
-fn held_requests_of_many_clients_stop_the_node_from_reading() {
-    const BODY_BYTES: usize = 16 * 1024 * 1024;
-    let mut fixture = SessionFixture::new();
-    let budget = fixture.table.outbound.budget.clone();
-    let large = put_of_size(BODY_BYTES);
-    congest(&mut fixture);
-    // Each client sends a tiny put and then a large one. Only the large puts, which congestion can
-    // hold back, are enough to use up the budget.
-    for _ in 0..2 * budget.max() / BODY_BYTES {
-        let client = fixture.connect();
-        fixture.send(&client, [put("x"), large.clone()]);
-    }
-    assert!(!budget.has_capacity());
-    assert!(fixture.table.outbound.try_hold(1).is_none());
-    fixture.commit_all();
-    assert!(fixture.table.outbound.try_hold(1).is_some());
-}
-
-#[test]
 fn held_requests_fail_with_an_earlier_one_that_times_out() {
     let mut fixture = SessionFixture::new();
     congest(&mut fixture);
@@ -490,32 +471,44 @@ fn reading_pauses_at_the_pipeline_and_read_ahead_limits() {
         bob.reply_queue.is_full(),
         "64 KiB queued after a blocked reserve reach the read-ahead limit"
     );
-    assert!(
-        fixture.table.outbound.budget.has_capacity(),
-        "queued requests are not charged to the node's budget"
-    );
     fixture.send(&ann, [Request::Use(tube("empty")), put("x")]);
     fixture.commit_all();
     assert!(!bob.reply_queue.is_full());
 }
 
 #[test]
-fn applying_a_command_releases_its_budget() {
+fn a_put_with_an_unknown_outcome_keeps_its_permit_until_it_is_applied() {
     let mut fixture = SessionFixture::new();
+    let budget = Budget::new(1);
     let ann = fixture.connect();
-    let body = Bytes::from(vec![0; limits::NODE_PENDING_BYTES_MAX]);
-    fixture.send(
-        &ann,
-        [Request::Put {
-            priority: Priority(0),
-            delay: Seconds(0),
-            ttr: Seconds(1),
-            body,
-        }],
-    );
-    assert!(!fixture.table.outbound.budget.has_capacity());
+    let mut request = put_of_size(5_000);
+    if let Request::Put { body, .. } = &mut request {
+        *body = budget.charge("ann", 5_000).attach(body.clone());
+    }
+    fixture.send(&ann, [request]);
+    fixture.send_batches();
+    fixture.advance(5_000);
+    assert_eq!(fixture.table.outstanding().0, 0, "the session is closed");
+    assert!(budget.is_overdrawn());
     fixture.commit_all();
-    assert!(fixture.table.outbound.budget.has_capacity());
+    assert!(!budget.is_overdrawn());
+}
+
+#[test]
+fn the_put_of_a_closed_session_counts_until_it_is_applied() {
+    for is_sent in [false, true] {
+        let mut fixture = SessionFixture::new();
+        let ann = fixture.connect();
+        fixture.send(&ann, [put_of_size(4_000)]);
+        if is_sent {
+            fixture.send_batches();
+        }
+        fixture.disconnect(&ann);
+        fixture.send_batches();
+        assert!(fixture.table.outbound.budget.is_overdrawn());
+        fixture.commit_all();
+        assert!(!fixture.table.outbound.budget.is_overdrawn());
+    }
 }
 
 #[test]

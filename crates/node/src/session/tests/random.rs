@@ -354,7 +354,7 @@ impl RandomRun {
                 );
             }
         }
-        assert_eq!(table.outbound.batches.budget_bytes(), 0);
+        assert_eq!(table.outbound.batches.memory_bytes(), 0);
 
         // A node keeps idle references for a time.
         self.fixture.table.submit_all_cleanup();

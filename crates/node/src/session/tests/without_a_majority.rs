@@ -25,7 +25,7 @@ fn an_unsent_command_times_out_and_never_takes_effect() {
     fixture.commit_all();
     assert_eq!(ann.take_replies(), ["inserted 1"]);
     assert_eq!(fixture.machine.server().total_jobs, 1);
-    assert!(fixture.table.outbound.budget.has_capacity());
+    assert_eq!(fixture.table.outbound.batches.memory_bytes(), 0);
 }
 
 #[test]

@@ -233,3 +233,22 @@ fn edge_53_five_hundred_pipelined_puts_are_decoded() {
     let expected: Vec<_> = (0..500).map(|number| put(number, 0, 1, b"abc")).collect();
     assert_eq!(decode_all(&bytes), expected);
 }
+
+#[test]
+fn a_refused_body_is_discarded_however_much_of_it_has_arrived() {
+    let rest = b"quit\r\n\r\nlist-tube-used\r\n";
+    for arrived in 0..rest.len() {
+        let mut decoder = Decoder::new(10);
+        decoder.feed(b"put 0 0 1 6\r\n");
+        decoder.feed(&rest[..arrived]);
+        assert_eq!(decoder.start_body(), Some(6));
+        decoder.refuse_body(ProtocolError::Draining);
+        if arrived < 8 {
+            assert_eq!(decoder.step(), DecodeStep::NeedMore);
+        }
+        decoder.feed(&rest[arrived..]);
+        let refused = error_step(ProtocolError::Draining, Some(StatsCounter::Put));
+        assert_eq!(decoder.step(), refused);
+        assert_eq!(decoder.step(), list_tube_used());
+    }
+}

@@ -31,9 +31,12 @@ pub(crate) fn decode_requests(
         decoder.feed(chunk);
         loop {
             let before = decoder.buffered();
-            let expected_body = decoder.announced_body_bytes().or(decoder.peek_body_bytes());
+            // The results must be the same with and without `start_body`.
+            let starts_body = !chunk_sizes.is_empty();
+            let expected_body = starts_body.then(|| decoder.start_body()).flatten();
             let step = decoder.step();
             match &step {
+                _ if !starts_body => {}
                 DecodeStep::Request(trellis_wire::beanstalk::Request::Put { body, .. }) => {
                     assert_eq!(u32::try_from(body.len()).ok(), expected_body);
                 }

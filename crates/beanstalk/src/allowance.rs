@@ -1,5 +1,5 @@
-//! Limits the total number of some per-connection item, such as pipelined commands or watched
-//! tubes.
+//! Limits the total number of some per-connection item, such as pipelined commands, watched tubes
+//! or buffered bytes.
 //!
 //! Each connection is guaranteed a few items, and takes further ones from a shared pool.
 
