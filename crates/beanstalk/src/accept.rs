@@ -3,9 +3,9 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::{net::TcpStream, runtime::Handle, sync::OwnedSemaphorePermit, time::sleep};
+use tokio::{net::TcpStream, runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
-use trellis_service::ClientOrigin;
+use trellis_service::{ClientOrigin, PortKind};
 use trellis_tls::HandshakePool;
 
 use crate::{
@@ -24,10 +24,6 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a connection that exceeds its client's connection limit stays open before it is closed.
 /// The delay slows down libraries that reconnect at once.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
-
-/// Counts a socket from `accept` until it is closed, with or without a session. It is `None` if the
-/// frontend has no limit.
-type Descriptor = Option<OwnedSemaphorePermit>;
 
 /// The party to which a connection's remote address belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,28 +59,21 @@ pub(crate) async fn run<B: NodeHandle>(
         if let Some(handshakes) = handshakes {
             handshakes.wait_for_capacity().await;
         }
-        let accepted = listener.accept().await;
-        // Taking the permit first would let an idle listener keep it from the others.
-        let descriptor = match context.descriptors.get() {
-            Some(descriptors) => Arc::clone(descriptors).acquire_owned().await.ok(),
-            None => None,
-        };
-        match accepted {
+        match listener.accept().await {
+            Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
+            Ok((Socket::Unix(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
             Ok((Socket::Tcp(stream), Some(peer)))
                 if !context.proxies.is_empty() && context.proxies.allows(peer) =>
             {
                 let permit = Arc::clone(&context.pending_headers).acquire_owned().await;
                 let admission = admission.clone();
                 tokio::spawn(async move {
-                    let admitting =
-                        admission.admit_proxied(stream, descriptor, peer.to_canonical());
+                    let admitting = admission.admit_proxied(stream, peer.to_canonical());
                     admission.closed.run_until_cancelled(admitting).await;
                     drop(permit);
                 });
             }
-            Ok((socket, address)) => {
-                admission.admit(socket, descriptor, address, AddressOf::DirectClient)
-            }
+            Ok((socket, address)) => admission.admit(socket, address, AddressOf::DirectClient),
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 context.refusal_log.record(&error);
@@ -118,20 +107,10 @@ struct Admission<B> {
 impl<B: NodeHandle> Admission<B> {
     /// The header is mandatory. If it were optional, a balancer that omits it would let clients
     /// choose their address.
-    async fn admit_proxied(&self, mut stream: TcpStream, descriptor: Descriptor, peer: IpAddr) {
+    async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
         match proxy_header::read_client_address(&mut stream).await {
-            Ok(None) => self.admit(
-                Socket::Tcp(stream),
-                descriptor,
-                Some(peer),
-                AddressOf::Balancer,
-            ),
-            Ok(client) => self.admit(
-                Socket::Tcp(stream),
-                descriptor,
-                client,
-                AddressOf::BalancedClient,
-            ),
+            Ok(None) => self.admit(Socket::Tcp(stream), Some(peer), AddressOf::Balancer),
+            Ok(client) => self.admit(Socket::Tcp(stream), client, AddressOf::BalancedClient),
             Err(HeaderError::Closed) => {}
             Err(error) => {
                 let reason = format_args!("{peer} is in proxy_protocol_from, but {error}");
@@ -140,13 +119,7 @@ impl<B: NodeHandle> Admission<B> {
         }
     }
 
-    fn admit(
-        &self,
-        socket: Socket,
-        descriptor: Descriptor,
-        address: Option<IpAddr>,
-        address_of: AddressOf,
-    ) {
+    fn admit(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
         let address = address.map(|address| address.to_canonical());
         if let Some(address) = address.filter(|address| !self.context.allow.allows(*address)) {
             let reason = format_args!("{address} is not in listen_allow");
@@ -165,8 +138,7 @@ impl<B: NodeHandle> Admission<B> {
                     let handshake = handshakes.accept(stream);
                     match this.closed.run_until_cancelled(handshake).await {
                         Some(Ok(stream)) => {
-                            let socket = Socket::Tls(Box::new(stream));
-                            this.start_session(socket, descriptor, address, address_of);
+                            this.start_session(Socket::Tls(Box::new(stream)), address, address_of)
                         }
                         Some(Err(reason)) => {
                             let prefix =
@@ -179,28 +151,22 @@ impl<B: NodeHandle> Admission<B> {
                     }
                 });
             }
-            (_, socket) => self.start_session(socket, descriptor, address, address_of),
+            (_, socket) => self.start_session(socket, address, address_of),
         }
     }
 
-    fn close_later(&self, socket: Socket, descriptor: Descriptor) {
+    fn close_later(&self, socket: Socket) {
         if let Ok(permit) = Arc::clone(&self.context.delayed_closes).try_acquire_owned() {
             tokio::spawn(async move {
                 sleep(REFUSAL_DELAY).await;
-                drop((socket, descriptor, permit));
+                drop((socket, permit));
             });
         }
     }
 
     /// Opens a session and spawns the connection's task. The session comes first, so that a
     /// connection over the limit is closed at once and does not keep its descriptor.
-    fn start_session(
-        &self,
-        socket: Socket,
-        descriptor: Descriptor,
-        address: Option<IpAddr>,
-        address_of: AddressOf,
-    ) {
+    fn start_session(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
         let admitted = self.context.clients.get().map_or(Ok(None), |clients| {
             clients.admit(ClientOrigin {
                 address: address.filter(|_| address_of != AddressOf::Balancer),
@@ -212,7 +178,7 @@ impl<B: NodeHandle> Admission<B> {
             Ok(identity) => identity,
             Err(error) => {
                 self.context.refusal_log.record(&error);
-                return self.close_later(socket, descriptor);
+                return self.close_later(socket);
             }
         };
         if let Some(connection) =
@@ -223,10 +189,7 @@ impl<B: NodeHandle> Admission<B> {
                 "client connected"
             );
             let (context, closed) = (Arc::clone(&self.context), self.closed.clone());
-            tokio::spawn(async move {
-                connection::serve(connection, context, closed).await;
-                drop(descriptor);
-            });
+            tokio::spawn(connection::serve(connection, context, closed));
         }
     }
 }

@@ -35,7 +35,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 const UNPLACED_SOCKETS_MAX: usize = 4;
 
 /// Returns the most sockets that an HTTP port with this connection limit has open at once.
-pub fn sockets_max(connections_max: usize) -> usize {
+pub(crate) fn sockets_max(connections_max: usize) -> usize {
     connections_max + overflow_max(connections_max) + UNPLACED_SOCKETS_MAX
 }
 

@@ -25,6 +25,5 @@ pub use admin::{
     state::{AdminActions, AdminState},
 };
 pub use api::{port::ApiPort, settings::ApiSettings, streams::serve_api_streams};
-pub use connection_table::sockets_max;
 pub use proxy_admin::ProxyAdminPort;
 pub use trellis_node::{BackupChunks, Backups};

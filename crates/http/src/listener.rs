@@ -37,7 +37,7 @@ use tokio::{
     sync::Semaphore,
     time::{Instant, sleep},
 };
-use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
+use trellis_service::{AccessControl, Endpoints, Overload, PortKind, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
 use crate::{
@@ -120,6 +120,7 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 /// While it is full, new clients wait in the listen backlog.
 pub(crate) async fn serve(
     listener: TcpListener,
+    kind: PortKind,
     connections_max: usize,
     access: AccessControl,
     tls: Option<Tls>,
@@ -143,6 +144,10 @@ pub(crate) async fn serve(
             continue;
         };
         let place = Arc::new(table.admit().await);
+        // This check follows `admit`, which may evict an idle connection for the client's next try.
+        if !kind.may_keep(&socket) {
+            continue;
+        }
         let socket = match tls.clone() {
             Some(tls) => ServerStream::with_tls(socket, tls.server, tls.required),
             None => ServerStream::plain(socket),
@@ -276,6 +281,7 @@ mod tests {
         let routes = Router::new().route("/", get(|| async { "hello" }));
         tokio::spawn(serve(
             listener,
+            PortKind::Client,
             connections_max,
             AccessControl::default(),
             None,

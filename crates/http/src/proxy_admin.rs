@@ -9,7 +9,7 @@ use axum::{
 };
 use prometheus_client::{encoding::text::encode, registry::Registry};
 use serde_json::json;
-use trellis_service::AccessControl;
+use trellis_service::{AccessControl, PortKind};
 
 use crate::{
     admin::scrape::OPENMETRICS,
@@ -59,6 +59,7 @@ impl ProxyAdminPort {
         let listener = tokio::net::TcpListener::from_std(self.0)?;
         serve(
             listener,
+            PortKind::Admin,
             CONNECTIONS_MAX,
             AccessControl::default(),
             None,

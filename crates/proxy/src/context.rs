@@ -3,10 +3,7 @@
 use std::{io, sync::OnceLock, time::Duration};
 
 use futures::future::BoxFuture;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::Semaphore,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use trellis_beanstalk::Socket;
 use trellis_tls::RateLimitedLog;
@@ -35,15 +32,11 @@ pub struct ProxySettings {
     pub outage_timeout: Duration,
     /// Further clients are disconnected at once.
     pub connections_max: usize,
-    /// The maximum number of concurrent attempts to connect to a node, for all clients together.
-    pub attempts_max: usize,
 }
 
 pub(crate) struct ProxyContext {
     pub(crate) settings: ProxySettings,
     pub(crate) connector: Connector,
-    /// See [`ProxySettings::attempts_max`].
-    pub(crate) attempts: Semaphore,
     pub(crate) nodes: Nodes,
     pub(crate) metrics: ProxyMetrics,
     /// Canceled when the proxy begins to shut down.
@@ -64,7 +57,6 @@ impl ProxyContext {
         Self {
             settings,
             connector,
-            attempts: Semaphore::new(settings.attempts_max.min(Semaphore::MAX_PERMITS)),
             nodes: Nodes::default(),
             metrics: ProxyMetrics::default(),
             stopping: CancellationToken::new(),

@@ -101,10 +101,7 @@ impl<'a> Dialer<'a> {
                 Some(node) => {
                     let used = NodeUse::new(&node);
                     pending.push(Arc::clone(&node));
-                    attempts.push(async move {
-                        let _descriptor = self.context.attempts.acquire().await;
-                        (node, self.attempt(used).await)
-                    });
+                    attempts.push(async move { (node, self.attempt(used).await) });
                 }
                 None => nodes.all().iter().for_each(|node| node.wanted.notify_one()),
             }

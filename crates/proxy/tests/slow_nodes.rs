@@ -50,7 +50,6 @@ fn start_proxy(
         resume_timeout: WAIT_TIMEOUT,
         outage_timeout: WAIT_TIMEOUT,
         connections_max: 100,
-        attempts_max: 100,
     };
     let (proxy, address) = (Proxy::new(settings, connector), free_address());
     set_nodes(&proxy, nodes);

@@ -12,6 +12,7 @@ mod auth;
 mod budget;
 mod calendar;
 mod context;
+mod descriptors;
 mod dispatch;
 mod error;
 mod failed_jobs;
@@ -42,6 +43,7 @@ pub use auth::{
 };
 pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
 pub use calendar::Calendar;
+pub use descriptors::PortKind;
 pub use error::command_problem;
 pub use failed_jobs::review::review_failed_jobs;
 pub use idempotency::hash;

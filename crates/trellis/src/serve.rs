@@ -1,15 +1,14 @@
 //! `trellis serve`: runs one node.
 //!
 //! This module does what precedes the async runtime: it loads the configuration, starts logging,
-//! binds the ports, switches the user, reads the certificates, and fits the connection limits to
-//! memory and file descriptors. [`startup`] then opens storage and runs the node, and [`shutdown`]
+//! fits the connection limits to memory and file descriptors, binds the ports, switches the user
+//! and reads the certificates. [`startup`] then opens storage and runs the node, and [`shutdown`]
 //! bounds the time that exiting takes.
 
 mod backups;
 mod control;
-pub(crate) mod descriptors;
 mod layer_settings;
-mod limits;
+pub(crate) mod limits;
 mod metrics;
 mod open;
 pub(crate) mod process;
@@ -37,9 +36,8 @@ use crate::{
     exit::{Exit, Failure},
     telemetry,
 };
-use descriptors::{NodeDescriptors, raise_descriptor_limit};
 use layer_settings::frontend_settings;
-use limits::fit_to_memory;
+use limits::{api_connections, fit_to_descriptors, fit_to_memory, raise_descriptor_limit};
 use process::{become_user, die_with_parent, restrict_umask};
 use runtimes::Runtimes;
 use security::PortSecurity;
@@ -69,6 +67,8 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     }
     shutdown::install_failure_hooks();
     let descriptors = raise_descriptor_limit();
+    let connections = fit_to_memory(settings.memory_bytes_max, settings.connections_max);
+    settings.connections_max = fit_to_descriptors(descriptors, connections);
 
     // Ports and certificates are checked before the data directory is opened, so that an error in
     // them leaves it untouched.
@@ -127,25 +127,12 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     for message in security.ineffective_rights(&settings) {
         tracing::warn!("{message}");
     }
-    let mut capacity = Capacity::for_memory(settings.memory_bytes_max);
-    let wanted = fit_to_memory(settings.memory_bytes_max, settings.connections_max);
-    let http_ports = api.iter().chain(&adf).count();
-    let shares = NodeDescriptors::divide(descriptors, wanted, capacity.connections, http_ports);
-    if shares.beanstalk_connections < wanted {
-        tracing::info!(
-            descriptors,
-            connections_max = shares.beanstalk_connections,
-            "the connection limit is lower than configured: raise the file descriptor limit (ulimit -n)"
-        );
-    }
-    settings.connections_max = shares.beanstalk_connections;
-    settings.push.connections_per_kind = shares.webhook_connections_per_kind;
-    capacity.connections = shares.http_connections;
-    let admin = admin.with_connections_max(shares.admin_connections);
     let frontend = frontend
-        .with_sockets_max(shares.beanstalk_sockets)
         .with_tls(security.client_handshakes.clone())
         .with_access(security.client_access.clone());
+    let mut capacity = Capacity::for_memory(settings.memory_bytes_max);
+    capacity.connections =
+        api_connections(descriptors, settings.connections_max).min(capacity.connections);
     let api = api.map(|port| ApiListener {
         port: security.secure_api(port),
         settings: ApiSettings {

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::Read as _,
+    io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     time::Duration,
 };
@@ -17,6 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 fn connect(address: SocketAddr, count: usize) -> Vec<TcpStream> {
     (0..count)
         .map(|_| TcpStream::connect(address).expect("the node is listening"))
+        .inspect(|stream| stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout"))
         .collect()
 }
 
@@ -36,20 +37,37 @@ fn silent_clients_leave_descriptors_for_storage_and_the_admin_port() {
     ];
     nodes.start_all();
     let pid = nodes.nodes[0].pid().expect("a process").as_raw_nonzero();
-
-    let _beanstalk = connect(nodes.address(0), 120);
-    let _admin = connect(nodes.admin_address(0), 40);
-    let mut http = connect(api, 160);
-    // The node evicts these connections for the later ones. The test keeps its ends open.
-    for evicted in &mut http[..60] {
-        evicted.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-        assert_eq!(evicted.read(&mut [0]).expect("a close"), 0);
+    let assert_open_at_most = |max: usize| {
         let open = fs::read_dir(format!("/proc/{pid}/fd"))
             .expect("procfs")
             .count();
-        // Clients may have half of the descriptors, and an idle node needs less than a quarter.
-        assert!(open <= 192, "{open} descriptors are open");
+        assert!(open <= max, "{open} descriptors are open");
+    };
+
+    let mut http = connect(api, 96);
+    // The node evicts these connections for the later ones. The test keeps its ends open.
+    for evicted in &mut http[..32] {
+        assert_eq!(evicted.read(&mut [0]).expect("a close"), 0);
+        // The port may have 52 sockets, and an idle node needs fewer than 60 descriptors.
+        assert_open_at_most(52 + 60);
     }
+
+    // beanstalkd clients get half of the descriptors, even while the HTTP port is full.
+    let mut served = Vec::new();
+    for _ in 0..128 {
+        let mut client = connect(nodes.address(0), 1).remove(0);
+        client
+            .write_all(b"PROXY TCP4 127.0.0.1 127.0.0.1 1 2\r\nlist-tube-used\r\n")
+            .expect("a write");
+        let mut reply = [0; 5];
+        client.read_exact(&mut reply).expect("a reply");
+        assert_eq!(&reply, b"USING");
+        served.push(client);
+    }
+
+    let mut silent = connect(nodes.address(0), 60);
+    assert_eq!(silent[59].read(&mut [0]).expect("a close"), 0);
+    assert_open_at_most(244);
     let response = http_request(nodes.admin_address(0), "POST", "/v1/snapshot", "", TIMEOUT);
     assert_eq!(response.expect("a response").status, 200);
 }

@@ -15,7 +15,7 @@ use axum::{
     response::Response,
     routing::{delete, get, post},
 };
-use trellis_service::{AccessControl, Budget, Overload};
+use trellis_service::{AccessControl, Budget, Overload, PortKind};
 use trellis_tls::ServerTls;
 
 use super::{
@@ -31,21 +31,19 @@ pub struct AdminPort {
     listener: TcpListener,
     access: AccessControl,
     tls: Option<Tls>,
-    connections_max: usize,
 }
 
 /// The size limit of a request body. The largest requests have only an address, or a pattern and a
 /// list of groups.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// The connection limit, which is ample for probes, scrapers and operators.
+const CONNECTIONS_MAX: usize = 256;
 /// The maximum number of concurrent tube listings. Each takes a thread, and memory for up to
 /// several thousand tubes at a time.
 const LISTINGS_MAX: usize = 4;
 const LISTING_WAIT: Duration = Duration::from_secs(60);
 
 impl AdminPort {
-    /// The default connection limit, which is ample for probes, scrapers and operators.
-    pub const CONNECTIONS_MAX: usize = 256;
-
     /// Binds the address. `[::]` means all IPv6 addresses and, unless `net.ipv6.bindv6only` is set,
     /// all IPv4 addresses.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
@@ -53,7 +51,6 @@ impl AdminPort {
             listener: crate::listener::bind(address)?,
             access: AccessControl::default(),
             tls: None,
-            connections_max: Self::CONNECTIONS_MAX,
         })
     }
 
@@ -66,14 +63,6 @@ impl AdminPort {
     pub fn with_tls(self, server: ServerTls, required: bool) -> Self {
         Self {
             tls: Some(Tls { server, required }),
-            ..self
-        }
-    }
-
-    /// Sets the connection limit.
-    pub fn with_connections_max(self, connections_max: usize) -> Self {
-        Self {
-            connections_max,
             ..self
         }
     }
@@ -96,7 +85,8 @@ impl AdminPort {
                     let routes = routes(state, self.access.clone());
                     serve(
                         listener,
-                        self.connections_max,
+                        PortKind::Admin,
+                        CONNECTIONS_MAX,
                         self.access,
                         self.tls,
                         routes,

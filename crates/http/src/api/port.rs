@@ -8,7 +8,7 @@ use std::{
 
 use axum::Router;
 use trellis_node::Node;
-use trellis_service::AccessControl;
+use trellis_service::{AccessControl, PortKind};
 use trellis_tls::ServerTls;
 
 use super::{router::router, settings::ApiSettings};
@@ -58,6 +58,14 @@ impl ApiPort {
         access: AccessControl,
     ) -> io::Result<()> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
-        listener::serve(listener, connections_max, access, self.tls, routes).await
+        listener::serve(
+            listener,
+            PortKind::Client,
+            connections_max,
+            access,
+            self.tls,
+            routes,
+        )
+        .await
     }
 }

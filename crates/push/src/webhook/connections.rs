@@ -2,8 +2,7 @@
 //!
 //! The HTTP client limits idle connections only per receiver. A limit that suits a busy receiver
 //! would be too high for thousands of receivers, so each has a small pool, and the requests that
-//! exceed it use a large pool that only a few receivers get at a time. If the file descriptors do
-//! not suffice for another pool, the connection is closed after its request.
+//! exceed it use a large pool that only a few receivers get at a time.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -28,9 +27,9 @@ const SMALL_POOL_SIZE: usize = 10;
 const LARGE_POOL_SIZE: usize = 256;
 /// The maximum number of receivers that use a large pool.
 const LARGE_POOLS_MAX: usize = 4;
-/// After this time, an unused pool is certain to be empty. The HTTP client checks for idle
+/// After this time, an unused large pool is certain to be empty. The HTTP client checks for idle
 /// connections only once per [`IDLE_TIMEOUT`].
-const POOL_EXPIRY: Duration = IDLE_TIMEOUT.saturating_mul(2);
+const LARGE_POOL_EXPIRY: Duration = IDLE_TIMEOUT.saturating_mul(2);
 
 /// The HTTP clients of a node.
 pub(super) struct Connections {
@@ -40,31 +39,20 @@ pub(super) struct Connections {
     usage: Mutex<PoolUsage>,
 }
 
-/// The HTTP clients, one for each [`Pool`], that have one connect timeout.
+/// The two HTTP clients, with a small and a large pool, that have one connect timeout.
 struct Clients {
     connect_timeout: Duration,
     small: Client,
     large: Client,
-    unpooled: Client,
-}
-
-/// Where a connection is kept after its request.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pool {
-    Small,
-    Large,
-    None,
 }
 
 impl Connections {
-    /// `idle_max` limits the idle connections to all receivers together.
     pub(super) fn new(
         policy: &UrlPolicy,
         lookup: &Lookup,
         tls: &ClientConfig,
-        idle_max: usize,
     ) -> reqwest::Result<Self> {
-        let client = |is_plain_http: bool, connect_timeout: Duration, pool_size: usize| {
+        let client = |is_plain_http: bool, connect_timeout: Duration, idle_max: usize| {
             let resolver = PolicyResolver {
                 policy: policy.clone(),
                 is_plain_http,
@@ -80,7 +68,7 @@ impl Connections {
                 .user_agent(concat!("trellis/", env!("CARGO_PKG_VERSION")))
                 .connect_timeout(connect_timeout)
                 .pool_idle_timeout(IDLE_TIMEOUT)
-                .pool_max_idle_per_host(pool_size)
+                .pool_max_idle_per_host(idle_max)
                 .build()
         };
         let clients = |is_plain_http| -> reqwest::Result<Vec<Clients>> {
@@ -91,7 +79,6 @@ impl Connections {
                         connect_timeout,
                         small: client(is_plain_http, connect_timeout, SMALL_POOL_SIZE)?,
                         large: client(is_plain_http, connect_timeout, LARGE_POOL_SIZE)?,
-                        unpooled: client(is_plain_http, connect_timeout, 0)?,
                     })
                 })
                 .collect()
@@ -99,7 +86,7 @@ impl Connections {
         Ok(Self {
             secure: clients(false)?,
             plain: clients(true)?,
-            usage: Mutex::new(PoolUsage::new(idle_max)),
+            usage: Mutex::default(),
         })
     }
 
@@ -111,16 +98,16 @@ impl Connections {
     ) -> reqwest::Result<Response> {
         let request = Request::try_from(request)?;
         let (clients, receiver) = self.select(request.url(), timeout);
-        let pool = self.usage.lock().start(&receiver, Instant::now());
+        let uses_large_pool = self.usage.lock().start(&receiver, Instant::now());
         let _in_flight = InFlight {
             usage: &self.usage,
             receiver,
-            pool,
+            uses_large_pool,
         };
-        let client = match pool {
-            Pool::Small => &clients.small,
-            Pool::Large => &clients.large,
-            Pool::None => &clients.unpooled,
+        let client = if uses_large_pool {
+            &clients.large
+        } else {
+            &clients.small
         };
         client.execute(request).await
     }
@@ -131,8 +118,7 @@ impl Connections {
         if self
             .usage
             .lock()
-            .large
-            .has_room_for(&receiver, Instant::now())
+            .may_use_large_pool(&receiver, Instant::now())
         {
             LARGE_POOL_SIZE
         } else {
@@ -160,67 +146,36 @@ impl Connections {
 /// each timeout has its own pools.
 type PoolKey = (String, Duration);
 
-/// The receivers that have a pool of one size.
-struct PoolOwners {
-    last_used: HashMap<PoolKey, Instant>,
-    max: usize,
-}
-
-impl PoolOwners {
-    fn has_room_for(&mut self, receiver: &PoolKey, now: Instant) -> bool {
-        if self.last_used.contains_key(receiver) {
-            return true;
-        }
-        self.last_used.retain(|_, used| now - *used < POOL_EXPIRY);
-        self.last_used.len() < self.max
-    }
-}
-
 /// Counts the requests in flight to each receiver, to decide which pool a request uses.
+#[derive(Default)]
 struct PoolUsage {
     in_flight: HashMap<PoolKey, usize>,
-    small: PoolOwners,
-    large: PoolOwners,
+    /// The receivers that have a large pool, and when they last used it.
+    large_pools: HashMap<PoolKey, Instant>,
 }
 
 impl PoolUsage {
-    /// Large pools get at most half of the `idle_max` connections.
-    fn new(idle_max: usize) -> Self {
-        let owners = |max| PoolOwners {
-            last_used: HashMap::new(),
-            max,
-        };
-        let large_pools = (idle_max / 2 / LARGE_POOL_SIZE).min(LARGE_POOLS_MAX);
-        Self {
-            in_flight: HashMap::new(),
-            small: owners((idle_max - large_pools * LARGE_POOL_SIZE) / SMALL_POOL_SIZE),
-            large: owners(large_pools),
-        }
+    fn may_use_large_pool(&mut self, receiver: &PoolKey, now: Instant) -> bool {
+        let pools = &mut self.large_pools;
+        pools.retain(|_, used| now - *used < LARGE_POOL_EXPIRY);
+        pools.len() < LARGE_POOLS_MAX || pools.contains_key(receiver)
     }
 
-    /// Counts a request, and returns the pool that it uses.
-    fn start(&mut self, receiver: &PoolKey, now: Instant) -> Pool {
+    /// Counts a request, and returns whether it uses the large pool.
+    fn start(&mut self, receiver: &PoolKey, now: Instant) -> bool {
         let in_flight = self.in_flight.entry(receiver.clone()).or_default();
         *in_flight += 1;
-        if *in_flight > SMALL_POOL_SIZE && self.large.has_room_for(receiver, now) {
-            self.large.last_used.insert(receiver.clone(), now);
-            Pool::Large
-        } else if self.small.has_room_for(receiver, now) {
-            self.small.last_used.insert(receiver.clone(), now);
-            Pool::Small
-        } else {
-            Pool::None
+        let uses_large_pool =
+            *in_flight > SMALL_POOL_SIZE && self.may_use_large_pool(receiver, now);
+        if uses_large_pool {
+            self.large_pools.insert(receiver.clone(), now);
         }
+        uses_large_pool
     }
 
-    fn end(&mut self, receiver: &PoolKey, pool: Pool, now: Instant) {
-        let last_used = match pool {
-            Pool::Small => self.small.last_used.get_mut(receiver),
-            Pool::Large => self.large.last_used.get_mut(receiver),
-            Pool::None => None,
-        };
-        if let Some(last_used) = last_used {
-            *last_used = now;
+    fn end(&mut self, receiver: &PoolKey, used_large_pool: bool, now: Instant) {
+        if used_large_pool && let Some(used) = self.large_pools.get_mut(receiver) {
+            *used = now;
         }
         match self.in_flight.get_mut(receiver) {
             Some(in_flight @ 2..) => *in_flight -= 1,
@@ -233,13 +188,13 @@ impl PoolUsage {
 struct InFlight<'a> {
     usage: &'a Mutex<PoolUsage>,
     receiver: PoolKey,
-    pool: Pool,
+    uses_large_pool: bool,
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         let mut usage = self.usage.lock();
-        usage.end(&self.receiver, self.pool, Instant::now());
+        usage.end(&self.receiver, self.uses_large_pool, Instant::now());
     }
 }
 
@@ -254,35 +209,21 @@ mod tests {
         let requests: Vec<_> = (0..SMALL_POOL_SIZE + 12)
             .map(|_| usage.start(&receiver, now))
             .collect();
-        for pool in &requests {
-            usage.end(&receiver, *pool, now);
+        for is_large in &requests {
+            usage.end(&receiver, *is_large, now);
         }
-        requests
-            .into_iter()
-            .filter(|pool| *pool == Pool::Large)
-            .count()
-    }
-
-    #[test]
-    fn the_pools_together_stay_within_the_idle_limit() {
-        let mut usage = PoolUsage::new(2 * SMALL_POOL_SIZE);
-        let start = Instant::now();
-        assert_eq!(burst(&mut usage, 0, start), 0);
-        assert_eq!(burst(&mut usage, 1, start), 0);
-        let third = ("2.example".to_owned(), Duration::ZERO);
-        assert!(usage.start(&third, start) == Pool::None);
-        assert!(usage.start(&third, start + POOL_EXPIRY) == Pool::Small);
+        requests.into_iter().filter(|is_large| *is_large).count()
     }
 
     #[test]
     fn only_a_few_receivers_have_a_large_pool_at_a_time() {
-        let (mut usage, start) = (PoolUsage::new(usize::MAX), Instant::now());
+        let (mut usage, start) = (PoolUsage::default(), Instant::now());
         let large: Vec<_> = (0..6).map(|host| burst(&mut usage, host, start)).collect();
         assert_eq!(large, [12, 12, 12, 12, 0, 0]);
-        assert_eq!(burst(&mut usage, 0, start + POOL_EXPIRY / 2), 12);
+        assert_eq!(burst(&mut usage, 0, start + LARGE_POOL_EXPIRY / 2), 12);
 
         // The connections of three receivers have expired.
-        let later = start + POOL_EXPIRY;
+        let later = start + LARGE_POOL_EXPIRY;
         let large: Vec<_> = (4..8).map(|host| burst(&mut usage, host, later)).collect();
         assert_eq!(large, [12, 12, 12, 0]);
         assert!(usage.in_flight.is_empty());

@@ -92,7 +92,7 @@ pub(crate) enum DeliveryOutcome {
 }
 
 impl WebhookClient {
-    pub(crate) fn new(policy: UrlPolicy, lookup: &Lookup, idle_max: usize) -> Result<Self, String> {
+    pub(crate) fn new(policy: UrlPolicy, lookup: &Lookup) -> Result<Self, String> {
         let tls = trellis_tls::outgoing().or_else(|error| {
             tracing::warn!(
                 error,
@@ -100,8 +100,8 @@ impl WebhookClient {
             );
             trellis_tls::outgoing_without_roots()
         })?;
-        let connections = Connections::new(&policy, lookup, &tls, idle_max)
-            .map_err(|error| describe_error(&error))?;
+        let connections =
+            Connections::new(&policy, lookup, &tls).map_err(|error| describe_error(&error))?;
         let route = Route::Network(Arc::new(connections));
         Ok(Self { policy, route })
     }

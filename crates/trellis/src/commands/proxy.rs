@@ -22,13 +22,17 @@ use crate::{
     config::settings::parse_listen,
     exit::{Exit, Failure},
     serve::{
-        descriptors::{ProxyDescriptors, raise_descriptor_limit},
+        limits::raise_descriptor_limit,
         signals::{Signals, wait_for_stop_signal},
         socket_store::{handover, store_listeners, take_over},
         systemd::SystemdNotifier,
     },
     telemetry,
 };
+
+/// A client needs one file descriptor for itself and one for its node, and more while it moves to
+/// another node.
+const DESCRIPTORS_PER_CLIENT: usize = 4;
 
 /// How long the process may take to exit after the drain.
 const EXIT_TIME_MAX: Duration = Duration::from_secs(5);
@@ -40,8 +44,10 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
     let addresses = listen_addresses(args)?;
     let tls = load_tls(args)?;
     telemetry::init_logging("info", args.log_json, None);
-    let descriptors = ProxyDescriptors::divide(raise_descriptor_limit(), args.max_connections);
-    let connections_max = descriptors.clients;
+    let descriptors = raise_descriptor_limit().unwrap_or(usize::MAX);
+    let connections_max = args
+        .max_connections
+        .min(descriptors / DESCRIPTORS_PER_CLIENT);
     if connections_max < args.max_connections {
         warn!(
             connections_max,
@@ -52,7 +58,6 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
         resume_timeout: Duration::from_secs(args.resume_timeout),
         outage_timeout: Duration::from_secs(args.outage_timeout),
         connections_max,
-        attempts_max: descriptors.attempts,
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -36,7 +36,6 @@ pub(super) fn start(world: &World) -> Proxy {
         // proxy that is closing new connections needs a probe to notice that.
         outage_timeout: Duration::from_secs(3_600),
         connections_max: usize::MAX,
-        attempts_max: usize::MAX,
     };
     let proxy = Proxy::new(settings, connector);
     proxy.set_nodes(addresses);

@@ -143,8 +143,7 @@ async fn the_body_of_a_success_is_read_so_that_the_connection_is_reused() {
         Ok(())
     });
     let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
-    let sender =
-        WebhookClient::new(policy, &crate::webhook::system_lookup(), 100).expect("a client");
+    let sender = WebhookClient::new(policy, &crate::webhook::system_lookup()).expect("a client");
     for _ in 0..2 {
         assert_eq!(send_to(&sender, &url).await, DeliveryOutcome::Done);
         // The connection returns to the pool in a task of its own.
@@ -167,8 +166,7 @@ async fn a_status_counts_even_if_its_body_stalls() {
         std::io::Result::Ok(stream)
     });
     let policy = UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect());
-    let sender =
-        WebhookClient::new(policy, &crate::webhook::system_lookup(), 100).expect("a client");
+    let sender = WebhookClient::new(policy, &crate::webhook::system_lookup()).expect("a client");
     let outcome = send_to(&sender, &url).await;
     assert!(
         matches!(
@@ -191,7 +189,7 @@ async fn a_name_that_resolves_to_loopback_is_never_contacted() {
     listener.set_nonblocking(true).expect("a socket");
     let port = listener.local_addr().expect("an address").port();
     let loopback: Lookup = Arc::new(|_| Box::pin(async { Ok(vec![[127, 0, 0, 1].into()]) }));
-    let sender = WebhookClient::new(UrlPolicy::default(), &loopback, 100).expect("a client");
+    let sender = WebhookClient::new(UrlPolicy::default(), &loopback).expect("a client");
     let outcome = send_to(&sender, &format!("https://hooks.example:{port}/")).await;
     assert!(
         matches!(&outcome, DeliveryOutcome::Refused(reason) if reason.contains("127.0.0.1")),

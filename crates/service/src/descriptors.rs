@@ -1,0 +1,42 @@
+//! Keeps clients from using up the file descriptors. Storage would treat a failure to open a file
+//! as a disk failure.
+//!
+//! The kernel always assigns the lowest free number, so a new socket with the number 240 shows that
+//! at least 240 other descriptors are open. All ports thus share one count without keeping it.
+
+use std::{os::fd::AsRawFd, sync::LazyLock};
+
+use rustix::process::{Resource, getrlimit};
+use trellis_tls::RateLimitedLog;
+
+/// Clients leave a tenth of the descriptors, up to this number, to storage, peers and the admin
+/// port.
+const RESERVED_MAX: u64 = 128;
+
+static REFUSALS: LazyLock<RateLimitedLog> =
+    LazyLock::new(|| RateLimitedLog::new("refusing connections"));
+
+/// Determines which descriptors the connections of a port may use.
+#[derive(Clone, Copy, Debug)]
+pub enum PortKind {
+    Client,
+    /// May use half of the reserved descriptors, so that clients cannot lock out an operator.
+    Admin,
+}
+
+impl PortKind {
+    /// Returns whether a socket that was just accepted may stay open, and logs a refusal.
+    pub fn may_keep(self, socket: &impl AsRawFd) -> bool {
+        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let reserved = (limit / 10).min(RESERVED_MAX);
+        let usable = match self {
+            Self::Client => limit - reserved,
+            Self::Admin => limit - reserved / 2,
+        };
+        let fits = (socket.as_raw_fd() as u64) < usable;
+        if !fits {
+            REFUSALS.record(&"too few file descriptors are left: raise the limit (ulimit -n)");
+        }
+        fits
+    }
+}
