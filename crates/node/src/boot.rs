@@ -192,7 +192,9 @@ async fn serve_peers(
     let peer = PeerServer::new(peer)
         .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    // The connection's window keeps its size, so that an unread stream does not block the others.
     trellis_rpc::server_builder()
+        .initial_stream_window_size(u32::try_from(consensus.settings().window_bytes).ok())
         .layer(guard)
         .add_service(peer)
         .add_service(link)

@@ -5,9 +5,12 @@
 
 mod sizes;
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-pub(crate) use sizes::Sizes;
+pub(crate) use sizes::{FIXED_BYTES, Sizes};
 
 /// A limit of at least this many bytes means "unlimited". cgroup v1 reports that as the largest
 /// whole number of pages.
@@ -27,12 +30,19 @@ fn available_under(root: &Path) -> Option<u64> {
         .find_map(|line| line.strip_prefix("MemTotal:"))
         .and_then(|size| size.trim().strip_suffix("kB")?.trim().parse::<u64>().ok())
         .map(|kib| kib.saturating_mul(1024));
+    let limit = limiting_cgroup(root).map(|(bytes, _)| bytes);
+    limit.into_iter().chain(system_total).min()
+}
+
+/// Returns the lowest memory limit among this process's cgroups, and the directory of that cgroup.
+pub(crate) fn limiting_cgroup(root: &Path) -> Option<(u64, PathBuf)> {
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let mounts = read("proc/self/mountinfo");
     let cgroups = read("proc/self/cgroup");
     let limits = cgroups
         .lines()
         .filter_map(|line| cgroup_limit(root, &mounts, Cgroup::parse(line)?));
-    limits.chain(system_total).min()
+    limits.min()
 }
 
 /// A line of `/proc/self/cgroup`, which names this process's cgroup in one hierarchy.
@@ -56,7 +66,7 @@ impl<'a> Cgroup<'a> {
 
 /// Returns the lowest memory limit of `cgroup` and those of its ancestors that are visible under
 /// the mount point. `mounts` is the contents of `/proc/self/mountinfo`.
-fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
+fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<(u64, PathBuf)> {
     // A line has the form: ID PARENT DEVICE ROOT MOUNT-POINT OPTIONS … - TYPE SOURCE SUPER-OPTIONS
     let (mount_root, mount_point) = mounts.lines().find_map(|line| {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
@@ -87,8 +97,11 @@ fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
         .ancestors()
         .take_while(|dir| dir.starts_with(&mount_point));
     dirs.flat_map(|dir| files.iter().map(|file| dir.join(file)))
-        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok())
-        .filter(|bytes| *bytes < NO_LIMIT)
+        .filter_map(|file| {
+            let bytes = fs::read_to_string(&file).ok()?.trim().parse::<u64>().ok()?;
+            Some((bytes, file.parent()?.to_owned()))
+        })
+        .filter(|(bytes, _)| *bytes < NO_LIMIT)
         .min()
 }
 

@@ -9,6 +9,7 @@ mod backups;
 mod control;
 mod layer_settings;
 pub(crate) mod limits;
+mod memory_probe;
 mod metrics;
 mod open;
 pub(crate) mod process;
@@ -28,7 +29,6 @@ use std::{io, net::TcpListener, sync::Arc};
 
 use trellis_beanstalk::Frontend;
 use trellis_http::{AdminPort, ApiPort, ApiSettings};
-use trellis_service::Capacity;
 
 use crate::{
     args::ServeArgs,
@@ -130,7 +130,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let frontend = frontend
         .with_tls(security.client_handshakes.clone())
         .with_access(security.client_access.clone());
-    let mut capacity = Capacity::for_memory(settings.memory_bytes_max);
+    let mut capacity = settings.sizes().http;
     capacity.connections =
         api_connections(descriptors, settings.connections_max).min(capacity.connections);
     let api = api.map(|port| ApiListener {

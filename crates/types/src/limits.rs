@@ -263,10 +263,6 @@ pub const READ_ROUNDS_IN_FLIGHT_MAX: usize = 32;
 /// Below it, they wait until they have as many commands as the entries in flight.
 pub const LARGE_ENTRY_BYTES_MIN: usize = 256 * 1024;
 
-/// The leader proposes no more batches while the entries in flight total this size or more. A
-/// single entry may exceed it.
-pub const ENTRIES_IN_FLIGHT_BYTES_MAX: usize = 32 * 1024 * 1024;
-
 /// The maximum number of pipelined commands of one connection that await a reply.
 pub const CONNECTION_PIPELINE_MAX: usize = 1_024;
 

@@ -65,7 +65,10 @@ mod tests {
 
     #[tokio::test]
     async fn unread_results_stop_the_reads_of_their_client_only() {
-        let capacity = Capacity::for_memory(256 << 20);
+        let capacity = Capacity {
+            share_bytes: 2 << 20,
+            ..Capacity::default()
+        };
         let (budget, address) = (ReadBudget::new(capacity), IpAddr::from([127, 0, 0, 1]));
         let (body, started) = (Bytes::from(vec![0; capacity.share_bytes]), Cell::new(0));
         let read = || {
@@ -95,7 +98,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_change_that_has_taken_effect_is_not_refused() {
-        let capacity = Capacity::for_memory(256 << 20);
+        let capacity = Capacity {
+            share_bytes: 2 << 20,
+            ..Capacity::default()
+        };
         let budget = ReadBudget::new(capacity);
         let read = || ready(RawResponse::new(vec![0; capacity.share_bytes].into()));
         let run = |workload| budget.run("a", IpAddr::from([127, 0, 0, 1]), workload, read);

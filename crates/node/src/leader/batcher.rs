@@ -139,7 +139,7 @@ impl ProposalBatcher {
     /// A commit costs about the same whatever the entry's size, so queued batches wait while they
     /// have fewer commands than the entries in flight. With many clients this settles into two
     /// large entries that alternate; an idle leader proposes at once.
-    pub(crate) fn next_entry(&mut self) -> Option<DraftEntry> {
+    pub(crate) fn next_entry(&mut self, in_flight_bytes_max: usize) -> Option<DraftEntry> {
         let in_flight = total(self.in_flight.iter().copied());
         // A closure, because this function runs after every event and rarely needs the sum.
         let is_small = || {
@@ -153,7 +153,7 @@ impl ProposalBatcher {
         // The byte limit sends huge entries one at a time. Several at once would keep followers too
         // busy to process heartbeats.
         let full = self.in_flight.len() >= limits::ENTRIES_IN_FLIGHT_MAX
-            || in_flight.bytes >= limits::ENTRIES_IN_FLIGHT_BYTES_MAX;
+            || in_flight.bytes >= in_flight_bytes_max;
         if self.queue.is_empty() || full || (!self.in_flight.is_empty() && is_small()) {
             return None;
         }
@@ -199,6 +199,8 @@ mod tests {
 
     use super::*;
 
+    const BYTES_MAX: usize = 32 * 1024 * 1024;
+
     fn incarnation(node: u64) -> IncarnationId {
         IncarnationId {
             node: NodeId(node),
@@ -220,10 +222,10 @@ mod tests {
         assert_eq!(batcher.accept(b, 2, 1, 1, batch("b1")), Ok(()));
         assert_eq!(batcher.accept(a, 1, 8, 1, batch("a8")), Ok(()));
         assert_eq!(batcher.last_accepted_seq(a), 8);
-        let entry = batcher.next_entry().expect("batches are queued");
+        let entry = batcher.next_entry(BYTES_MAX).expect("batches are queued");
         assert_eq!(entry.batches, [batch("a7"), batch("b1"), batch("a8")]);
         assert_eq!(entry.incarnations, [a, b]);
-        assert_eq!(batcher.next_entry(), None);
+        assert_eq!(batcher.next_entry(BYTES_MAX), None);
     }
 
     #[test]
@@ -254,7 +256,7 @@ mod tests {
         );
         assert_eq!(batcher.accept(a, 2, 3, 1, batch("3")), Ok(()));
         assert_eq!(
-            batcher.next_entry().map(|entry| entry.batches),
+            batcher.next_entry(BYTES_MAX).map(|entry| entry.batches),
             Some(vec![batch("3")])
         );
     }
@@ -264,16 +266,16 @@ mod tests {
         let mut batcher = ProposalBatcher::default();
         let a = incarnation(1);
         batcher.open(a, 1);
-        let huge = Bytes::from(vec![0; limits::ENTRIES_IN_FLIGHT_BYTES_MAX + 1]);
+        let huge = Bytes::from(vec![0; BYTES_MAX + 1]);
         assert_eq!(batcher.accept(a, 1, 1, 1, huge.clone()), Ok(()));
         assert_eq!(batcher.accept(a, 1, 2, 1, huge), Ok(()));
         assert!(
-            batcher.next_entry().is_some(),
+            batcher.next_entry(BYTES_MAX).is_some(),
             "the first entry is proposed whatever its size"
         );
-        assert_eq!(batcher.next_entry(), None);
+        assert_eq!(batcher.next_entry(BYTES_MAX), None);
         batcher.on_entry_completed();
-        assert!(batcher.next_entry().is_some());
+        assert!(batcher.next_entry(BYTES_MAX).is_some());
     }
 
     #[test]
@@ -285,7 +287,7 @@ mod tests {
         for seq in 1..=limits::ENTRIES_IN_FLIGHT_MAX as u64 {
             assert_eq!(batcher.accept(a, 1, seq, 1, large.clone()), Ok(()));
             assert!(
-                batcher.next_entry().is_some(),
+                batcher.next_entry(BYTES_MAX).is_some(),
                 "a large entry does not wait"
             );
         }
@@ -293,12 +295,18 @@ mod tests {
         for seq in next..next + limits::BATCHES_IN_FLIGHT_MAX as u64 {
             assert_eq!(batcher.accept(a, 1, seq, 1, large.clone()), Ok(()));
         }
-        assert_eq!(batcher.next_entry(), None, "enough entries are in flight");
+        assert_eq!(
+            batcher.next_entry(BYTES_MAX),
+            None,
+            "enough entries are in flight"
+        );
         let seq = next + limits::BATCHES_IN_FLIGHT_MAX as u64;
         assert_eq!(batcher.accept(a, 1, seq, 1, batch("x")), Err(Reason::Busy));
         batcher.on_entry_completed();
         assert_eq!(
-            batcher.next_entry().map(|entry| entry.batches.len()),
+            batcher
+                .next_entry(BYTES_MAX)
+                .map(|entry| entry.batches.len()),
             Some(limits::BATCHES_IN_FLIGHT_MAX)
         );
     }
@@ -310,25 +318,30 @@ mod tests {
         batcher.open(a, 1);
         assert_eq!(batcher.accept(a, 1, 1, 10, batch("1")), Ok(()));
         assert!(
-            batcher.next_entry().is_some(),
+            batcher.next_entry(BYTES_MAX).is_some(),
             "an idle leader proposes at once"
         );
         assert_eq!(batcher.accept(a, 1, 2, 4, batch("2")), Ok(()));
-        assert_eq!(batcher.next_entry(), None, "10 are in flight");
+        assert_eq!(batcher.next_entry(BYTES_MAX), None, "10 are in flight");
         assert_eq!(batcher.accept(a, 1, 3, 6, batch("3")), Ok(()));
         assert_eq!(
-            batcher.next_entry().map(|entry| entry.batches.len()),
+            batcher
+                .next_entry(BYTES_MAX)
+                .map(|entry| entry.batches.len()),
             Some(2)
         );
         assert_eq!(batcher.accept(a, 1, 4, 10, batch("4")), Ok(()));
-        assert_eq!(batcher.next_entry(), None, "20 are in flight");
+        assert_eq!(batcher.next_entry(BYTES_MAX), None, "20 are in flight");
         batcher.on_entry_completed();
-        assert!(batcher.next_entry().is_some(), "10 are left");
+        assert!(batcher.next_entry(BYTES_MAX).is_some(), "10 are left");
         assert_eq!(batcher.accept(a, 1, 5, 1, batch("5")), Ok(()));
         batcher.on_entry_completed();
-        assert_eq!(batcher.next_entry(), None);
+        assert_eq!(batcher.next_entry(BYTES_MAX), None);
         batcher.on_entry_completed();
-        assert!(batcher.next_entry().is_some(), "nothing is in flight");
+        assert!(
+            batcher.next_entry(BYTES_MAX).is_some(),
+            "nothing is in flight"
+        );
     }
 
     #[test]
@@ -346,7 +359,7 @@ mod tests {
             );
         }
         let mut sizes = Vec::new();
-        while let Some(entry) = batcher.next_entry() {
+        while let Some(entry) = batcher.next_entry(BYTES_MAX) {
             sizes.push(entry.batches.len());
             batcher.on_entry_completed();
         }

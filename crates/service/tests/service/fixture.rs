@@ -43,7 +43,9 @@ impl Group {
         let settings = PushSettings {
             url_policy: UrlPolicy::new([loopback].into_iter().collect()),
             default_zone: "UTC".to_owned(),
-            memory_bytes: 4 << 30,
+            webhooks_max: 2_000,
+            webhook_bytes: 128 << 20,
+            schedule_updates_max: 256,
         };
         let push = cluster.block_on(NODE, async {
             Push::start(node.clone(), settings, PushMetrics::default())

@@ -10,8 +10,8 @@
 //! encoded ahead, and encoded again if they change later.
 //!
 //! A deleted job's body may still be needed: it may be pinned, or a reply to the entry that deleted
-//! the job may be about to pin it. If that body is on disk, it becomes an *orphan*. The window
-//! stores a marker for it, and a later window or the next start deletes both.
+//! the job may be about to pin it. If that body is large or on disk, it becomes an *orphan*. The
+//! window stores a marker for it, and a later window or the next start deletes both.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
@@ -23,6 +23,7 @@ use trellis_consensus::{Membership, Position};
 use trellis_queue::{Change, Key, Machine, Row};
 use trellis_types::{JobId, SessionId};
 
+use super::pin_counts::MEMORY_PIN_BYTES_MAX;
 use super::schema::encode_row_into;
 use super::window::{PendingRecord, WriteWindow};
 
@@ -328,6 +329,15 @@ impl DirtySet {
                     if let Some(body) = body.filter(|body| !body.is_empty()) {
                         window.bodies.push((job, body));
                     }
+                }
+                // The job is gone, but the pin of a large body does not hold the bytes.
+                (None, Some(body))
+                    if body.len() > MEMORY_PIN_BYTES_MAX
+                        && (just_changed.contains(&job) || is_pinned(job)) =>
+                {
+                    window.bodies.push((job, body));
+                    window.new_orphans.push(job);
+                    self.orphans.insert(job);
                 }
                 // The job was created and deleted within this window, so RocksDB never sees it.
                 (None, Some(body)) => {

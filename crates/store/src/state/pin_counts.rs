@@ -5,6 +5,10 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use trellis_types::JobId;
 
+/// A body up to this size is pinned in memory if it is there, which is cheaper than postponing its
+/// deletion from RocksDB.
+pub(super) const MEMORY_PIN_BYTES_MAX: usize = 4 * 1024;
+
 /// The number of `DiskPin`s for each job. A body is not deleted from RocksDB while it has any.
 #[derive(Default)]
 pub(super) struct PinCounts(Mutex<HashMap<JobId, u32>>);

@@ -6,8 +6,7 @@
 //! A reply *pins* its body, because the client may read slowly and the job may be deleted meanwhile
 //! (design 10.6). There are two kinds of pin:
 //!
-//! - A [`MemoryPin`] holds the bytes. It is used if the body is not written yet, or is small and
-//!   cached.
+//! - A [`MemoryPin`] holds the bytes. It is used if the body is small, and unwritten or cached.
 //! - A [`DiskPin`] only increments a count in `PinCounts`, which postpones the deletion of the body
 //!   from RocksDB. The body is read when it is needed.
 
@@ -25,10 +24,7 @@ use trellis_types::JobId;
 use super::context::{StateContext, is_replacing};
 use super::generation::Generation;
 use super::history::StoredHistory;
-
-/// A cached body up to this size is pinned in memory, which is cheaper than postponing its deletion
-/// from RocksDB.
-const MEMORY_PIN_BYTES_MAX: usize = 4 * 1024;
+use super::pin_counts::MEMORY_PIN_BYTES_MAX;
 
 /// Gives the node access to the bodies and the message history of the stored state.
 pub(super) struct RocksBodies {
@@ -57,18 +53,13 @@ impl BodyStore for RocksBodies {
         // Read this before looking for the body, so that an install that starts afterwards is
         // detected.
         let install_phase = self.context.install_phase.load(Ordering::SeqCst);
-        let unwritten = self.context.unwritten_body(job);
-        let cached = match unwritten {
-            Some(_) => None,
-            None => self.context.cache.get(job),
-        };
-        if unwritten.is_some() || cached.is_some() {
+        let body = body_in_memory(&self.context, job);
+        if body.is_some() {
             metrics.body_hits.inc();
         }
-        // A cached body is also in RocksDB. A large one is pinned there, so that a client that does
-        // not read cannot keep it in memory after its eviction.
-        let cached = cached.filter(|body| body.len() <= MEMORY_PIN_BYTES_MAX);
-        match unwritten.or(cached) {
+        // A large body is pinned in RocksDB, even before it is written there, so that a client that
+        // does not read cannot keep it in memory.
+        match body.filter(|body| body.len() <= MEMORY_PIN_BYTES_MAX) {
             Some(body) => PinnedBody::from_source(
                 bytes,
                 MemoryPin {
@@ -92,6 +83,11 @@ impl BodyStore for RocksBodies {
             }
         }
     }
+}
+
+fn body_in_memory(context: &StateContext, job: JobId) -> Option<Bytes> {
+    let unwritten = context.unwritten_body(job);
+    unwritten.or_else(|| context.cache.get(job))
 }
 
 /// Subtracts a pin's bytes from the gauge when it is dropped.
@@ -147,7 +143,7 @@ impl DiskPin {
 impl BodySource for DiskPin {
     fn in_memory(&self) -> Option<Bytes> {
         let loaded = self.loaded_body.read().clone();
-        loaded.or_else(|| self.context.cache.get(self.job))
+        loaded.or_else(|| body_in_memory(&self.context, self.job))
     }
 
     fn holds_memory(&self) -> bool {

@@ -226,6 +226,24 @@ fn a_body_is_readable_from_the_window_the_cache_and_the_disk() {
 }
 
 #[test]
+fn a_pin_owns_no_new_body_and_finds_it_after_its_job_is_deleted() {
+    let dir = TestDir::with(|options| {
+        long_windows(options);
+        options.state.body_cache_bytes = 0;
+    });
+    let mut node = Replica::new(&dir);
+    let body = "b".repeat(20_000);
+    let job = node.put(body.clone());
+    let pin = node.pin_body(job, 20_000);
+    assert!(!pin.holds_memory());
+    assert_eq!(pin.in_memory().unwrap(), body);
+    node.apply_commands(vec![delete(job)]);
+    node.write_all();
+    assert_eq!(pin.in_memory(), None);
+    assert_eq!(pin.read().unwrap(), body);
+}
+
+#[test]
 fn pinning_a_large_cached_body_does_not_keep_it_in_memory() {
     let dir = TestDir::with(|options| {
         long_windows(options);
@@ -234,10 +252,6 @@ fn pinning_a_large_cached_body_does_not_keep_it_in_memory() {
     let mut node = Replica::new(&dir);
     let (short, long) = ("a".repeat(1_000), "b".repeat(20_000));
     let (first, second) = (node.put(short.clone()), node.put(long.clone()));
-    assert!(
-        node.pin_body(second, 20_000).holds_memory(),
-        "it is not on disk yet"
-    );
     node.write_all();
     let (short_pin, long_pin) = (node.pin_body(first, 1_000), node.pin_body(second, 20_000));
     assert!(short_pin.holds_memory() && !long_pin.holds_memory());

@@ -9,7 +9,7 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 /// What even the smallest node needs in addition to its jobs and buffers.
-const FIXED_BYTES: usize = 64 * MIB;
+pub(crate) const FIXED_BYTES: usize = 64 * MIB;
 
 /// Every size and count that depends on the node's memory.
 pub(crate) struct Sizes {
@@ -22,6 +22,8 @@ pub(crate) struct Sizes {
     pub(crate) connections_max: usize,
     pub(crate) pipelined_commands_max: usize,
     pub(crate) watches_max: usize,
+    /// The input buffers of busy beanstalkd connections.
+    pub(crate) read_ahead_bytes: usize,
     pub(crate) http: Capacity,
     pub(crate) webhooks_max: usize,
     pub(crate) webhook_bytes: usize,
@@ -61,6 +63,7 @@ impl Sizes {
             connections_max: memory / (64 * KIB),
             pipelined_commands_max: memory / (32 * KIB),
             watches_max: memory / (8 * KIB),
+            read_ahead_bytes: buffers / 32,
             http: Capacity {
                 share_bytes: (memory / 128).clamp(2 * MIB, 64 * MIB),
                 waits: (memory / (128 * KIB)).clamp(256, limits::API_CONNECTIONS_MAX),

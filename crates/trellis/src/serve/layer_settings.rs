@@ -23,10 +23,9 @@ pub(super) fn frontend_settings(settings: &Settings) -> FrontendSettings {
             user_timeout: settings.user_timeout,
         },
         unsent_reply_bytes_max: sizes.reply_pool_bytes,
-        input_bytes_max: sizes.body_pool_bytes,
+        read_ahead_bytes_max: sizes.read_ahead_bytes,
         pipelined_commands_max: sizes.pipelined_commands_max,
         watches_max: sizes.watches_max,
-        large_bodies_bytes_max: sizes.body_pool_bytes / 2,
         ..FrontendSettings::new(settings.listen.clone())
     }
 }
@@ -44,7 +43,7 @@ pub(super) fn node_settings(settings: &Settings) -> NodeSettings {
         },
         body_bytes_max: settings.body_bytes_max,
         connections_max: settings.connections_max,
-        pending_bytes_max: settings.sizes().body_pool_bytes / 2,
+        body_pool_bytes: settings.sizes().body_pool_bytes,
         drain_timeout: settings.drain_timeout,
         max_downtime: settings.downtime_max,
         election_timeout_max: settings.election.1,

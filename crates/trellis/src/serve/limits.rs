@@ -40,11 +40,8 @@ pub(super) fn fit_to_descriptors(descriptors: Option<usize>, connections_max: us
 }
 
 /// Lowers `connections_max` to one connection per 64 KiB of memory.
-///
-/// An idle connection takes about 8 KiB including its socket, and a busy one three times as much
-/// outside the shared budgets. Most of the memory must remain available for jobs.
 pub(super) fn fit_to_memory(bytes: u64, connections_max: usize) -> usize {
-    let allowed = crate::memory::share(bytes, 64 * 1024, connections_max);
+    let allowed = connections_max.min(crate::memory::Sizes::new(bytes).connections_max);
     if allowed < connections_max {
         tracing::info!(
             memory_bytes = bytes,

@@ -189,12 +189,7 @@ pub(super) async fn run(
         Push::start(node.clone(), settings.push.clone(), push_metrics)
     });
     let price = settings.api.as_ref().and_then(|api| api.price_per_million);
-    let service = QueueService::new(
-        Arc::clone(&node_slot),
-        push,
-        price,
-        trellis_service::Capacity::for_memory(settings.memory_bytes_max),
-    );
+    let service = QueueService::new(Arc::clone(&node_slot), push, price, settings.sizes().http);
     requests.spawn(trellis_service::review_failed_jobs(service.local().clone()));
     requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     let peer_service = trellis_sqs::PeerService {

@@ -346,7 +346,9 @@ fn serve_managed(node: &Node, net: &Net, host: HostId, webhooks: Transport) {
     let settings = PushSettings {
         url_policy: UrlPolicy::new("127.0.0.1/32".parse().into_iter().collect()),
         default_zone: "UTC".to_owned(),
-        memory_bytes: 4 << 30,
+        webhooks_max: 2_000,
+        webhook_bytes: 128 << 20,
+        schedule_updates_max: 256,
     };
     let push = Push::start_with_transport(
         Some(webhooks),

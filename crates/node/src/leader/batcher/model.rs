@@ -38,7 +38,7 @@ impl ModelBatcher {
     /// Removes the next entry and completes it at once, so that the limits on entries in flight do
     /// not apply.
     pub fn next_entry(&mut self) -> Option<(Vec<Bytes>, Vec<IncarnationId>)> {
-        let entry = self.0.next_entry()?;
+        let entry = self.0.next_entry(usize::MAX)?;
         self.0.on_entry_completed();
         Some((entry.batches, entry.incarnations))
     }

@@ -273,8 +273,9 @@ impl LeaderTask {
     }
 
     async fn propose_batches(&mut self) {
+        let in_flight_bytes_max = 2 * self.consensus.settings().window_bytes;
         while !self.quorum_lost()
-            && let Some(entry) = self.batcher.next_entry()
+            && let Some(entry) = self.batcher.next_entry(in_flight_bytes_max)
         {
             self.last_client_entry = Some(time::now());
             // Record pending faults first, because a batch may end the session of a worker that
