@@ -5,7 +5,7 @@ use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::{net::TcpStream, runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
-use trellis_service::ClientOrigin;
+use trellis_service::{ClientOrigin, PortKind};
 use trellis_tls::HandshakePool;
 
 use crate::{
@@ -60,6 +60,8 @@ pub(crate) async fn run<B: NodeHandle>(
             handshakes.wait_for_capacity().await;
         }
         match listener.accept().await {
+            Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
+            Ok((Socket::Unix(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
             Ok((Socket::Tcp(stream), Some(peer)))
                 if !context.proxies.is_empty() && context.proxies.allows(peer) =>
             {

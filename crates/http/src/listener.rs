@@ -34,13 +34,14 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
+    sync::Semaphore,
     time::{Instant, sleep},
 };
-use trellis_service::{AccessControl, Endpoints, Overload, SEND_TIMEOUT};
+use trellis_service::{AccessControl, Endpoints, Overload, PortKind, SEND_TIMEOUT};
 use trellis_tls::{ServerStream, ServerTls};
 
 use crate::{
-    connection_table::{Activity, ConnectionTable, Place},
+    connection_table::{Activity, ConnectionTable, Place, sockets_max},
     stream::HttpStream,
 };
 
@@ -119,13 +120,17 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 /// While it is full, new clients wait in the listen backlog.
 pub(crate) async fn serve(
     listener: TcpListener,
+    kind: PortKind,
     connections_max: usize,
     access: AccessControl,
     tls: Option<Tls>,
     routes: Router,
 ) -> io::Result<()> {
     let table = ConnectionTable::new(connections_max);
+    let descriptors = Arc::new(Semaphore::new(sockets_max(connections_max)));
     loop {
+        let descriptor = Arc::clone(&descriptors).acquire_owned().await;
+        let descriptor = descriptor.map_err(io::Error::other)?;
         let Ok((socket, address)) = listener.accept().await else {
             sleep(ACCEPT_RETRY_DELAY).await;
             continue;
@@ -139,6 +144,10 @@ pub(crate) async fn serve(
             continue;
         };
         let place = Arc::new(table.admit().await);
+        // This check follows `admit`, which may evict an idle connection for the client's next try.
+        if !kind.may_keep(&socket) {
+            continue;
+        }
         let socket = match tls.clone() {
             Some(tls) => ServerStream::with_tls(socket, tls.server, tls.required),
             None => ServerStream::plain(socket),
@@ -150,8 +159,18 @@ pub(crate) async fn serve(
             opened_at: Instant::now(),
             is_upgrading: Arc::default(),
         };
-        let stream = HttpStream::new(socket, Arc::clone(&connection.is_upgrading), place);
-        tokio::spawn(serve_connection(stream, connection, routes.clone()));
+        let evicted = place.evicted();
+        let is_upgrading = Arc::clone(&connection.is_upgrading);
+        let stream = HttpStream::new(socket, is_upgrading, place, descriptor);
+        let routes = routes.clone();
+        tokio::spawn(async move {
+            // An evicted connection must not linger, because the next one needs its descriptor.
+            tokio::select! {
+                biased;
+                () = serve_connection(stream, connection, routes) => {}
+                () = evicted => {}
+            }
+        });
     }
 }
 
@@ -262,6 +281,7 @@ mod tests {
         let routes = Router::new().route("/", get(|| async { "hello" }));
         tokio::spawn(serve(
             listener,
+            PortKind::Client,
             connections_max,
             AccessControl::default(),
             None,

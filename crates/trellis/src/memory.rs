@@ -3,34 +3,18 @@
 //! The available memory is the minimum of the system's total and the limits of the process's cgroup
 //! and its ancestors. Both versions of cgroups are supported.
 
-use std::{fs, path::Path};
+mod sizes;
 
-use trellis_types::limits;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+pub(crate) use sizes::{FIXED_BYTES, Sizes};
 
 /// A limit of at least this many bytes means "unlimited". cgroup v1 reports that as the largest
 /// whole number of pages.
 const NO_LIMIT: u64 = 1 << 62;
-
-/// What even the smallest node needs in addition to its jobs and to the buffers that scale with its
-/// memory.
-const FIXED_BYTES: u64 = 64 * 1024 * 1024;
-/// The most memory that is set aside for caches, write buffers and connections. Under load they
-/// take a quarter of the memory, but those of storage reach their full size on a node with 2 GiB.
-const BUFFER_BYTES_MAX: u64 = 512 * 1024 * 1024;
-
-/// Returns how many jobs fit into `bytes` of memory after overhead. The result is at least 1,000
-/// and at most [`limits::JOBS_MAX_DEFAULT`].
-pub(crate) fn jobs_max(bytes: u64) -> u64 {
-    let overhead = (FIXED_BYTES + BUFFER_BYTES_MAX.min(bytes / 4)).max(bytes / 5);
-    (bytes.saturating_sub(overhead) / limits::JOB_MEMORY_BYTES)
-        .clamp(1_000, limits::JOBS_MAX_DEFAULT)
-}
-
-/// Returns `bytes / divisor`, but at most `max`. It scales buffer sizes and other limits to the
-/// node's memory.
-pub(crate) fn share(bytes: u64, divisor: u64, max: usize) -> usize {
-    usize::try_from(bytes / divisor).map_or(max, |share| share.min(max))
-}
 
 /// Returns the bytes of memory that this process may use, or `None` if the system does not report
 /// them.
@@ -46,12 +30,19 @@ fn available_under(root: &Path) -> Option<u64> {
         .find_map(|line| line.strip_prefix("MemTotal:"))
         .and_then(|size| size.trim().strip_suffix("kB")?.trim().parse::<u64>().ok())
         .map(|kib| kib.saturating_mul(1024));
+    let limit = limiting_cgroup(root).map(|(bytes, _)| bytes);
+    limit.into_iter().chain(system_total).min()
+}
+
+/// Returns the lowest memory limit among this process's cgroups, and the directory of that cgroup.
+pub(crate) fn limiting_cgroup(root: &Path) -> Option<(u64, PathBuf)> {
+    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let mounts = read("proc/self/mountinfo");
     let cgroups = read("proc/self/cgroup");
     let limits = cgroups
         .lines()
         .filter_map(|line| cgroup_limit(root, &mounts, Cgroup::parse(line)?));
-    limits.chain(system_total).min()
+    limits.min()
 }
 
 /// A line of `/proc/self/cgroup`, which names this process's cgroup in one hierarchy.
@@ -75,7 +66,7 @@ impl<'a> Cgroup<'a> {
 
 /// Returns the lowest memory limit of `cgroup` and those of its ancestors that are visible under
 /// the mount point. `mounts` is the contents of `/proc/self/mountinfo`.
-fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
+fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<(u64, PathBuf)> {
     // A line has the form: ID PARENT DEVICE ROOT MOUNT-POINT OPTIONS … - TYPE SOURCE SUPER-OPTIONS
     let (mount_root, mount_point) = mounts.lines().find_map(|line| {
         let (mount_fields, fs_fields) = line.split_once(" - ")?;
@@ -106,8 +97,11 @@ fn cgroup_limit(root: &Path, mounts: &str, cgroup: Cgroup<'_>) -> Option<u64> {
         .ancestors()
         .take_while(|dir| dir.starts_with(&mount_point));
     dirs.flat_map(|dir| files.iter().map(|file| dir.join(file)))
-        .filter_map(|file| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok())
-        .filter(|bytes| *bytes < NO_LIMIT)
+        .filter_map(|file| {
+            let bytes = fs::read_to_string(&file).ok()?.trim().parse::<u64>().ok()?;
+            Some((bytes, file.parent()?.to_owned()))
+        })
+        .filter(|(bytes, _)| *bytes < NO_LIMIT)
         .min()
 }
 
@@ -181,13 +175,5 @@ mod tests {
             ),
         ]);
         assert_eq!(available_bytes, Some(128 * MIB));
-    }
-
-    #[test]
-    fn small_nodes_keep_a_larger_part_of_their_memory_for_load() {
-        for (mib, for_jobs) in [(128, 32), (256, 128), (1_024, 704), (5_120, 4_096)] {
-            let jobs = (for_jobs << 20) / limits::JOB_MEMORY_BYTES;
-            assert_eq!(jobs_max(mib << 20), jobs, "{mib} MiB");
-        }
     }
 }

@@ -15,7 +15,7 @@ use axum::{
     response::Response,
     routing::{delete, get, post},
 };
-use trellis_service::{AccessControl, Budget, Overload};
+use trellis_service::{AccessControl, Budget, Overload, PortKind};
 use trellis_tls::ServerTls;
 
 use super::{
@@ -83,7 +83,15 @@ impl AdminPort {
                 let served = runtime.block_on(async move {
                     let listener = tokio::net::TcpListener::from_std(self.listener)?;
                     let routes = routes(state, self.access.clone());
-                    serve(listener, CONNECTIONS_MAX, self.access, self.tls, routes).await
+                    serve(
+                        listener,
+                        PortKind::Admin,
+                        CONNECTIONS_MAX,
+                        self.access,
+                        self.tls,
+                        routes,
+                    )
+                    .await
                 });
                 if let Err(error) = served {
                     tracing::error!(%error, "the admin listener has stopped");

@@ -20,6 +20,7 @@ use super::{
     backups::BackupSource,
     control::{NodeControl, run_until_stopped},
     layer_settings::{consensus_settings, member_settings, node_settings},
+    memory_probe,
     metrics::MetricsCollector,
     open::{check_can_rejoin, open_store, will_open_empty},
     process::PidFile,
@@ -175,6 +176,7 @@ pub(super) async fn run(
     // A single-node cluster can serve at once, but must not report readiness before the client port
     // is open.
     node.set_listening(false);
+    memory_probe::install(node.data_plane(), &settings);
     node.cluster().add_inspector(scrubber.clone());
     tokio::spawn(Arc::clone(&scrubber).hand_over_while_damaged(node.cluster().clone()));
     tokio::spawn(scrubber.run());
@@ -187,12 +189,7 @@ pub(super) async fn run(
         Push::start(node.clone(), settings.push.clone(), push_metrics)
     });
     let price = settings.api.as_ref().and_then(|api| api.price_per_million);
-    let service = QueueService::new(
-        Arc::clone(&node_slot),
-        push,
-        price,
-        trellis_service::Capacity::for_memory(settings.memory_bytes_max),
-    );
+    let service = QueueService::new(Arc::clone(&node_slot), push, price, settings.sizes().http);
     requests.spawn(trellis_service::review_failed_jobs(service.local().clone()));
     requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     let peer_service = trellis_sqs::PeerService {
