@@ -5,15 +5,17 @@ use std::{sync::LazyLock, time::Duration};
 
 use trellis_api::tokens::Access;
 use trellis_queue::Feature;
-use trellis_tls::RateLimitedLog;
+use trellis_types::TubeName;
 
-use crate::{metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted};
+use crate::{
+    client_log::ClientLog, metrics::NodeMetrics, rights::ClientRights, tube_shares::ShareExhausted,
+};
 
 /// The delay before refusing a command that clients retry at once, such as a reserve.
 pub(crate) const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
-static LOG: LazyLock<RateLimitedLog> =
-    LazyLock::new(|| RateLimitedLog::for_commands("refusing beanstalkd commands"));
+static LOG: LazyLock<ClientLog> =
+    LazyLock::new(|| ClientLog::for_commands("refusing beanstalkd commands"));
 
 /// Logs and counts a command that needed `access` on `tube`.
 pub(crate) fn report(
@@ -24,28 +26,45 @@ pub(crate) fn report(
     has_level: bool,
 ) {
     let permission = access.name();
+    count(metrics, client, permission);
+    if has_level {
+        LOG.record(
+            &client.name,
+            &format_args!("{client} lacks the permission {permission}:{tube}"),
+        );
+    } else {
+        let level = Feature::ClientRights.level();
+        LOG.record(&client.name, &format_args!("{client} has no rights, because listen_auth needs feature level {level}: finish this shard's upgrade"));
+    }
+}
+
+/// Logs and counts a watched tube from which the client may not reserve. No reply tells the client.
+pub(crate) fn report_skipped(metrics: &NodeMetrics, client: &ClientRights, tube: &TubeName) {
+    count(metrics, client, Access::Consume.name());
+    LOG.record(
+        &client.name,
+        &format_args!("{client} lacks the permission consume:{tube} for a watched tube"),
+    );
+}
+
+fn count(metrics: &NodeMetrics, client: &ClientRights, permission: &str) {
     // The tube is not a label, because a client could create any number of series.
     let labels = [
         ("client", client.name.clone()),
         ("permission", permission.to_owned()),
     ];
     metrics.refused_commands.get_or_create(&labels).inc();
-    if has_level {
-        LOG.record(&format_args!(
-            "{client} lacks the permission {permission}:{tube}"
-        ));
-    } else {
-        let level = Feature::ClientRights.level();
-        LOG.record(&format_args!("{client} has no rights, because listen_auth needs feature level {level}: finish this shard's upgrade"));
-    }
 }
 
 pub(crate) fn report_share(client: &ClientRights, error: ShareExhausted) {
-    LOG.record(&format_args!("{client} cannot create a tube: {error}"));
+    LOG.record(
+        &client.name,
+        &format_args!("{client} cannot create a tube: {error}"),
+    );
 }
 
 pub(crate) fn report_ended_session(client: &ClientRights) {
-    LOG.record(&format_args!(
+    LOG.record(&client.name, &format_args!(
         "another shard ended the session of {client} without a reply; if its release lacks listen_auth, upgrade it"
     ));
 }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use trellis_api::{Code, Problem};
-use trellis_tls::RateLimitedLog;
+use trellis_node::ClientLog;
 
 static COUNTS: [AtomicU64; Overload::ALL.len()] =
     [const { AtomicU64::new(0) }; Overload::ALL.len()];
-static LOG: LazyLock<RateLimitedLog> =
-    LazyLock::new(|| RateLimitedLog::new("refused requests because of overload"));
+static LOG: LazyLock<ClientLog> =
+    LazyLock::new(|| ClientLog::new("refused requests because of overload"));
 
 /// The prefix that identifies an overload error. It has no code of its own, because released
 /// clients already retry on `not_serving`.
@@ -82,7 +82,8 @@ impl Overload {
             Self::HistoryReads => "too many searches or bulk actions in progress",
         };
         COUNTS[self as usize].fetch_add(1, Ordering::Relaxed);
-        LOG.record(&format_args!("{owner}: {reason}"));
+        // The number of owners is unbounded, so they share one line, which lists each of them.
+        LOG.record("", &format_args!("{owner}: {reason}"));
         Problem::new(
             Code::NotServing,
             format!("{OVERLOADED} ({reason}): retry later or on another node"),

@@ -15,7 +15,7 @@ use trellis_api::{
     tokens::Access,
     workers::WORKER_NAME,
 };
-use trellis_node::ForwardedCaller;
+use trellis_node::{ClientLog, ForwardedCaller};
 use trellis_push::is_webhook_delivery;
 use trellis_queue::{Protocol, WorkerInfo};
 use trellis_tls::RateLimitedLog;
@@ -94,7 +94,7 @@ struct Inner {
     policy: TokenPolicy,
     file: Option<AccessFile>,
     refused_connections: RateLimitedLog,
-    refused_requests: RateLimitedLog,
+    refused_requests: ClientLog,
 }
 
 /// The sender of a request, with its token and permissions.
@@ -127,6 +127,15 @@ pub struct PermissionError {
     reason: String,
 }
 
+impl PermissionError {
+    /// Adds what the caller can do without the permission.
+    #[must_use]
+    pub fn with_advice(mut self, advice: &str) -> Self {
+        self.reason = format!("{}; {advice}", self.reason);
+        self
+    }
+}
+
 impl From<PermissionError> for Problem {
     fn from(denied: PermissionError) -> Self {
         Self::new(denied.code, denied.reason)
@@ -141,7 +150,7 @@ impl AccessControl {
             policy,
             file,
             refused_connections: RateLimitedLog::new("refusing connections to an HTTP port"),
-            refused_requests: RateLimitedLog::new("refusing requests"),
+            refused_requests: ClientLog::new("refusing requests"),
         }))
     }
 
@@ -354,7 +363,7 @@ impl Caller {
         self.control
             .0
             .refused_requests
-            .record(&format_args!("{}: {reason}", self.address()));
+            .record(self.name(), &format_args!("{}: {reason}", self.address()));
     }
 
     /// Whether the caller has a valid token.
