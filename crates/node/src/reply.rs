@@ -4,7 +4,7 @@ use trellis_queue::{
     JobView, TubeView,
     managed::{ManagedReply, MessageView},
 };
-use trellis_types::{JobId, ResumeRefusal, TubeName};
+use trellis_types::{JobId, ResumeRefusal, Seconds, TubeName};
 use trellis_wire::beanstalk::ProtocolError;
 
 use crate::{PinnedBody, ServerStats};
@@ -173,4 +173,29 @@ pub struct TubeStats {
     pub using: u64,
     /// The number of connections that watch the tube, summed over the nodes that responded.
     pub watching: u64,
+}
+
+impl TubeStats {
+    /// Returns the reply to `stats-tube` in which every number is zero.
+    pub(crate) fn empty_reply(tube: &TubeName) -> SessionReply {
+        let view = TubeView {
+            name: tube.clone(),
+            urgent: 0,
+            ready: 0,
+            reserved: 0,
+            delayed: 0,
+            buried: 0,
+            total_jobs: 0,
+            waiting: 0,
+            deletes: 0,
+            pauses: 0,
+            pause: Seconds(0),
+            pause_left_seconds: 0,
+        };
+        SessionReply::TubeStats(Box::new(Self {
+            view,
+            using: 0,
+            watching: 0,
+        }))
+    }
 }

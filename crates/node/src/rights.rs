@@ -38,6 +38,29 @@ impl ClientRights {
             .any(|access| self.permissions.allows(Permission::Queue(*access, tube)))
     }
 
+    /// Returns whether the client's reserves skip `tube` if it is watched.
+    pub(crate) fn skips(&self, tube: &TubeName) -> bool {
+        !self.allows(CONSUME, tube.as_str())
+    }
+
+    /// Returns the watched tubes that reserves skip with these rights, but did not skip with `old`.
+    pub(crate) fn newly_skipped<'a>(
+        &self,
+        old: &Self,
+        watched: &'a [TubeName],
+    ) -> Vec<&'a TubeName> {
+        watched
+            .iter()
+            .filter(|tube| self.skips(tube) && !old.skips(tube))
+            .collect()
+    }
+
+    /// Returns whether `stats-tube` shows `tube` as empty instead of being refused. `list-tubes`
+    /// always includes `default`, and tools ask for the statistics of each listed tube.
+    pub(crate) fn sees_as_empty(&self, tube: &TubeName) -> bool {
+        tube.is_default() && !self.allows(SEE_TUBE, tube.as_str())
+    }
+
     /// Returns whether the client has a permission on at least one tube.
     pub(crate) fn has_any(&self) -> bool {
         SEE_TUBE
@@ -99,9 +122,9 @@ impl<'a> Need<'a> {
             | Request::Release { job, .. }
             | Request::Bury { job, .. }
             | Request::Touch(job) => Self::JobUnlessHeld(CONSUME, *job),
-            // `consume` is enough, because worker frameworks read a job's attempt count before they
-            // finish the job.
-            Request::StatsJob(job) => Self::JobUnlessHeld(&[Access::Read, Access::Consume], *job),
+            // Any permission is enough, because the reply has no body. Workers read a job's attempt
+            // count, and producers check whether their job has run.
+            Request::StatsJob(job) => Self::JobUnlessHeld(SEE_TUBE, *job),
             Request::Peek(job) => Self::Job(&[Access::Read], *job),
             Request::PeekReady | Request::PeekDelayed | Request::PeekBuried => {
                 Self::Tube(&[Access::Read], used)

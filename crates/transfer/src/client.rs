@@ -295,11 +295,12 @@ impl BeanstalkClient {
         stats.collect()
     }
 
-    /// Deletes a job. Returns false if it does not exist or another client has reserved it.
+    /// Deletes a job. Returns false if it does not exist, another client has reserved it, or the
+    /// import lacks the permission.
     pub(crate) fn delete(&mut self, job: JobId) -> Result<bool, ServerError> {
         match self.call(Request::Delete(job))? {
             Reply::Deleted => Ok(true),
-            Reply::NotFound => Ok(false),
+            Reply::NotFound | Reply::UnknownCommand => Ok(false),
             other => Err(self.unexpected("delete", &other)),
         }
     }

@@ -299,7 +299,7 @@ impl LiveImport<'_> {
                     let remaining = expected_total.saturating_sub(self.copier.report.moved + 1);
                     self.copier.record_moved(1, remaining);
                 }
-                Reply::NotFound => {
+                Reply::NotFound | Reply::UnknownCommand => {
                     kept_original = Some(pending_move);
                     if !self.delete_copy(pending_move, target)? {
                         kept_copy = Some(pending_move);
@@ -432,7 +432,7 @@ fn tube_and_body(
     let stats = client.stats_of(job)?;
     match (stats, client.call(Request::Peek(job))?) {
         (Some(stats), Reply::Found { body, .. }) => Ok(Some((stats.tube, body))),
-        (Some(_), Reply::NotFound) => {
+        (Some(_), Reply::NotFound | Reply::UnknownCommand) => {
             // `stats-job` found the job, but `peek` did not. If the job still exists, the import
             // lacks permission to peek at it.
             let Some(stats) = client.stats_of(job)? else {

@@ -1,8 +1,8 @@
 //! Finds out which rights a node with `listen_auth` gives to the import.
 //!
-//! No command lists a client's rights. A refused command on a job gets `NOT_FOUND`, as if the job
-//! did not exist. These probes therefore use commands on tubes, which are refused with the
-//! unambiguous `UNKNOWN_COMMAND`.
+//! No command lists a client's rights. A refused command on a job can get `NOT_FOUND`, as if the
+//! job did not exist, and always does in release 0.5.0. These probes therefore use commands on
+//! tubes, which are refused with the unambiguous `UNKNOWN_COMMAND`.
 
 use trellis_api::tokens::Access;
 use trellis_types::{JobId, Seconds, TubeName};
@@ -92,6 +92,18 @@ impl BeanstalkClient {
         }
     }
 
+    /// Checks that `tube` is as empty as its statistics say. A node shows `default` as empty to a
+    /// client that has no permission on it.
+    pub(crate) fn check_empty_tube(&mut self, tube: &TubeName) -> Result<(), ServerError> {
+        if !tube.is_default() || !self.is_trellis()? {
+            return Ok(());
+        }
+        match self.check_read(tube, "count jobs") {
+            Err(error) if error.is_refusal => self.check_consume(tube, "take jobs"),
+            result => result,
+        }
+    }
+
     /// Checks that a `NOT_FOUND` from `stats-job` means that the job is gone. Fails if the import
     /// may instead lack the permission to see the job.
     pub(crate) fn check_missing_job(
@@ -105,7 +117,7 @@ impl BeanstalkClient {
         }
     }
 
-    /// Call this after `delete` has returned `NOT_FOUND`. Fails if the real cause is known to be a
+    /// Call this after [`Self::delete`] has returned false. Fails if the cause is known to be a
     /// missing permission. The job must be one that no worker can have reserved meanwhile.
     pub(crate) fn check_failed_delete(
         &mut self,

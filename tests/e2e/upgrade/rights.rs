@@ -1,4 +1,5 @@
-//! `listen_auth` fails closed while another shard cannot check a client's rights (ADR 0035).
+//! `listen_auth` fails closed while another shard cannot check a client's rights (ADR 0035), and
+//! gives usable replies beside an older shard that can.
 
 use std::{
     io::ErrorKind,
@@ -73,6 +74,37 @@ fn release_7a32837_gives_a_restricted_client_nothing_until_its_upgrade_is_finish
     });
     let outcomes = try_commands(home, owner, &[foreign]);
     assert!(outcomes.iter().all(is_refusal), "{outcomes:#?}");
+}
+
+#[test]
+fn release_0a92129_in_another_shard_hides_neither_default_nor_a_skipped_tube() {
+    // The old shard owns `default`, and the tubes that the client may not watch.
+    let [old, mut new] = start_old_groups(Release::V0_5);
+    let apis = [&old, &new].map(api_address);
+    restrict_loopback(&mut new, &["admin:g1.shop"]);
+    replace_binary(&mut new);
+    wait_for_links(apis);
+    client(old.address(0), "default")
+        .put("secret", 0)
+        .expect("a job");
+
+    let mut team = Client::connect(new.address(0)).expect("a connection");
+    team.expect_reply(&Request::ListTubes, &Reply::Ok("---\n- default\n".into()))
+        .expect("a list");
+    let stats = team.statistics(&Request::StatsTube(tube("default")));
+    assert_eq!(stats.expect("statistics")["current-jobs-ready"], "0");
+
+    let skipped = ["g0.first", "g0.second", "g0.third"];
+    for name in skipped {
+        team.request(&Request::Watch(tube(name))).expect("a reply");
+    }
+    wait_until("every skipped tube in the log", || {
+        let log = new.log(0);
+        let is_complete = skipped
+            .iter()
+            .all(|name| log.contains(&format!("consume:{name}")));
+        is_complete.then_some(()).ok_or(log)
+    });
 }
 
 fn replace_binary(shard: &mut Nodes) {

@@ -23,6 +23,7 @@ use crate::{
     CloseReason, DataPlane, OpenSessionError, PutTarget, ReplySink, Session, SessionReply,
     SessionRequest,
     drain_policy::{CHECK_INTERVAL, ClientDrain},
+    refusals,
     reply_queue::ReplyQueue,
     request::RequestStats,
     router::{
@@ -243,6 +244,9 @@ impl RouterTask {
             match action {
                 RouterAction::Reply(reply) => replies.push(reply),
                 RouterAction::RecordStats(request_stats) => stats.push(request_stats),
+                RouterAction::ReportSkipped(rights, tube) => {
+                    refusals::report_skipped(&self.data_plane.metrics(), &rights, &tube);
+                }
                 RouterAction::Submit(group, request) => {
                     if batch.0 != group {
                         self.record_stats(&mut stats);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use trellis_types::GroupId;
-use trellis_wire::beanstalk::Request;
+use trellis_wire::beanstalk::{ProtocolError, Request};
 
 use super::{
     ExpectedReply, GroupEvent, GroupSessionEnd, REFERENCE_TIMEOUT, RETRY_DELAY, RouteState, Router,
@@ -182,6 +182,7 @@ impl Router {
             (Request::Touch(job), SessionReply::Touched) => {
                 self.reserved_jobs.insert(*job);
             }
+            // These commands are refused only if the client does not hold the job.
             (
                 Request::Delete(job)
                 | Request::Release { job, .. }
@@ -190,7 +191,8 @@ impl Router {
                 SessionReply::Deleted
                 | SessionReply::Released
                 | SessionReply::Buried
-                | SessionReply::NotFound,
+                | SessionReply::NotFound
+                | SessionReply::Invalid(ProtocolError::UnknownCommand),
             ) => {
                 self.reserved_jobs.remove(job);
             }

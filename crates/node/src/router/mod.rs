@@ -74,6 +74,8 @@ pub(crate) enum RouterAction {
     Control(GroupId, GroupRequest),
     /// Count a command in the statistics.
     RecordStats(RequestStats),
+    /// Log and count a watched tube from which the client may not reserve.
+    ReportSkipped(Arc<ClientRights>, TubeName),
     /// Send a reply to the client.
     Reply(SessionReply),
     /// Close the client's connection and all its group sessions.

@@ -9,7 +9,7 @@ use super::{
     ExpectedReply, Plan, REFERENCE_TIMEOUT, RouteState, Router, RouterAction, Slot,
     gather::PartialReplies,
 };
-use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange};
+use crate::{RoutedRequest, SessionReply, SessionRequest, TubeRefChange, TubeStats};
 
 /// How long `quit` waits for the groups to release the client's jobs.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,6 +45,7 @@ impl Router {
             slot.started_at = Some(now);
             self.actions
                 .push(RouterAction::RecordStats(slot.request.stats()));
+            self.report_if_skipped(index);
         }
         let number = self.first_number + index as u64;
         let state = match plan {
@@ -206,6 +207,15 @@ impl Router {
             | Request::PeekDelayed
             | Request::PeekBuried
             | Request::Kick { .. } => send_to(self.table.owner(&self.used)),
+            // The tube's owner may run a release that would refuse this.
+            Request::StatsTube(tube)
+                if self
+                    .rights
+                    .as_ref()
+                    .is_some_and(|rights| rights.sees_as_empty(tube)) =>
+            {
+                Plan::Reply(TubeStats::empty_reply(tube))
+            }
             Request::StatsTube(tube) | Request::PauseTube { tube, .. } => {
                 send_to(self.table.owner(tube))
             }

@@ -1,9 +1,10 @@
 //! Passes a client's rights to its group sessions, which check its commands (ADR 0035). The router
-//! itself only limits reserves and polls to the tubes from which the client may reserve.
+//! itself limits reserves and polls to the permitted tubes, and reports the tubes that it skips.
 
 use std::sync::Arc;
 
 use trellis_types::{GroupId, TubeName};
+use trellis_wire::beanstalk::Request;
 
 use super::{GroupRequest, RouteState, Router, RouterAction, pending::ReservePhase};
 use crate::rights::{ClientRights, consumable};
@@ -11,6 +12,12 @@ use crate::rights::{ClientRights, consumable};
 impl Router {
     /// Applies new rights, and routes the waiting reserves again.
     pub(crate) fn set_rights(&mut self, rights: Arc<ClientRights>) {
+        if let Some(old) = &self.rights {
+            for tube in rights.newly_skipped(old, &self.watched) {
+                self.actions
+                    .push(RouterAction::ReportSkipped(rights.clone(), tube.clone()));
+            }
+        }
         self.rights = Some(rights);
         let groups: Vec<_> = self.sessions.keys().copied().collect();
         for group in groups {
@@ -40,6 +47,17 @@ impl Router {
         if let Some(rights) = self.rights.clone() {
             self.actions
                 .push(RouterAction::Control(group, GroupRequest::Rights(rights)));
+        }
+    }
+
+    /// Reports the request at `index` if it watches a tube from which the client may not reserve.
+    pub(super) fn report_if_skipped(&mut self, index: usize) {
+        if let Some(rights) = &self.rights
+            && let Some(Request::Watch(tube)) = self.slots[index].request.as_beanstalk()
+            && rights.skips(tube)
+        {
+            self.actions
+                .push(RouterAction::ReportSkipped(rights.clone(), tube.clone()));
         }
     }
 

@@ -21,6 +21,7 @@ use crate::{
 };
 
 pub(crate) const REFUSED: &str = "Invalid(UnknownCommand)";
+pub(crate) const ONLY_DEFAULT: &str = r#"Tubes([TubeName("default")])"#;
 
 fn grant(client: &Client, permissions: &[&str]) {
     grant_as("shop", client, permissions);
@@ -134,6 +135,49 @@ fn a_waiting_reserve_follows_a_change_of_rights() {
     }
 }
 
+async fn check_foreign_default(node: &DataPlane) {
+    put_into(node, "default").await;
+    let stats = Request::StatsTube(tube("default"));
+    for (permission, ready) in [
+        ("admin:shop-*", " ready: 0,"),
+        ("produce:default", " ready: 1,"),
+    ] {
+        let client = restricted(node, &[permission]);
+        assert_eq!(client.call(Request::ListTubes).await, ONLY_DEFAULT);
+        let reply = client.call(stats.clone()).await;
+        assert!(reply.contains(ready), "{permission}: {reply}");
+    }
+}
+
+async fn check_skipped_tubes(node: &DataPlane) {
+    let labels = [
+        ("client", "shop".to_owned()),
+        ("permission", "consume".to_owned()),
+    ];
+    let metrics = node.metrics();
+    let count = || metrics.refused_commands.get_or_create(&labels).get();
+    let worker = restricted(node, &["consume:own", "consume:far-own", "produce:mail"]);
+    worker.send(["own", "far-own", "mail", "far-foreign"].map(|name| Request::Watch(tube(name))));
+    worker.receive_many(4).await;
+    assert_eq!(worker.call(POLL).await, "TimedOut");
+    assert_eq!(count(), 2, "mail and far-foreign, but not default");
+
+    grant(&worker, &["consume:own"]);
+    assert_eq!(worker.call(POLL).await, "TimedOut");
+    assert_eq!(count(), 3, "far-own too");
+}
+
+#[test]
+fn a_foreign_default_looks_empty_and_each_skipped_tube_counts_once() {
+    let single = single_node(Cluster::new(&["home"]));
+    let (near, _far) = two_groups(&["a"]);
+    for cluster in [&single, &near] {
+        let node = cluster.node("home");
+        cluster.block_on("home", check_foreign_default(node.data_plane()));
+        cluster.block_on("home", check_skipped_tubes(node.data_plane()));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_a_current_reservation_replaces_the_right() {
     let mut cluster = simulated_cluster(3).await;
@@ -167,17 +211,21 @@ async fn a_refused_delete_is_delayed_only_if_the_client_may_read_the_job() {
     let mut cluster = simulated_cluster(3).await;
     let node = &cluster.node(2).data_plane;
     let client = restricted(node, &["read:visible", "produce:hidden"]);
-    for (name, seconds) in [("visible", 1), ("hidden", 0), ("foreign", 0)] {
+    for (name, reply, seconds) in [
+        ("visible", REFUSED, 1),
+        ("hidden", REFUSED, 0),
+        ("foreign", "NotFound", 0),
+    ] {
         let job = put_into(node, name).await;
         let start = Instant::now();
-        assert_eq!(client.call(Request::Delete(job)).await, "NotFound");
+        assert_eq!(client.call(Request::Delete(job)).await, reply);
         assert_eq!(start.elapsed().as_secs(), seconds, "{name}");
     }
 
     // Pipelined refusals are not delayed, because the delays could add up to the commit timeout.
     let job = put_into(node, "visible").await;
     client.send(vec![Request::Delete(job); 20]);
-    assert_eq!(client.receive_many(20).await, ["NotFound"; 20]);
+    assert_eq!(client.receive_many(20).await, [REFUSED; 20]);
     cluster.shutdown().await;
 }
 

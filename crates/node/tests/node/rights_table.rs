@@ -12,7 +12,7 @@ use trellis_types::{JobId, Priority, Seconds, SessionId, Timestamp, TubeName};
 use trellis_wire::beanstalk::Request;
 
 use crate::{
-    rights::{REFUSED, restricted},
+    rights::{ONLY_DEFAULT, REFUSED, restricted},
     shards::{job_of, two_groups},
 };
 
@@ -88,8 +88,8 @@ fn commands(name: &TubeName, jobs: Jobs) -> Vec<Request> {
 }
 
 /// Returns the permissions besides `admin` that allow a command, the start of the reply if it is
-/// allowed, and the reply if it is refused. The match is exhaustive, so a new command must be added
-/// here. Add it to [`commands`] too.
+/// allowed, and the reply to a client without any permission on the tube. The match is exhaustive,
+/// so a new command must be added here. Add it to [`commands`] too.
 #[deny(clippy::wildcard_enum_match_arm)]
 fn entry(request: &Request) -> (&'static [&'static str], &'static str, &'static str) {
     match request {
@@ -104,12 +104,16 @@ fn entry(request: &Request) -> (&'static [&'static str], &'static str, &'static 
         Request::PeekReady | Request::PeekDelayed | Request::PeekBuried => {
             (&["read"], "found", REFUSED)
         }
-        Request::StatsJob(_) => (&["read", "consume"], "JobStats", NOT_FOUND),
+        Request::StatsJob(_) => (ANY, "JobStats", NOT_FOUND),
         Request::Kick { .. } => (&[], "Kicked(1)", REFUSED),
         Request::KickJob(_) => (&[], "KickedJob", NOT_FOUND),
         Request::PauseTube { .. } => (&[], "Paused", REFUSED),
         Request::StatsTube(_) => (ANY, "TubeStats", REFUSED),
-        Request::ListTubes => (ANY, "Tubes([TubeName", "Tubes([])"),
+        Request::ListTubes => (
+            ANY,
+            r#"Tubes([TubeName("default"), TubeName("far-"#,
+            ONLY_DEFAULT,
+        ),
         Request::Use(_) | Request::ListTubeUsed => (EVERYONE, "using", ""),
         Request::Watch(_) | Request::Ignore(_) => (EVERYONE, "watching", ""),
         Request::Stats => (EVERYONE, "ServerStats", ""),
@@ -202,6 +206,8 @@ async fn check_case(
         target == Target::Own && (permission == "admin" || allowed.contains(&permission));
     if has_right || allowed == EVERYONE {
         assert!(reply.starts_with(success), "{name}: {request:?}: {reply}");
+    } else if target == Target::Own && permission != "none" {
+        assert_eq!(reply, REFUSED, "{name}: {request:?}");
     } else {
         assert_eq!(reply, refusal, "{name}: {request:?}");
     }

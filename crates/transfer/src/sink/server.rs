@@ -141,7 +141,7 @@ impl Target {
             let (job, _, tube) = jobs[index / 2];
             let is_reserve = index % 2 == 0;
             if is_reserve
-                && reply == Reply::NotFound
+                && matches!(reply, Reply::NotFound | Reply::UnknownCommand)
                 && self.client.may_consume(tube)? != Some(true)
             {
                 let purpose =

@@ -148,6 +148,11 @@ impl Source {
                 }
             }
         }
+        for tube in &tubes {
+            if tube.counts.total() == 0 && wanted.contains(&tube.name) {
+                self.client.check_empty_tube(&tube.name)?;
+            }
+        }
         Ok(tubes)
     }
 
@@ -254,7 +259,8 @@ impl Source {
                         bytes += body.len();
                         jobs.push(Job::new(*id, stats, stats.remaining_delay(), body));
                     }
-                    Reply::NotFound => {}
+                    // The job has left the tube, or else the next batch reports the refusal.
+                    Reply::NotFound | Reply::UnknownCommand => {}
                     other => return Err(self.client.unexpected("peek", &other)),
                 }
             }

@@ -136,10 +136,10 @@ fn a_refused_burial_leaves_at_most_one_copy() {
 
         // If the target tube has a ready job, the import cannot test its `consume` permission in
         // advance. The first run therefore copies a job and then fails to bury the copy. The second
-        // run fails because it needs `read` to look up that copy.
+        // run finds that copy, and can neither bury nor replace it.
         client(to, "mails").put("job", 0).expect("a job");
-        for permission in ["consume:mails", "read:mails"] {
-            assert_refused(&args, permission);
+        for _ in 0..2 {
+            assert_refused(&args, "consume:mails");
             assert_eq!(counts(to), [1, 1, 0]);
         }
         assert!(is_file || counts(from) == [0, 0, 3]);
@@ -193,6 +193,7 @@ fn a_refusal_by_the_source_ends_the_import() {
         assert_refused(&only(name), &format!("{access}:{name}"));
     }
     assert_refused(&only("foreign"), "consume:foreign");
+    assert_refused(&only("default"), "consume:default");
     assert_eq!((counts(from), counts(to)), ([1, 2, 0], [0, 0, 0]));
 }
 

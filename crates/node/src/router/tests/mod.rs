@@ -275,7 +275,7 @@ impl ShardedFixture {
                         }
                     }
                 }
-                RouterAction::RecordStats(_) => {}
+                RouterAction::RecordStats(_) | RouterAction::ReportSkipped(..) => {}
                 RouterAction::Reply(reply) => {
                     if let SessionReply::Reserved { job, .. } = &reply {
                         client.reserved_jobs.push(*job);

@@ -9,7 +9,7 @@ use trellis_wire::beanstalk::{ProtocolError, Request};
 
 use super::{DriveContext, SessionState};
 use crate::{
-    NodeMetrics, SessionReply, SessionRequest, refusals,
+    NodeMetrics, SessionReply, SessionRequest, TubeStats, refusals,
     rights::{AnyOf, CONSUME, ClientRights, KEEP_TUBE, Need, SEE_TUBE},
     session::{
         Outbound, ReadQuery,
@@ -28,6 +28,30 @@ pub(super) enum Verdict {
 
 impl SessionState {
     pub(super) fn authorize(
+        &self,
+        index: usize,
+        rights: &Arc<ClientRights>,
+        context: &DriveContext<'_>,
+    ) -> Verdict {
+        let slot = &self.slots[index];
+        if let Some(Request::StatsTube(tube)) = slot.request.as_beanstalk()
+            && rights.sees_as_empty(tube)
+        {
+            return Verdict::Refused(TubeStats::empty_reply(tube));
+        }
+        let verdict = self.check_need(index, rights, context);
+        // A request that waits or is requeued gets here again, but must count only once.
+        let is_first_start = !slot.stats_recorded && !matches!(verdict, Verdict::Wait);
+        if let SessionRequest::Beanstalk(Request::Watch(tube)) = &slot.request
+            && is_first_start
+            && rights.skips(tube)
+        {
+            refusals::report_skipped(context.metrics, rights, tube);
+        }
+        verdict
+    }
+
+    fn check_need(
         &self,
         index: usize,
         rights: &Arc<ClientRights>,
@@ -110,10 +134,14 @@ impl SessionState {
         is_allowed
     }
 
+    /// Returns whether the client may know that `job` exists.
+    pub(crate) fn sees_job(&self, job: &JobLocation, outbound: &Outbound) -> bool {
+        job.is_held || self.may(SEE_TUBE, job.tube.as_str(), outbound)
+    }
+
     /// Returns whether the refusal of the first request should be delayed, which is the case for a
     /// `delete` of a job that the client may read. Libraries clear a tube by repeating `peek-ready`
-    /// and `delete`, so an immediate refusal would cause a busy loop. If the client lacks the
-    /// `read` permission, a delay would reveal that the job exists.
+    /// and `delete`, so an immediate refusal would cause a busy loop.
     pub(crate) fn delays_refusal(&self, job: &JobLocation, outbound: &Outbound) -> bool {
         // Delay the refusal only if no other request is pending. A client in a busy loop sends one
         // request at a time, and delays of pipelined requests would add up.
@@ -133,9 +161,10 @@ impl SessionState {
     }
 
     /// Removes the tubes on which the client has no permission from the reply to `list-tubes`.
+    /// `default` remains, as in beanstalkd, because YAML parsers read an empty list as null.
     pub(crate) fn hide_foreign_tubes(&self, reply: &mut SessionReply, outbound: &Outbound) {
         if let (Some(_), SessionReply::Tubes(tubes)) = (&self.rights, reply) {
-            tubes.retain(|tube| self.may(SEE_TUBE, tube.as_str(), outbound));
+            tubes.retain(|tube| tube.is_default() || self.may(SEE_TUBE, tube.as_str(), outbound));
         }
     }
 
