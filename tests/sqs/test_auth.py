@@ -236,6 +236,8 @@ def test_changes_that_affect_another_queue_need_a_permission_there(cluster, sqs,
     for request in denied:
         with raises("AccessDenied"):
             request()
+    with pytest.raises(client.exceptions.ClientError, match="set DestinationArn"):
+        client.start_message_move_task(SourceArn=queue.arn)
     assert "RedrivePolicy" in source.attributes()
     redriver = cluster.client(cluster.create_key([f"admin:{name}", "produce:*"]))
     assert redriver.start_message_move_task(SourceArn=queue.arn)["TaskHandle"]

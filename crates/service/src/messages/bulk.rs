@@ -10,7 +10,9 @@ use trellis_api::{
     Code, Problem, Request,
     bulk::{self, Progress, Verb},
     fields::{parse_id, parse_queue},
+    permissions::Permission,
     routes,
+    tokens::Access,
 };
 use trellis_queue::managed::{BulkCommand, BulkOperation, Cutoff, Phase, QueueError};
 use trellis_types::{JobId, TubeName, limits};
@@ -48,9 +50,13 @@ pub(crate) async fn act(
             cx.caller.check_send(to.as_str())?;
             check_same_group(cx.local, &queue, "to", to)?;
         }
-        // A redrive returns each dead letter to its source, which can be any queue. A caller with
-        // fewer permissions can use `retry`.
-        BulkOperation::Redrive => cx.caller.check_send("*")?,
+        // A redrive returns each dead letter to its source, which can be any queue.
+        BulkOperation::Redrive => {
+            let advice = "to return the dead letters of one queue, use `retry` on that queue";
+            cx.caller
+                .check(Permission::Queue(Access::Produce, "*"))
+                .map_err(|denied| denied.with_advice(advice))?;
+        }
         BulkOperation::Delete { .. } | BulkOperation::Retry => {}
     }
     // Generated API clients send an unset list as an empty one, so ignore empty `ids` if the

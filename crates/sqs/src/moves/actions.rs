@@ -79,11 +79,14 @@ pub(crate) async fn start(cx: &Context<'_>, request: StartTask) -> Result<TaskHa
     cx.check(Access::Admin, &source)?;
     let destination = request.destination_arn.filter(|arn| !arn.is_empty());
     let destination = destination.map(|arn| parse_arn(cx, &arn)).transpose()?;
-    // Without a destination, each message returns to its source, which can be any queue.
-    cx.caller.check(Permission::Queue(
-        Access::Produce,
-        destination.as_ref().map_or("*", TubeName::as_str),
-    ))?;
+    let check_send = |queue: &str| cx.caller.check(Permission::Queue(Access::Produce, queue));
+    match &destination {
+        Some(destination) => check_send(destination.as_str())?,
+        // Each message returns to its source, which can be any queue.
+        None => check_send("*").map_err(|denied| {
+            denied.with_advice("to move the messages to one queue, set DestinationArn")
+        })?,
+    }
     let rate = within(
         "MaxNumberOfMessagesPerSecond",
         request.max_number_of_messages_per_second,
