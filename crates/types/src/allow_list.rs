@@ -37,10 +37,10 @@ impl AllowList {
         self.0.is_empty() || self.0.iter().any(|network| network.0.contains(&address))
     }
 
-    /// Returns whether each network of `other` lies within a network of this list.
-    pub fn covers(&self, other: &Self) -> bool {
+    /// Returns the first network of `other` that lies within a network of this list.
+    pub fn first_covered(&self, other: &Self) -> Option<Network> {
         let is_covered = |inner: &Network| self.0.iter().any(|outer| outer.0.contains(&inner.0));
-        other.0.iter().all(is_covered)
+        other.0.iter().copied().find(is_covered)
     }
 }
 
@@ -78,6 +78,12 @@ impl FromStr for Network {
         IpNet::new(address, prefix)
             .map(Self)
             .map_err(|_| ParseNetworkError)
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
     }
 }
 

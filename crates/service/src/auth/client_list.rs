@@ -101,7 +101,8 @@ impl ClientList {
         self.by_certificate.is_empty() && self.by_network.is_empty()
     }
 
-    /// Describes the entries that [`Self::find`] can never return.
+    /// Describes the entries and networks that [`Self::find`] can never match. They are not
+    /// errors, because a file that an earlier release accepted must still start a node.
     pub(super) fn unmatchable(&self, checks_certificates: bool) -> Vec<String> {
         let mut messages = Vec::new();
         if !checks_certificates && !self.by_certificate.is_empty() {
@@ -110,13 +111,15 @@ impl ClientList {
             messages.push(message.to_owned());
         }
         for (index, (networks, client)) in self.by_network.iter().enumerate() {
-            let mut earlier = self.by_network.iter().take(index);
-            if let Some((_, other)) = earlier.find(|(wider, _)| wider.covers(networks)) {
-                messages.push(format!(
-                    "the [[client]] entry {:?} has no effect: move it before {:?}, which contains \
-                     its networks",
-                    client.name, other.name
-                ));
+            for (wider, other) in self.by_network.iter().take(index) {
+                if let Some(network) = wider.first_covered(networks) {
+                    messages.push(format!(
+                        "the [[client]] entry {:?} has no effect for {network}: move it before \
+                         {:?}, which contains that network",
+                        client.name, other.name
+                    ));
+                    break;
+                }
             }
         }
         messages
@@ -235,6 +238,20 @@ mod tests {
                 "{origin}"
             );
         }
+    }
+
+    #[test]
+    fn one_shadowed_network_of_several_is_reported() {
+        let list = parse(&[
+            ("first", "networks = ['10.0.5.1']"),
+            ("wide", "networks = ['10.0.5.0/24']"),
+            ("late", "networks = ['10.0.6.0/24', '10.0.5.9']"),
+        ])
+        .expect("valid entries");
+        let messages = list.unmatchable(false);
+        let expected = r#""late" has no effect for 10.0.5.9/32: move it before "wide""#;
+        assert_eq!(messages.len(), 1, "{messages:?}");
+        assert!(messages[0].contains(expected), "{messages:?}");
     }
 
     #[test]
