@@ -52,10 +52,10 @@ build_java() {
 # PHP and Ruby have nothing to build, so they are only checked.
 build_scripts() {
     for file in "$here"/php/*.php "$here"/php/*/*.php; do php -l "$file" || return; done
-    ruby -w -c "$here/ruby/worker.rb" && ruby -w -c "$here/ruby/refusals.rb"
+    ruby -w -c "$here/ruby/worker.rb" && ruby -w -c "$here/ruby/refusals.rb" && ruby -w -c "$here/ruby/backburner.rb"
 }
 
-build scripts "$here"/php/*.php "$here"/php/*/*.php "$here/ruby/worker.rb" "$here/ruby/refusals.rb"
+build scripts "$here"/php/*.php "$here"/php/*/*.php "$here/ruby/worker.rb" "$here/ruby/refusals.rb" "$here/ruby/backburner.rb"
 build python "$here/python/requirements.txt" "$here/python/requirements-exporter.txt"
 build javascript "$here/javascript/package.json"
 build go "$here"/go/*.* "$here"/go/hanging/* "$here"/go/worker/* "$here"/go/refusals/*

@@ -20,6 +20,7 @@ case ${1:-} in
     java-beanstalk-client) exec java -cp "$cache/java/clients.jar:$cache/java/lib/*" Story ;;
     pheanstalk) exec php "$here/php/pheanstalk.php" ;;
     beaneater) exec ruby "$here/ruby/beaneater.rb" ;;
+    backburner) exec ruby "$here/ruby/backburner.rb" ;;
     refused-greenstalk | refused-aiostalk | refused-pystalk | refused-exporter)
         exec "$cache/python/bin/python" "$here/python/refusals/main.py" "${1#refused-}"
         ;;

@@ -22,6 +22,13 @@ async function report(command, result) {
 async function main() {
   const client = name === 'jackd' ? new (library.default ?? library)() : new library.Client(address);
   await client.connect(address);
+  if (process.env.LIST_ONLY) {
+    for (const tube of await client.listTubes()) {
+      const stats = await client.statsTube(tube);
+      console.log(`ok ${tube} ${stats['current-jobs-ready'] ?? stats.currentJobsReady}`);
+    }
+    process.exit(0);
+  }
   await client.use('foreign');
   await client.watch('foreign');
   await report('put', client.put('refused'));

@@ -20,6 +20,12 @@ function report(string $command, callable $call): void
 $address = parse_url('tcp://' . getenv('ADDR'));
 $job = new JobId((int) getenv('FOREIGN_JOB'));
 $client = Pheanstalk::create($address['host'], $address['port']);
+if (getenv('LIST_ONLY')) {
+    foreach ($client->listTubes() as $tube) {
+        echo "ok $tube {$client->statsTube($tube)['current-jobs-ready']}\n";
+    }
+    exit;
+}
 $client->useTube('foreign');
 $client->watchOnly('foreign');
 report('put', fn (): mixed => $client->put('refused'));

@@ -9,6 +9,10 @@ rescue StandardError => e
 end
 
 client = Beaneater.new(ENV.fetch('ADDR'))
+if ENV.key?('LIST_ONLY')
+  client.tubes.all.each { |tube| puts "ok #{tube.name} #{tube.stats.current_jobs_ready}" }
+  exit
+end
 job = Beaneater::Job.new(client, id: ENV.fetch('FOREIGN_JOB'))
 client.tubes.watch!('foreign')
 report('put') { client.tubes['foreign'].put('refused') }

@@ -89,7 +89,7 @@ fn every_client_library_reports_a_refusal_directly_and_through_the_proxy() {
             ("ADDR", address.to_string()),
             ("FOREIGN_JOB", job.to_string()),
         ];
-        for (library, output) in run_programs("refused-", &variables) {
+        for (library, output) in run_programs("refused-", CLIENTS, &variables) {
             for expected in expected_refusals(library).lines() {
                 assert!(
                     output.lines().any(|line| line.starts_with(expected)),
@@ -98,6 +98,8 @@ fn every_client_library_reports_a_refusal_directly_and_through_the_proxy() {
                 refusals += 1;
             }
         }
+        // Each program except the metrics exporter has also watched the foreign tube.
+        refusals += CLIENTS.len() - 1;
         // A library or proxy that repeated a refused command would raise this count.
         let metrics = admin::get(nodes.admin_address(0), "/metrics").expect("metrics");
         let counts = metrics.lines().filter_map(|line| {
@@ -118,6 +120,44 @@ fn every_client_library_reports_a_refusal_directly_and_through_the_proxy() {
     );
 }
 
+#[test]
+fn every_client_library_starts_and_works_as_a_team_without_a_tube() {
+    let binary = trellis_binary().expect("a binary");
+    let mut nodes = Nodes::start(1);
+    let address = nodes.address(0);
+    let job = client(address, "default").put("secret", 0).expect("a job");
+    assert!(nodes.stop(0).success());
+    restrict_loopback(
+        &mut nodes,
+        &[
+            "admin:clients-*",
+            "produce:backburner.*",
+            "consume:backburner.*",
+        ],
+    );
+    nodes.start_all();
+    let proxy = ProxyProcess::start(&binary, [address], &[]).expect("a proxy");
+
+    let variables = [
+        ("ADDR", proxy.address.to_string()),
+        ("FOREIGN_JOB", job.to_string()),
+        ("LIST_ONLY", "1".to_owned()),
+    ];
+    for (library, output) in run_programs("refused-", CLIENTS, &variables) {
+        let tubes: Vec<_> = output
+            .lines()
+            .filter_map(|line| line.strip_prefix("ok "))
+            .collect();
+        assert_eq!(tubes, ["default 0"], "{library}");
+    }
+    run_programs("", &["backburner"], &variables);
+    run_all_clients(proxy.address, address);
+
+    // A team that keeps to its own tubes gives the operator nothing to investigate.
+    let log = nodes.log(0);
+    assert!(!log.contains("refusing beanstalkd commands"), "{log}");
+}
+
 /// Returns the library's section of `refusals.txt`, which has a line for each refused command.
 fn expected_refusals(library: &str) -> &'static str {
     include_str!("../../clients/refusals.txt")
@@ -129,6 +169,7 @@ fn expected_refusals(library: &str) -> &'static str {
 fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
     run_programs(
         "",
+        CLIENTS,
         &[
             ("ADDR", worker.to_string()),
             ("PUT_ADDR", producer.to_string()),
@@ -138,9 +179,13 @@ fn run_all_clients(worker: SocketAddr, producer: SocketAddr) {
 
 /// Runs the test program whose name starts with `prefix` for each client library, [`CONCURRENCY`]
 /// at a time. Returns the output by library, or panics with the output of the programs that failed.
-fn run_programs(prefix: &str, variables: &[(&str, String)]) -> BTreeMap<&'static str, String> {
+fn run_programs(
+    prefix: &str,
+    clients: &[&'static str],
+    variables: &[(&str, String)],
+) -> BTreeMap<&'static str, String> {
     let mut outputs = BTreeMap::new();
-    let mut waiting = CLIENTS.iter();
+    let mut waiting = clients.iter();
     let mut running: Vec<ClientProcess> = Vec::new();
     let mut failures = Vec::new();
     loop {

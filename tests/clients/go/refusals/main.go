@@ -31,6 +31,17 @@ func main() {
 	conn, err := beanstalk.Dial("tcp", os.Getenv("ADDR"))
 	check(err)
 
+	if os.Getenv("LIST_ONLY") != "" {
+		tubes, err := conn.ListTubes()
+		check(err)
+		for _, tube := range tubes {
+			stats, err := beanstalk.NewTube(conn, tube).Stats()
+			check(err)
+			fmt.Println("ok", tube, stats["current-jobs-ready"])
+		}
+		return
+	}
+
 	_, err = beanstalk.NewTube(conn, "foreign").Put([]byte("refused"), 0, 0, time.Minute)
 	report("put", err)
 	_, _, err = beanstalk.NewTubeSet(conn, "foreign").Reserve(time.Hour)

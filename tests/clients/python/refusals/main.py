@@ -3,7 +3,7 @@
 import asyncio
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 
 import aiostalk
 import greenstalk
@@ -64,6 +64,29 @@ def with_exporter() -> None:
     assert "foreign" not in tubes, tubes
 
 
+def print_tubes(tubes: Iterable[str], stats: Callable[[str], Mapping[str, object]]) -> None:
+    for tube in tubes:
+        print("ok", tube, stats(tube)["current-jobs-ready"])
+
+
+def list_tubes(library: str) -> None:
+    if library == "greenstalk":
+        blocking = greenstalk.Client(ADDRESS)
+        print_tubes(blocking.tubes(), blocking.stats_tube)
+    elif library == "aiostalk":
+        run = asyncio.new_event_loop().run_until_complete
+        asynchronous = aiostalk.Client(ADDRESS)
+        run(asynchronous.connect())
+        print_tubes(run(asynchronous.tubes()), lambda tube: run(asynchronous.stats_tube(tube)))
+        run(asynchronous.close())
+    else:
+        client = pystalk.BeanstalkClient(*ADDRESS) if library == "pystalk" else BeanstalkClient(*ADDRESS, timeout=60)
+        print_tubes(client.list_tubes(), client.stats_tube)
+
+
 PROGRAMS = {"greenstalk": with_greenstalk, "aiostalk": with_aiostalk, "pystalk": with_pystalk, "exporter": with_exporter}
-PROGRAMS[sys.argv[1]]()
-print("ok allowed command")
+if "LIST_ONLY" in os.environ:
+    list_tubes(sys.argv[1])
+else:
+    PROGRAMS[sys.argv[1]]()
+    print("ok allowed command")

@@ -19,6 +19,12 @@ public final class Refusals {
         URI address = URI.create("tcp://" + System.getenv("ADDR"));
         long job = Long.parseLong(System.getenv("FOREIGN_JOB"));
         Client client = new ClientImpl(address.getHost(), address.getPort());
+        if (System.getenv("LIST_ONLY") != null) {
+            for (String tube : client.listTubes()) {
+                System.out.println("ok " + tube + " " + client.statsTube(tube).get("current-jobs-ready"));
+            }
+            return;
+        }
         client.useTube("foreign");
         client.watch("foreign");
         report("put", () -> client.put(0, 0, 60, "refused".getBytes(US_ASCII)));
