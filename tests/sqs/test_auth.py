@@ -236,7 +236,7 @@ def test_changes_that_affect_another_queue_need_a_permission_there(cluster, sqs,
     for request in denied:
         with raises("AccessDenied"):
             request()
-    with pytest.raises(client.exceptions.ClientError, match="set DestinationArn"):
+    with pytest.raises(ClientError, match="set DestinationArn"):
         client.start_message_move_task(SourceArn=queue.arn)
     assert "RedrivePolicy" in source.attributes()
     redriver = cluster.client(cluster.create_key([f"admin:{name}", "produce:*"]))

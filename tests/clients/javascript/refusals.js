@@ -23,9 +23,11 @@ async function main() {
   const client = name === 'jackd' ? new (library.default ?? library)() : new library.Client(address);
   await client.connect(address);
   if (process.env.LIST_ONLY) {
-    for (const tube of await client.listTubes()) {
+    // jackd returns the YAML text unparsed.
+    const tubes = await client.listTubes();
+    for (const tube of name === 'jackd' ? tubes.match(/(?<=^- ).*/gm) : tubes) {
       const stats = await client.statsTube(tube);
-      console.log(`ok ${tube} ${stats['current-jobs-ready'] ?? stats.currentJobsReady}`);
+      console.log(`ok ${tube} ${name === 'jackd' ? stats.match(/jobs-ready: (\d+)/)[1] : stats['current-jobs-ready']}`);
     }
     process.exit(0);
   }

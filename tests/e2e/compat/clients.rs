@@ -13,7 +13,7 @@ use std::{
 };
 
 use trellis_testkit::{
-    Roles, admin,
+    Client, Roles, admin,
     process::{Cluster, Nodes, ProxyProcess, Server, ServerCommand, trellis_binary},
     repository_path,
 };
@@ -125,7 +125,10 @@ fn every_client_library_starts_and_works_as_a_team_without_a_tube() {
     let binary = trellis_binary().expect("a binary");
     let mut nodes = Nodes::start(1);
     let address = nodes.address(0);
-    let job = client(address, "default").put("secret", 0).expect("a job");
+    let job = Client::connect(address)
+        .expect("a connection")
+        .put("secret", 0)
+        .expect("a job");
     assert!(nodes.stop(0).success());
     restrict_loopback(
         &mut nodes,

@@ -84,7 +84,8 @@ fn release_0a92129_in_another_shard_hides_neither_default_nor_a_skipped_tube() {
     restrict_loopback(&mut new, &["admin:g1.shop"]);
     replace_binary(&mut new);
     wait_for_links(apis);
-    client(old.address(0), "default")
+    Client::connect(old.address(0))
+        .expect("a connection")
         .put("secret", 0)
         .expect("a job");
 
