@@ -17,14 +17,26 @@ use tokio_rustls::TlsConnector;
 
 use crate::{
     Reloadable,
-    certificates::{CERTIFICATE_FILE, KEY_FILE, describe, parse_certificates, parse_pair},
+    certificates::{
+        CERTIFICATE_FILE, KEY_FILE, describe, lifetime::unix_now, parse_certificates, parse_pair,
+    },
     crypto_provider, outgoing,
 };
 
 /// The TLS settings of a long-running client. Its files are reloaded when they change. Clones share
 /// them.
 #[derive(Clone)]
-pub struct ClientTls(Reloadable<ClientConfig>);
+pub struct ClientTls(Reloadable<ClientMaterial>);
+
+struct ClientMaterial {
+    config: Arc<ClientConfig>,
+    /// The expiry of the client's certificate in Unix seconds, or the maximum if it has none.
+    expires_at: i64,
+}
+
+/// This close to the expiry, each handshake reads the files first. Waiting for the periodic reload
+/// of a last-minute renewal could cost the sessions their jobs.
+const EAGER_RELOAD_SECONDS: u64 = 10;
 
 impl ClientTls {
     /// Trusts the CAs in the file `ca`, or by default those of the system. `certificate_dir`
@@ -40,11 +52,16 @@ impl ClientTls {
                 Some((path, file)) => config_with_ca(path, file)?,
                 None => outgoing()?,
             };
+            let mut expires_at = i64::MAX;
             if let (Some(dir), [certificate, key, ..]) = (&dir, contents) {
-                let key = parse_pair(dir, certificate, key)?.key;
-                config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+                let pair = parse_pair(dir, certificate, key)?;
+                expires_at = pair.expires_at;
+                config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(pair.key));
             }
-            Ok(config)
+            Ok(ClientMaterial {
+                config: Arc::new(config),
+                expires_at,
+            })
         };
         Reloadable::new("TLS to the nodes", files, parse).map(Self)
     }
@@ -56,7 +73,11 @@ impl ClientTls {
         name: String,
     ) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + use<S>> {
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
-        let handshake = TlsConnector::from(self.0.get()).connect(name, stream).await;
+        if self.0.get().expires_at.abs_diff(unix_now()) <= EAGER_RELOAD_SECONDS {
+            self.0.refresh();
+        }
+        let config = Arc::clone(&self.0.get().config);
+        let handshake = TlsConnector::from(config).connect(name, stream).await;
         handshake.map_err(|error| handshake_failure(&error).map_or(error, io::Error::other))
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{
-    Reloadable,
+    ClientRenewals, Reloadable,
     certificates::{
         describe,
         lifetime::{Lifetime, unix_now},
@@ -23,6 +23,7 @@ pub struct PortMonitor {
     files: Arc<dyn CertificateFiles>,
     succeeded: Arc<AtomicU64>,
     failed: Arc<AtomicU64>,
+    client_renewals: Arc<ClientRenewals>,
 }
 
 /// The values of a [`PortMonitor`] at one point in time.
@@ -93,6 +94,7 @@ impl PortMonitor {
             files: Arc::new(material.clone()),
             succeeded: Arc::default(),
             failed: Arc::default(),
+            client_renewals: Arc::default(),
         }
     }
 
@@ -113,6 +115,11 @@ impl PortMonitor {
             .lifetimes()
             .iter()
             .find_map(|lifetime| lifetime.overdue_renewal(now))
+    }
+
+    /// Returns the record of the certificates that this port's clients use.
+    pub fn client_renewals(&self) -> &ClientRenewals {
+        &self.client_renewals
     }
 
     /// See [`Reloadable::reload_error`].

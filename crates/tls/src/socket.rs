@@ -11,7 +11,10 @@
 use std::{
     fmt,
     io::{self, BufRead as _, IoSlice, Read, Write},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::{BufMut as _, BytesMut};
@@ -19,7 +22,7 @@ use parking_lot::Mutex;
 use rustls::ServerConnection;
 use tokio::{net::TcpStream, task::yield_now};
 
-use crate::certificates::describe;
+use crate::ClientCertificate;
 
 /// The maximum plaintext size of one TLS record.
 const RECORD_BYTES_MAX: usize = 16 * 1024;
@@ -32,6 +35,7 @@ const BYTES_BEFORE_YIELD: usize = 256 * 1024;
 pub struct TlsSocket {
     tcp: TcpStream,
     session: Mutex<TlsSession>,
+    certificate: Option<Arc<ClientCertificate>>,
     /// Set when a write returned `WouldBlock` only in order to yield. The next [`Self::writable`]
     /// then does not wait for the kernel.
     must_yield: AtomicBool,
@@ -48,7 +52,11 @@ struct TlsSession {
 
 impl TlsSocket {
     /// Wraps a connection whose handshake has completed.
-    pub(crate) fn new(tcp: TcpStream, tls: ServerConnection) -> Self {
+    pub(crate) fn new(
+        tcp: TcpStream,
+        tls: ServerConnection,
+        certificate: Option<ClientCertificate>,
+    ) -> Self {
         let session = TlsSession {
             tls,
             pending_bytes: 0,
@@ -57,6 +65,7 @@ impl TlsSocket {
         Self {
             tcp,
             session: Mutex::new(session),
+            certificate: certificate.map(Arc::new),
             must_yield: AtomicBool::new(false),
         }
     }
@@ -67,12 +76,9 @@ impl TlsSocket {
         &self.tcp
     }
 
-    /// Returns the DNS and URI names of the client's certificate, which the handshake has verified.
-    /// The result is `None` if the client has no certificate.
-    pub fn client_names(&self) -> Option<Vec<String>> {
-        let session = self.session.lock();
-        let chain = session.tls.peer_certificates().unwrap_or_default();
-        chain.first().map(describe::client_names)
+    /// Returns the client's verified certificate, if it has presented one.
+    pub fn client_certificate(&self) -> Option<Arc<ClientCertificate>> {
+        self.certificate.clone()
     }
 
     /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once
@@ -180,7 +186,7 @@ impl TlsSession {
 }
 
 /// Exposes a socket's `try_read` and `try_write` as `Read` and `Write`, for rustls.
-struct NonBlockingIo<'a>(&'a TcpStream);
+pub(crate) struct NonBlockingIo<'a>(pub(crate) &'a TcpStream);
 
 impl Read for NonBlockingIo<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -15,11 +15,11 @@ const OVERDUE_SECONDS_MAX: i64 = 7 * 86_400;
 /// The validity period of one certificate, in Unix seconds.
 #[derive(Clone, Debug)]
 pub(crate) struct Lifetime {
-    /// Names the certificate and its file.
-    description: String,
+    /// Names the certificate and, if it was loaded from one, its file.
+    pub description: String,
     subject: Vec<u8>,
     not_before: i64,
-    not_after: i64,
+    pub not_after: i64,
 }
 
 impl Lifetime {
@@ -27,16 +27,38 @@ impl Lifetime {
     pub(crate) fn of_all(path: &Path, certificates: &[CertificateDer<'_>]) -> Vec<Self> {
         certificates
             .iter()
-            .filter_map(|der| {
-                let (not_before, not_after) = describe::validity(der)?;
-                Some(Self {
-                    description: format!("{} in {}", describe::summary(der), path.display()),
-                    subject: describe::subject_and_issuer(der)?.0,
-                    not_before,
-                    not_after,
-                })
+            .filter_map(Self::of)
+            .map(|lifetime| Self {
+                description: format!("{} in {}", lifetime.description, path.display()),
+                ..lifetime
             })
             .collect()
+    }
+
+    /// Returns `None` if the certificate is unreadable.
+    pub(crate) fn of(der: &CertificateDer<'_>) -> Option<Self> {
+        let (not_before, not_after) = describe::validity(der)?;
+        Some(Self {
+            description: describe::summary(der),
+            subject: describe::subject_and_issuer(der)?.0,
+            not_before,
+            not_after,
+        })
+    }
+
+    #[cfg(test)]
+    pub(crate) fn between(not_before: i64, not_after: i64) -> Self {
+        Self {
+            description: String::new(),
+            subject: Vec::new(),
+            not_before,
+            not_after,
+        }
+    }
+
+    /// How many seconds before the expiry a renewal becomes overdue.
+    pub(crate) fn overdue_margin(&self) -> i64 {
+        ((self.not_after - self.not_before) / OVERDUE_DIVISOR).clamp(0, OVERDUE_SECONDS_MAX)
     }
 
     pub(crate) fn contains(&self, now: i64) -> bool {
@@ -50,8 +72,7 @@ impl Lifetime {
 
     /// Describes the expiry if the certificate should have been renewed by `now`.
     pub(crate) fn overdue_renewal(&self, now: i64) -> Option<String> {
-        let margin = (self.not_after - self.not_before) / OVERDUE_DIVISOR;
-        if self.not_after - now >= margin.clamp(0, OVERDUE_SECONDS_MAX) {
+        if self.not_after - now >= self.overdue_margin() {
             return None;
         }
         let verb = if now > self.not_after {
@@ -85,12 +106,7 @@ mod tests {
             (3_650, 6 * 24, true),
             (3_650, -1, true),
         ] {
-            let lifetime = Lifetime {
-                description: String::new(),
-                subject: Vec::new(),
-                not_before: 0,
-                not_after: days * 86_400,
-            };
+            let lifetime = Lifetime::between(0, days * 86_400);
             let found = lifetime.overdue_renewal(lifetime.not_after - hours_left * 3_600);
             assert_eq!(found.is_some(), is_overdue, "{hours_left} h of {days} days");
         }
