@@ -3,14 +3,20 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::{net::TcpStream, runtime::Handle, time::sleep};
+use bytes::BytesMut;
+use tokio::{
+    net::TcpStream,
+    runtime::Handle,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use trellis_service::{ClientOrigin, PortKind};
-use trellis_tls::HandshakePool;
+use trellis_tls::{CertificateHolder, ClientCertificate, HandshakePool};
 
 use crate::{
     connection::{self, Connection},
     context::FrontendContext,
+    identity::{Identity, Room},
     listener::Listener,
     node_handle::NodeHandle,
     proxy_header::{self, HeaderError},
@@ -24,6 +30,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a connection that exceeds its client's connection limit stays open before it is closed.
 /// The delay slows down libraries that reconnect at once.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a connection above its client's share may take to show that it resumes a session.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The party to which a connection's remote address belongs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,9 +89,7 @@ pub(crate) async fn run<B: NodeHandle>(
                 // Free a descriptor to accept and close one connection, so that its client does not
                 // hang.
                 if context.spare_descriptor.release() {
-                    if let Ok(excess) =
-                        tokio::time::timeout(ACCEPT_RETRY_DELAY, listener.accept()).await
-                    {
+                    if let Ok(excess) = timeout(ACCEPT_RETRY_DELAY, listener.accept()).await {
                         drop(excess);
                     }
                     context.spare_descriptor.reacquire();
@@ -155,7 +162,8 @@ impl<B: NodeHandle> Admission<B> {
         }
     }
 
-    fn close_later(&self, socket: Socket) {
+    fn refuse(&self, socket: Socket, identity: Arc<Identity>) {
+        identity.refuse();
         if let Ok(permit) = Arc::clone(&self.context.delayed_closes).try_acquire_owned() {
             tokio::spawn(async move {
                 sleep(REFUSAL_DELAY).await;
@@ -164,26 +172,72 @@ impl<B: NodeHandle> Admission<B> {
         }
     }
 
-    /// Opens a session and spawns the connection's task. The session comes first, so that a
-    /// connection over the limit is closed at once and does not keep its descriptor.
+    /// Identifies the client, and serves the connection if the client has room for it.
     fn start_session(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
-        let admitted = self.context.clients.get().map_or(Ok(None), |clients| {
-            clients.admit(ClientOrigin {
+        let certificate = socket.client_certificate();
+        let identity = self.context.clients.get().and_then(|clients| {
+            clients.identify(ClientOrigin {
                 address: address.filter(|_| address_of != AddressOf::Balancer),
-                certificate_names: socket.certificate_names(),
+                certificate_names: certificate.as_ref().map(|found| found.names().to_vec()),
                 is_local: address_of == AddressOf::DirectClient && socket.is_local(),
             })
         });
-        let identity = match admitted {
-            Ok(identity) => identity,
-            Err(error) => {
-                self.context.refusal_log.record(&error);
-                return self.close_later(socket);
-            }
+        if let Some(certificate) = &certificate {
+            self.record_certificate(certificate, identity.as_deref());
+        }
+        let Some(identity) = identity else {
+            return self.serve(socket, address, None, BytesMut::new());
         };
-        if let Some(connection) =
+        match identity.room {
+            Room::Available => self.serve(socket, address, Some(identity), BytesMut::new()),
+            Room::OnlyToResume => {
+                tokio::spawn(self.clone().serve_if_resuming(socket, address, identity));
+            }
+            Room::ShareFull | Room::LimitReached => self.refuse(socket, identity),
+        }
+    }
+
+    fn record_certificate(&self, certificate: &ClientCertificate, identity: Option<&Identity>) {
+        let holder = match identity {
+            Some(identity) => CertificateHolder {
+                name: identity.rights().name.clone(),
+                is_listed: true,
+            },
+            None => CertificateHolder::of(certificate),
+        };
+        if let Some(handshakes) = &self.handshakes {
+            handshakes.client_renewals().record(holder, certificate);
+        }
+    }
+
+    async fn serve_if_resuming(
+        self,
+        socket: Socket,
+        address: Option<IpAddr>,
+        identity: Arc<Identity>,
+    ) {
+        let reading = connection::read_resuming_hello(&self.node, &socket);
+        let hello = timeout(HELLO_TIMEOUT, reading).await;
+        match hello {
+            Ok(Some(input)) => self.serve(socket, address, Some(identity), input),
+            Ok(None) => self.refuse(socket, identity),
+            Err(_) => identity.refuse(),
+        }
+    }
+
+    /// Opens a session and spawns the connection's task. The session comes first, so that a
+    /// connection over the limit is closed at once and does not keep its descriptor.
+    fn serve(
+        &self,
+        socket: Socket,
+        address: Option<IpAddr>,
+        identity: Option<Arc<Identity>>,
+        early_input: BytesMut,
+    ) {
+        if let Some(mut connection) =
             Connection::open(&self.node, socket, address, identity, &self.context)
         {
+            connection.early_input = early_input;
             tracing::debug!(
                 client = address.map(tracing::field::display),
                 "client connected"

@@ -34,6 +34,11 @@ impl AllowancePool {
         })
     }
 
+    /// Returns an unused pool with the same limits.
+    pub(crate) fn empty_copy(&self) -> Arc<Self> {
+        Self::new(self.max, self.guaranteed)
+    }
+
     pub(crate) fn allowance(self: &Arc<Self>) -> Allowance {
         Allowance {
             pool: Arc::clone(self),
@@ -49,6 +54,13 @@ impl Allowance {
         let used = self.pool.used.load(Ordering::Relaxed);
         let in_pool = self.pool.max.saturating_sub(used);
         in_pool.saturating_add(self.pool.guaranteed.saturating_sub(self.count))
+    }
+
+    /// Returns whether the connection may have another item if only `percent` of the pool may be
+    /// used.
+    pub(crate) fn has_room_within(&self, percent: usize) -> bool {
+        self.count < self.pool.guaranteed
+            || self.pool.used.load(Ordering::Relaxed) < self.pool.max.saturating_mul(percent) / 100
     }
 
     pub(crate) fn count(&self) -> usize {

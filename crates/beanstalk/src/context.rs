@@ -72,13 +72,15 @@ pub(crate) struct FrontendContext {
     pub pipelines: Arc<AllowancePool>,
     /// See [`FrontendSettings::watches_max`].
     pub watches: Arc<AllowancePool>,
+    /// See [`FrontendSettings::connections_max`].
+    pub connections_max: usize,
     /// See [`CONCURRENT_FETCHES_MAX`].
     pub fetch_permits: Semaphore,
     /// Counts error replies, for metrics.
     pub errors: Arc<ErrorReplies>,
     /// Logs refused connections.
     pub refusal_log: RateLimitedLog,
-    /// Logs connections that were closed to free memory.
+    /// Logs connections that were closed to free memory, or because their certificate expired.
     pub eviction_log: RateLimitedLog,
     pub spare_descriptor: SpareDescriptor,
 }
@@ -104,6 +106,7 @@ impl FrontendContext {
             read_ahead: AllowancePool::new(settings.read_ahead_bytes_max, READ_BYTES_MIN),
             pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_ITEMS),
             watches: AllowancePool::new(settings.watches_max, GUARANTEED_ITEMS),
+            connections_max: settings.connections_max,
             fetch_permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
             errors: Arc::default(),
             refusal_log: RateLimitedLog::new("refusing connections"),

@@ -128,7 +128,11 @@ impl Frontend {
     /// Restricts clients to their rights in the access file. Only the first call has an effect.
     pub fn with_access(self, access: Option<ClientAccess>) -> Self {
         if let Some(access) = access {
-            self.context.clients.get_or_init(|| Clients::new(access));
+            let context = &self.context;
+            let watches = Arc::clone(&context.watches);
+            context
+                .clients
+                .get_or_init(|| Clients::new(access, context.connections_max, watches));
         }
         self
     }
@@ -144,6 +148,11 @@ impl Frontend {
     pub fn addresses(&self) -> Vec<ListenAddress> {
         let inherited = self.inherited.iter().map(BoundSocket::listen);
         self.bound.keys().chain(inherited).cloned().collect()
+    }
+
+    /// Returns the restricted clients, if [`Self::with_access`] has set an access file.
+    pub fn clients(&self) -> Option<Arc<Clients>> {
+        self.context.clients.get().cloned()
     }
 
     /// Returns the counters of error replies.

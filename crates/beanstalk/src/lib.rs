@@ -22,11 +22,15 @@ mod listener;
 mod node_handle;
 mod proxy_header;
 mod settings;
+#[cfg(test)]
+mod share_tests;
 mod socket;
 mod stats;
+mod watches;
 
 pub use error_replies::ErrorReplies;
 pub use frontend::{Frontend, serve_streams};
+pub use identity::Clients;
 pub use listener::{BindError, ListenAddress, Listener};
 pub use node_handle::{NodeHandle, SessionHandle};
 pub use settings::FrontendSettings;

@@ -31,6 +31,11 @@ pub trait NodeHandle: Clone + Send + Sync + 'static {
     /// Returns whether a proxy can use this node, and the ID of the node's cluster.
     fn proxy_status(&self) -> (ProxyStatus, Option<String>);
 
+    /// Returns whether the cluster has a record of the resumable session `key`.
+    fn has_resumable_session(&self, _key: SessionKey) -> bool {
+        false
+    }
+
     /// Returns a heartbeat for proxies if the node can execute commands.
     fn heartbeat(&self) -> Option<Heartbeat>;
 
@@ -93,6 +98,12 @@ impl NodeHandle for Node {
             self.data_plane().proxy_status(),
             self.cluster().cluster_id(),
         )
+    }
+
+    fn has_resumable_session(&self, key: SessionKey) -> bool {
+        self.data_plane()
+            .with_machine(|machine| machine.has_resumable_session(key))
+            .unwrap_or(false)
     }
 
     fn heartbeat(&self) -> Option<Heartbeat> {

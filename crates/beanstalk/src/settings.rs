@@ -36,6 +36,8 @@ pub struct FrontendSettings {
     /// The limit on the watched tubes of all connections together, beyond a few guaranteed to each.
     /// At the limit, `watch` gets `OUT_OF_MEMORY`.
     pub watches_max: usize,
+    /// The node's connection limit. The node enforces it, and the frontend divides it into shares.
+    pub connections_max: usize,
 }
 
 impl FrontendSettings {
@@ -52,6 +54,7 @@ impl FrontendSettings {
             read_ahead_bytes_max: usize::MAX,
             pipelined_commands_max: usize::MAX,
             watches_max: usize::MAX,
+            connections_max: usize::MAX,
         }
     }
 }

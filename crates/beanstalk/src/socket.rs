@@ -17,7 +17,7 @@ use tokio::{
     io::Interest,
     net::{TcpStream, UnixStream},
 };
-use trellis_tls::TlsSocket;
+use trellis_tls::{ClientCertificate, TlsSocket};
 
 /// A simulated client connection. As with a socket, at most one task waits for each kind of
 /// readiness at a time.
@@ -91,9 +91,9 @@ impl Socket {
             .all(|end| end.is_ok_and(|end| end.ip().to_canonical().is_loopback()))
     }
 
-    pub(crate) fn certificate_names(&self) -> Option<Vec<String>> {
+    pub(crate) fn client_certificate(&self) -> Option<Arc<ClientCertificate>> {
         match self {
-            Self::Tls(stream) => stream.client_names(),
+            Self::Tls(stream) => stream.client_certificate(),
             Self::Tcp(_) | Self::Unix(_) | Self::Simulated(_) => None,
         }
     }

@@ -29,6 +29,10 @@ const READ_BYTES: (usize, usize) = (1024, 64 * 1024);
 /// have half-closed, so a DNS lookup or one failure behind a load balancer must not suffice.
 const ABANDON_DELAY: Duration = Duration::from_secs(1);
 
+/// While a certificate is refused, a new client stays connected for at least this long. Such a
+/// failure lasts until someone acts, and some libraries reconnect at once.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+
 /// How long a client may take to read its last replies.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -103,12 +107,12 @@ async fn find_first_node(
     // A client that connects during an outage does not wait at all.
     let limit = Duration::from_secs(start.elapsed().as_secs())
         .max(settings.outage_timeout.min(settings.resume_timeout));
-    report(
-        context,
-        &Failure::NoNode,
-        limit,
-        &dialer.describe_errors(None),
-    );
+    let errors = dialer.describe_errors(None);
+    report(context, &Failure::NoNode, limit, &errors);
+    // This covers both the proxy's certificate and those of the nodes.
+    if errors.contains("certificate") {
+        sleep_until(start + REFUSAL_DELAY).await;
+    }
     None
 }
 
@@ -322,7 +326,7 @@ impl<'a> Connection<'a> {
             let reason = match reason {
                 MoveReason::Lost => "closed the connection",
                 MoveReason::Silent => "is silent or has lost its leader",
-                MoveReason::Draining => "is slow or is draining",
+                MoveReason::Draining => "is slow or is draining, or wants a renewed certificate",
             };
             let milliseconds = pause.as_millis();
             let reason = format_args!("{from} {reason}; resumed on {to} after {milliseconds} ms");

@@ -3,6 +3,9 @@
 //! A client tries only the nodes that are not known to be unsuitable. If one has not responded
 //! after [`NEXT_ATTEMPT_DELAY`], the next is tried as well, so that a frozen node or an unreachable
 //! machine costs little time. If none is left, the client waits for `probe` to find one.
+//!
+//! A session that moves also tries a node that closes new connections, because a node accepts
+//! existing sessions beyond a client's share.
 
 use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
@@ -28,6 +31,9 @@ pub(crate) const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The time limit for connecting, the TLS handshake and the reply to the hello.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
+const CLOSED: &str =
+    "it closed the connection; it may be full, need tls: or not allow this address";
+
 /// A connection to a node that has replied to the hello.
 pub(crate) struct Dialed {
     pub(crate) stream: Box<dyn NodeStream>,
@@ -46,6 +52,8 @@ enum Rank {
     Slow,
     /// The address has passed to an unknown cluster.
     Foreign,
+    /// The node closes new connections. It gets another rank if it accepts this one.
+    Full,
 }
 
 /// Connects to the nodes for one session.
@@ -70,13 +78,20 @@ impl<'a> Dialer<'a> {
             let rank = self.rank(node, welcome, cluster.as_deref()).ok();
             rank.filter(|rank| is_urgent || *rank == Rank::Preferred)
         };
-        let best_untried = |pending: &[Arc<Node>]| {
+        let best_untried = |pending: &[Arc<Node>], closed_by: &[Arc<Node>]| {
             let attempts_max = self.attempts_per_node();
             let candidates = nodes.candidates(Instant::now()).into_iter();
             let ranked = candidates.filter_map(|node| {
                 let rank = match node.health() {
                     Health::Unknown => Rank::Preferred,
                     Health::Usable { welcome, .. } => rank(&node, welcome.as_ref())?,
+                    Health::Unusable { error, .. }
+                        if error == CLOSED
+                            && cluster.is_some()
+                            && !closed_by.iter().any(|other| Arc::ptr_eq(other, &node)) =>
+                    {
+                        Rank::Full
+                    }
                     Health::Unusable { .. } => return None,
                 };
                 let attempts = pending.iter().filter(|other| Arc::ptr_eq(other, &node));
@@ -87,9 +102,11 @@ impl<'a> Dialer<'a> {
         // `pending` has the node of each attempt in progress.
         let (mut attempts, mut pending) = (FuturesUnordered::new(), Vec::new());
         let (mut failed, mut retries) = (None, 0);
+        // The nodes that have closed a connection of this search.
+        let mut closed_by: Vec<Arc<Node>> = Vec::new();
         loop {
             let changed = pin!(nodes.changed.notified());
-            let best = best_untried(&pending).map(|(_, node)| node);
+            let best = best_untried(&pending, &closed_by).map(|(_, node)| node);
             retries = best
                 .as_ref()
                 .map_or(retries, |_| self.attempts_per_node() - 1);
@@ -114,12 +131,16 @@ impl<'a> Dialer<'a> {
                     if let Some(dialed) = dialed
                         && let Some(rank) = rank(&node, dialed.welcome.as_ref())
                         && (rank == Rank::Preferred
-                            || best_untried(&pending).is_none_or(|(best, _)| rank <= best))
+                            || best_untried(&pending, &closed_by).is_none_or(|(best, _)| rank <= best))
                     {
                         if let Some(welcome) = &dialed.welcome {
                             *node.cluster.lock() = Some(welcome.cluster.clone());
                         }
                         return dialed;
+                    }
+                    if matches!(node.health(), Health::Unusable { error, .. } if error == CLOSED) {
+                        closed_by.retain(|other| !Arc::ptr_eq(other, &node));
+                        closed_by.push(Arc::clone(&node));
                     }
                     nodes.avoid(&node, Instant::now());
                     failed = Some(node);
@@ -189,7 +210,7 @@ impl<'a> Dialer<'a> {
                 at: Instant::now(),
             },
             Err(error) => Health::Unusable {
-                error: error.to_string(),
+                error: describe_failure(error),
                 since,
             },
         };
@@ -209,13 +230,8 @@ impl<'a> Dialer<'a> {
                 break reply;
             }
             decoder.buffer_mut().reserve(128);
-            let read = stream.read_buf(decoder.buffer_mut()).await;
-            let explain =
-                |error| trellis_tls::handshake_failure(&error).map_or(error, io::Error::other);
-            if read.map_err(explain)? == 0 {
-                return Err(io::Error::other(
-                    "it closed the connection; it may be full, need tls: or not allow this address",
-                ));
+            if stream.read_buf(decoder.buffer_mut()).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
         };
         let welcome = match reply {
@@ -236,6 +252,16 @@ impl<'a> Dialer<'a> {
             welcome,
             unread: decoder.buffer_mut().split(),
         })
+    }
+}
+
+fn describe_failure(error: &io::Error) -> String {
+    match error.kind() {
+        // A node that closes a connection without reading the hello causes a reset.
+        io::ErrorKind::UnexpectedEof
+        | io::ErrorKind::ConnectionReset
+        | io::ErrorKind::BrokenPipe => CLOSED.to_owned(),
+        _ => trellis_tls::handshake_failure(error).unwrap_or_else(|| error.to_string()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `trellis proxy`: what its clients see when nodes and connections fail, and how it is operated.
 
+mod client_limits;
 mod failover;
 mod operation;
 mod resets;

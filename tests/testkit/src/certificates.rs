@@ -6,6 +6,7 @@ use std::{
     path::Path,
     sync::Arc,
     thread,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use rcgen::{
@@ -34,6 +35,8 @@ pub enum CertificateKind {
     Server,
     /// Valid only for client authentication, so a node cannot use it.
     Client,
+    /// Like `Client`, but it is decades old and expires after this time.
+    ExpiringClient(Duration),
     /// Like `Server`, but it expired in 2002.
     Expired,
 }
@@ -81,11 +84,15 @@ impl CertificateAuthority {
             }
         }
         params.extended_key_usages = match kind {
-            CertificateKind::Client => vec![Usage::ClientAuth],
+            CertificateKind::Client | CertificateKind::ExpiringClient(_) => vec![Usage::ClientAuth],
             CertificateKind::Server | CertificateKind::Expired => {
                 vec![Usage::ServerAuth, Usage::ClientAuth]
             }
         };
+        if let CertificateKind::ExpiringClient(left) = kind {
+            let now = UNIX_EPOCH.elapsed().map_err(io::Error::other)?;
+            params.not_after = date_time_ymd(1970, 1, 1) + now + left;
+        }
         if kind == CertificateKind::Expired {
             params.not_before = date_time_ymd(2001, 1, 1);
             params.not_after = date_time_ymd(2002, 1, 1);

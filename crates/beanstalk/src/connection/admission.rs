@@ -34,6 +34,8 @@ enum Preceding {
 
 #[derive(Default)]
 pub(super) struct PutAdmission {
+    /// Gives each client of a shared node its own share of the pool.
+    client: Option<usize>,
     preceding: Preceding,
     /// The size of the preceding puts that needed no permit.
     unbudgeted_bytes: usize,
@@ -45,6 +47,17 @@ pub(super) struct PutAdmission {
 }
 
 impl PutAdmission {
+    pub(super) fn new(client: Option<usize>) -> Self {
+        Self {
+            client,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn client(&self) -> Option<usize> {
+        self.client
+    }
+
     pub(super) fn has_permit(&self) -> bool {
         self.permit.is_some()
     }
@@ -79,7 +92,8 @@ impl PutAdmission {
             } else if self.preceding == Preceding::BlockingReserve {
                 return None;
             } else {
-                self.permit = Some(pool.try_reserve(&(target, self.preceding), bytes)?);
+                let owner = (self.client, target, self.preceding);
+                self.permit = Some(pool.try_reserve(&owner, bytes)?);
             }
         }
         let mut step = decoder.step();
@@ -105,6 +119,7 @@ impl PutAdmission {
     /// Waits for the permit of a put that is its connection's only unanswered command.
     pub(super) async fn reserve(
         pool: &BodyPool,
+        client: Option<usize>,
         target: PutTarget,
         bytes: usize,
         is_proxied: bool,
@@ -116,7 +131,7 @@ impl PutAdmission {
             PutTarget::Local => Duration::MAX,
             PutTarget::Remote(_) | PutTarget::Moving => 3 * pool.wait_max(),
         };
-        pool.reserve(&(target, Preceding::OnlyPuts), bytes, limit)
+        pool.reserve(&(client, target, Preceding::OnlyPuts), bytes, limit)
             .await
     }
 

@@ -2,9 +2,11 @@
 //! its replies.
 
 mod admission;
+mod credentials;
 mod outbox;
 mod proxied;
 mod reader;
 mod write_buffer;
 
+pub(crate) use proxied::read_resuming_hello;
 pub(crate) use reader::{Connection, serve};

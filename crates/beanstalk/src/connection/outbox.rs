@@ -26,6 +26,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use trellis_node::{BodyPool, CloseReason, Permit, ReplySink, SessionReply};
+use trellis_tls::ClientCertificate;
 use trellis_types::limits;
 use trellis_wire::beanstalk::proxy::Notice;
 
@@ -34,7 +35,9 @@ use crate::{
     allowance::Allowance,
     context::FrontendContext,
     encode::{self, PendingBodyReply},
+    identity::Identity,
     socket::Socket,
+    watches::Watches,
 };
 
 /// How long the last replies of a finished session may make no progress before the connection is
@@ -75,8 +78,7 @@ struct OutboxState {
     close_reason: Option<CloseReason>,
     /// Counts the unanswered requests and the buffered chunks of replies.
     pipeline: Allowance,
-    /// The length of the watch list, as of the latest reply.
-    watches: Allowance,
+    watches: Watches,
 }
 
 impl OutboxState {
@@ -131,7 +133,7 @@ impl Outbox {
                 input_ended: false,
                 close_reason: None,
                 pipeline: context.pipelines.allowance(),
-                watches: context.watches.allowance(),
+                watches: Watches::new(context.watches.allowance()),
             }),
             writer_wakeup: Notify::new(),
             reader_wakeup: Notify::new(),
@@ -150,10 +152,27 @@ impl Outbox {
         }
     }
 
-    /// Returns whether the watch list may grow. A `watch` is counted only once it is answered, so
-    /// the list can exceed the limit by the length of the pipeline.
-    pub(crate) fn may_watch(&self) -> bool {
-        self.state.lock().watches.available() > 0
+    /// See [`Watches::try_add`].
+    pub(crate) fn try_add_watch(&self) -> bool {
+        self.state.lock().watches.try_add()
+    }
+
+    /// Counts this connection's watches and fetched bodies toward the shares of its client.
+    pub(crate) fn set_identity(&self, identity: Arc<Identity>) {
+        self.state.lock().watches.identity = Some(identity);
+    }
+
+    pub(crate) fn identity(&self) -> Option<Arc<Identity>> {
+        self.state.lock().watches.identity.clone()
+    }
+
+    /// See [`Identity::budget_owner`].
+    pub(crate) fn budget_owner(&self) -> Option<usize> {
+        self.identity()?.budget_owner()
+    }
+
+    pub(crate) fn client_certificate(&self) -> Option<Arc<ClientCertificate>> {
+        self.socket.upgrade()?.client_certificate()
     }
 
     /// Waits until another request may be submitted, and at most `unanswered_max` are unanswered.
@@ -319,7 +338,8 @@ impl Outbox {
         let owner = if is_large {
             0
         } else {
-            std::ptr::from_ref(self).addr()
+            self.budget_owner()
+                .unwrap_or(std::ptr::from_ref(self).addr())
         };
         let charge = bytes.min(context.fetch_charge_max);
         let reserving = context
@@ -373,7 +393,7 @@ impl Outbox {
     pub(crate) fn disconnect(&self) {
         let mut state = self.state.lock();
         state.buffer.close();
-        state.watches.set(0);
+        state.watches.release();
         self.update_accounting(&mut state);
     }
 }
@@ -394,10 +414,11 @@ impl ReplySink for Outbox {
             for reply in replies {
                 self.context.errors.record(&reply);
                 if let SessionReply::Watching(count) = &reply {
-                    state.watches.set(*count);
+                    state.watches.on_watching(*count);
                 }
                 state.buffer.push_reply(reply, scratch);
             }
+            state.watches.on_replies(state.unanswered);
         });
     }
 

@@ -1,19 +1,26 @@
 //! The node's side of a connection from `trellis proxy` (ADR 0022).
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
+use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 use trellis_node::{ProxyStatus, SessionJobs, SessionRequest, WriteTag};
 use trellis_types::SessionKey;
 use trellis_wire::beanstalk::{
-    ProtocolError,
+    DecodeStep, Decoder, ProtocolError,
     proxy::{HEARTBEAT_INTERVAL_MS, Notice, ProxyMessage, Secret, SessionReport, Welcome},
 };
 
 use super::outbox::Outbox;
-use crate::node_handle::{NodeHandle, SessionHandle};
+use crate::{
+    node_handle::{NodeHandle, SessionHandle},
+    socket::Socket,
+};
+
+/// Enough for a hello with an IPv6 address.
+const HELLO_BYTES_MAX: usize = 256;
 
 /// How long before each heartbeat to the proxy the node asks the other Raft groups whether the
 /// session has reserved jobs. They answer asynchronously, so asking early lets the heartbeat report
@@ -58,6 +65,10 @@ impl Proxied {
                 };
                 outbox.send_notice(&notice);
                 if matches!(notice, Notice::Welcome(_)) {
+                    let key = session_key(secret);
+                    if let Some(identity) = outbox.identity() {
+                        identity.set_resuming(node.has_resumable_session(key));
+                    }
                     let jobs = session.make_resumable();
                     if let Some(address) = address {
                         outbox.set_proxied_address(address);
@@ -70,7 +81,7 @@ impl Proxied {
                         (jobs, Arc::clone(&waiting_at)),
                     ));
                     *proxied = Some(Box::new(Self {
-                        key: session_key(secret),
+                        key,
                         next_tag: None,
                         read_bytes: 0,
                         waiting_at,
@@ -97,6 +108,9 @@ impl Proxied {
                 ProxyAction::Nothing
             }
             (ProxyMessage::Resume(request), Some(proxied)) => {
+                if let Some(identity) = outbox.identity() {
+                    identity.set_resuming(false);
+                }
                 ProxyAction::Submit(session.resume_request(proxied.key, request))
             }
             (ProxyMessage::Invalid { error, counter }, _) => {
@@ -124,6 +138,34 @@ impl Proxied {
             None => request,
         }
     }
+}
+
+/// Reads a connection's first line. Returns the input if that line is the hello of a session that
+/// already exists.
+pub(crate) async fn read_resuming_hello(
+    node: &impl NodeHandle,
+    socket: &Socket,
+) -> Option<BytesMut> {
+    let mut input = BytesMut::with_capacity(HELLO_BYTES_MAX);
+    while !input.contains(&b'\n') && input.len() < HELLO_BYTES_MAX {
+        match socket.try_read_buf(&mut input) {
+            Ok(1..) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                socket.readable().await.ok()?
+            }
+            _ => return None,
+        }
+    }
+    let mut decoder = Decoder::new(0);
+    decoder.allow_hello();
+    decoder.feed(&input);
+    if let DecodeStep::Proxy(message) = decoder.step()
+        && let ProxyMessage::Hello { secret, .. } = *message
+        && node.has_resumable_session(session_key(secret))
+    {
+        return Some(input);
+    }
+    None
 }
 
 fn unknown_command() -> ProxyAction {
@@ -162,8 +204,8 @@ fn session_key(secret: Secret) -> SessionKey {
     SessionKey([words[0], words[1]].map(u64::from_be_bytes))
 }
 
-/// Sends heartbeats, and asks the proxy to leave when the node drains or becomes slow. Never
-/// returns.
+/// Sends heartbeats, and asks the proxy to leave when the node drains or becomes slow, or when the
+/// proxy's certificate is about to expire. Never returns.
 async fn send_notices(
     node: impl NodeHandle,
     outbox: Arc<Outbox>,
@@ -173,6 +215,13 @@ async fn send_notices(
     let leave = async {
         node.wait_until_proxy_must_leave(opened_at).await;
         outbox.send_notice(&Notice::Leave);
+    };
+    // Closing the connection at the expiry would end a session that has a job of another group.
+    let renewal = async {
+        if let Some(certificate) = outbox.client_certificate() {
+            certificate.replacement_due().await;
+            outbox.send_notice(&Notice::Leave);
+        }
     };
     let heartbeats = async {
         let mut has_jobs = false;
@@ -197,5 +246,5 @@ async fn send_notices(
             }
         }
     };
-    tokio::join!(leave, heartbeats);
+    tokio::join!(leave, heartbeats, renewal);
 }

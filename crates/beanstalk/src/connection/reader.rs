@@ -18,6 +18,7 @@ use trellis_wire::beanstalk::{
 
 use super::{
     admission::PutAdmission,
+    credentials,
     outbox::{Outbox, WriteEnd},
     proxied::{Proxied, ProxyAction},
 };
@@ -44,7 +45,9 @@ pub(crate) struct Connection<B: NodeHandle> {
     /// The client's address, for the log.
     address: Option<IpAddr>,
     /// The client's identity and rights, or `None` if the access file does not restrict the client.
-    identity: Option<Box<Identity>>,
+    identity: Option<Arc<Identity>>,
+    /// What was read from the socket before the session was opened.
+    pub early_input: BytesMut,
 }
 
 impl<B: NodeHandle> Connection<B> {
@@ -54,7 +57,7 @@ impl<B: NodeHandle> Connection<B> {
         node: &B,
         socket: Socket,
         address: Option<IpAddr>,
-        identity: Option<Box<Identity>>,
+        identity: Option<Arc<Identity>>,
         context: &Arc<FrontendContext>,
     ) -> Option<Self> {
         let socket = Arc::new(socket);
@@ -68,6 +71,7 @@ impl<B: NodeHandle> Connection<B> {
                 session,
                 address,
                 identity,
+                early_input: BytesMut::new(),
             }),
             // Clients and health checks keep connecting during every drain. The node already logs
             // why it has stopped serving.
@@ -96,12 +100,15 @@ pub(crate) async fn serve<B: NodeHandle>(
         session,
         address,
         identity,
+        early_input,
     } = connection;
     if let Some(identity) = &identity {
         session.set_rights(identity.rights());
+        outbox.set_identity(Arc::clone(identity));
     }
     let mut decoder = Decoder::new(context.body_bytes_max);
     decoder.allow_hello();
+    decoder.feed(&early_input);
     let reader = Reader {
         node: &node,
         session: &session,
@@ -113,22 +120,14 @@ pub(crate) async fn serve<B: NodeHandle>(
         read_ahead: context.read_ahead.allowance(),
         allocated: 0,
         requests: Vec::new(),
-        puts: PutAdmission::default(),
+        puts: PutAdmission::new(outbox.budget_owner()),
         hung_up: false,
         must_yield: false,
     };
     let write_end = {
         let reading = reader.run();
         let writing = outbox.run_writer(&socket);
-        let following = async {
-            match identity {
-                // Boxing the future saves its memory in connections that have no `identity`.
-                Some(identity) => {
-                    Box::pin(identity.follow(|rights| session.set_rights(rights))).await
-                }
-                None => std::future::pending().await,
-            }
-        };
+        let following = credentials::follow(identity, &socket, &session, &context);
         tokio::pin!(writing, following);
         tokio::select! {
             biased;
@@ -321,7 +320,7 @@ impl<B: NodeHandle> Reader<'_, B> {
                         SessionRequest::Invalid { error, counter }
                     }
                     DecodeStep::Request(request @ Request::Watch(_))
-                        if !self.outbox.may_watch() =>
+                        if !self.outbox.try_add_watch() =>
                     {
                         SessionRequest::Invalid {
                             error: ProtocolError::OutOfMemory,
@@ -407,7 +406,13 @@ impl<B: NodeHandle> Reader<'_, B> {
         } else {
             let bytes = self.decoder.announced_body_bytes().unwrap_or(0) as usize;
             let target = self.session.put_target();
-            let reserving = PutAdmission::reserve(pool, target, bytes, self.proxied.is_some());
+            let reserving = PutAdmission::reserve(
+                pool,
+                self.puts.client(),
+                target,
+                bytes,
+                self.proxied.is_some(),
+            );
             let reserved = self.while_connected(reserving).await?;
             reserved.map(|permit| self.puts.set_permit(Some(permit)))
         };

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
-use trellis_types::{JobId, SessionId, TubeName};
+use trellis_types::{JobId, SessionId, SessionKey, TubeName};
 
 use super::{
     Machine,
@@ -28,6 +28,11 @@ pub(super) fn attributes_of(
 }
 
 impl Machine {
+    /// Returns whether the resumable session `key` has a record.
+    pub fn has_resumable_session(&self, key: SessionKey) -> bool {
+        self.resumable.get(key).is_some()
+    }
+
     pub(super) fn tube_by_name(&self, name: &TubeName) -> Option<&Tube> {
         self.tubes.get(*self.tube_ids.get(name)?)
     }

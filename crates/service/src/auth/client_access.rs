@@ -1,6 +1,7 @@
 //! The access rules of the beanstalkd port: the setting `listen_auth`, and the access file.
 
 use tokio::sync::watch;
+use trellis_api::permissions::Permissions;
 
 use super::{
     access::TokenPolicy,
@@ -33,6 +34,22 @@ impl ClientAccess {
     /// Returns what the file currently grants to this client.
     pub fn identify(&self, origin: &ClientOrigin) -> ListedClient {
         self.file.client(origin).unwrap_or_default()
+    }
+
+    /// Returns the percentage of a node's connections and watches that this client may hold, or
+    /// `None` if it needs to leave nothing to others.
+    ///
+    /// The file decides, and not who is connected, because nothing can be taken back from a worker
+    /// when another client arrives.
+    pub fn share_percent(&self, client: &ListedClient) -> Option<usize> {
+        if !self.file.grants_rights_to(|name| name != client.name) {
+            None
+        } else if client.permissions == Permissions::default() {
+            // Such a client can only finish its jobs and read `stats`.
+            Some(10)
+        } else {
+            Some(50)
+        }
     }
 
     /// Returns a receiver that is notified after each later change of the file.

@@ -26,6 +26,7 @@ pub(super) fn frontend_settings(settings: &Settings) -> FrontendSettings {
         read_ahead_bytes_max: sizes.read_ahead_bytes,
         pipelined_commands_max: sizes.pipelined_commands_max,
         watches_max: sizes.watches_max,
+        connections_max: settings.connections_max,
         ..FrontendSettings::new(settings.listen.clone())
     }
 }

@@ -11,7 +11,7 @@ use trellis_service::{AccessControl, AccessFile, ClientAccess, TokenPolicy};
 use trellis_tls::{ClientCertificates, HandshakePool, PeerTls, PortMonitor, ServerTls};
 use trellis_types::{AllowList, manual_link};
 
-use self::inspector::SecurityInspector;
+pub(crate) use self::inspector::SecurityInspector;
 use crate::{
     config::settings::Settings,
     exit::{Exit, Failure},

@@ -11,7 +11,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use trellis_beanstalk::ErrorReplies;
+use trellis_beanstalk::{Clients, ErrorReplies};
 use trellis_http::Metrics;
 use trellis_node::{Counters, Node, cluster::Status};
 use trellis_push::Push;
@@ -20,7 +20,7 @@ use trellis_tls::{PortMetrics, PortMonitor};
 use trellis_wire::beanstalk::StatsCounter;
 
 use self::{queues::QueueScan, tubes::TubeScan};
-use super::backups::BackupSource;
+use super::{backups::BackupSource, security::SecurityInspector};
 
 /// The number of tubes that a scrape inspects, in order of creation. The state machine is locked
 /// meanwhile, which takes a fraction of a millisecond at this limit.
@@ -42,6 +42,9 @@ pub(super) struct MetricsCollector {
     /// The ports that use TLS.
     pub(super) tls: Vec<PortMonitor>,
     pub(super) access_file: Option<AccessFile>,
+    pub(super) security: Arc<SecurityInspector>,
+    /// The beanstalkd clients that the access file restricts.
+    pub(super) restricted_clients: Option<Arc<Clients>>,
 }
 
 impl MetricsCollector {
@@ -51,6 +54,7 @@ impl MetricsCollector {
         // TLS metrics are available even during startup, because the certificates are loaded first.
         let ports: Vec<_> = self.tls.iter().map(PortMonitor::metrics).collect();
         add_tls(&mut metrics, &ports);
+        self.add_named_clients(&mut metrics);
         add_reloads(&mut metrics, &ports, self.access_file.as_ref());
         metrics
     }
@@ -141,6 +145,29 @@ impl MetricsCollector {
         let is_quarantined = self.quarantine.borrow().is_some();
         cluster::add_status_without_node(&mut metrics, &self.name, is_quarantined);
         metrics
+    }
+
+    fn add_named_clients(&self, metrics: &mut Metrics) {
+        let certificates = self.security.client_certificates();
+        if !certificates.is_empty() {
+            metrics.gauge_family(
+                "client_certificate_end_seconds",
+                "Expiry of the certificate with which a client connects, as a Unix timestamp",
+                certificates
+                    .iter()
+                    .map(|used| ([("client", used.holder.name.as_str())], used.expires_at)),
+            );
+        }
+        if let Some(clients) = &self.restricted_clients {
+            let refusals = clients.refused_connections();
+            metrics.counter_family(
+                "client_connections_refused",
+                "Connections that were closed at a client's limit or share",
+                refusals
+                    .iter()
+                    .map(|(name, count)| ([("client", name.as_str())], *count)),
+            );
+        }
     }
 
     fn add_clients(&self, metrics: &mut Metrics, counters: &Counters) {

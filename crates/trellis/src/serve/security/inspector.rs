@@ -3,10 +3,13 @@
 use trellis_api::assessment::{Warning, WarningKind};
 use trellis_node::cluster::Inspector;
 use trellis_service::{AccessFile, TokenPolicy};
-use trellis_tls::{ClientCertificates, PeerTls, PortMonitor};
+use trellis_tls::{ClientCertificates, PeerTls, PortMonitor, RenewalStatus};
 use trellis_types::manual_link;
 
 use crate::config::settings::Settings;
+
+/// Warnings are part of every report to the leader, and many clients may share one broken issuer.
+const CLIENT_WARNINGS_MAX: usize = 10;
 
 /// Inspects the security files that a node has loaded.
 pub(crate) struct SecurityInspector {
@@ -17,6 +20,20 @@ pub(crate) struct SecurityInspector {
 }
 
 impl SecurityInspector {
+    /// Returns the certificates that beanstalkd clients use. Clients without rights are omitted,
+    /// because nobody will renew the certificate of a removed team.
+    pub(crate) fn client_certificates(&self) -> Vec<RenewalStatus> {
+        let has_rights = |client: &str| {
+            let file = self.access_file.as_ref();
+            file.is_some_and(|file| file.grants_rights_to(|name| name == client))
+        };
+        self.tls_monitors
+            .iter()
+            .flat_map(|monitor| monitor.client_renewals().statuses())
+            .filter(|status| !status.holder.is_listed || has_rights(&status.holder.name))
+            .collect()
+    }
+
     /// Returns why this node's peer certificate would fail a handshake now.
     pub(crate) fn peer_certificate_error(&self) -> Option<String> {
         let (host, _) = self.settings.peer_address.rsplit_once(':')?;
@@ -57,6 +74,15 @@ impl Inspector for SecurityInspector {
         {
             let link = manual_link("docs/operations/tls.md#renew-certificates");
             let next_step = format!("renew it, or remove it if it is an unused CA ({link})");
+            add(WarningKind::CertificateRenewalOverdue, cause, next_step);
+        }
+        let overdue_clients = self.client_certificates().into_iter().filter_map(|status| {
+            let expiry = status.overdue_renewal?.replace(char::is_control, "?");
+            Some(format!("client {:?}: {expiry}", status.holder.name))
+        });
+        for cause in overdue_clients.take(CLIENT_WARNINGS_MAX) {
+            let link = manual_link("docs/operations/tls.md#renew-certificates");
+            let next_step = format!("renew it on the client or its proxy ({link})");
             add(WarningKind::CertificateRenewalOverdue, cause, next_step);
         }
         let tls_errors = self
