@@ -21,7 +21,7 @@ public final class Refusals {
         Client client = new ClientImpl(address.getHost(), address.getPort());
         if (System.getenv("LIST_ONLY") != null) {
             for (String tube : client.listTubes()) {
-                System.out.println("ok " + tube + " " + client.statsTube(tube).get("current-jobs-ready"));
+                System.out.println("ok " + tube + " " + client.statsTube(tube).get("current-jobs-ready").trim());
             }
             return;
         }
