@@ -280,6 +280,28 @@ tests:
               summary: q uses 85% of its memory for jobs, and rejects new ones at 100%
               runbook_url: docs/runbooks/TrellisMemoryFilling.md
 
+  - name: a client over its share is named from its first refusal, until the refusals stop
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x30}
+      - {series: 'trellis_share_refusals_total{job="q", instance="a", client="shop", resource="memory"}', values: _x3 7x15 9x10}
+    alert_rule_test:
+      - alertname: TrellisClientOverShare
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {job: q, client: shop, resource: memory, severity: warning}
+            exp_annotations:
+              summary: q is rejecting new jobs of shop, which has used its share of the memory
+              runbook_url: docs/runbooks/TrellisClientOverShare.md
+      - {alertname: TrellisClientOverShare, eval_time: 12m, exp_alerts: []}
+      - alertname: TrellisClientOverShare
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: q, client: shop, resource: memory, severity: warning}
+            exp_annotations:
+              summary: q is rejecting new jobs of shop, which has used its share of the memory
+              runbook_url: docs/runbooks/TrellisClientOverShare.md
+
   - name: each troubled queue has one alert with its name, and brief trouble has none
     interval: 1m
     input_series:

@@ -20,17 +20,17 @@ pub enum Permission<'a> {
 }
 
 /// The permissions of a token or a beanstalkd client. The default grants nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Permissions(Vec<Grant>);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Grant {
     Everything,
     Backup,
     Queues(Access, QueuePattern),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum QueuePattern {
     Exact(TubeName),
     Prefix(String),
@@ -63,6 +63,18 @@ impl Permissions {
     /// The inverse of [`Self::parse`]. Forwarded requests carry these strings between groups.
     pub fn names(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns the names and prefixes on which `access` is granted, such as `mail`, `shop-*` or `*`.
+    pub fn patterns(&self, access: Access) -> impl Iterator<Item = String> {
+        self.0.iter().filter_map(move |grant| match grant {
+            Grant::Everything => Some("*".to_owned()),
+            Grant::Queues(granted, queues) if granted.includes(access) => Some(match queues {
+                QueuePattern::Exact(name) => name.to_string(),
+                QueuePattern::Prefix(prefix) => format!("{prefix}*"),
+            }),
+            Grant::Queues(..) | Grant::Backup => None,
+        })
     }
 
     /// Whether these permissions grant `permission`.

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use crate::fields::{integer, present};
 
 /// A permission on a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
     /// Read the queue and its messages.
     Read,

@@ -60,6 +60,10 @@ pub trait DataPlaneControl: Send + Sync + 'static {
     /// store. A leader that uses up the quota before the next call refuses puts.
     fn set_disk_quota(&self, bytes: u64);
 
+    /// Sets the bytes of entries from which the clients' shares of the disk are derived. Unlike the
+    /// quota, they depend only on a majority of disks, even if this node's own disk is fuller.
+    fn set_write_budget(&self, bytes: u64);
+
     /// Whether this node replies `DRAINING` to the puts of its own clients (SIGUSR1).
     fn refuses_puts(&self) -> bool;
 

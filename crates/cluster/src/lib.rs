@@ -92,7 +92,7 @@ pub use health::{
     checks::{CHECKS, Check, Health},
     status::{Digest, Status},
 };
-pub use maintenance::disk::{DiskSpace, DiskThreshold};
+pub use maintenance::disk::{DiskSpace, DiskThreshold, JOB_OVERHEAD_BYTES, WRITE_AMPLIFICATION};
 pub use maintenance::rebuild_source::{RebuildSource, verify_rebuild_source};
 pub use membership::admin::{change_reply, no_leader_reply, propose};
 pub use membership_service::MembershipService;

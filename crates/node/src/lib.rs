@@ -87,7 +87,10 @@ pub use trellis_rpc::pb::{
     WorkerUpstream,
 };
 pub use tube_series::{TubeSeries, TubeStep};
-pub use tube_shares::{ShareExhausted, TubeKind};
+pub use tube_shares::{
+    ShareExhausted, TubeKind,
+    storage::{StorageClaim, StorageShareExhausted},
+};
 pub use worker::Worker;
 
 // The cluster layer's types are part of a node's interface, so its users need no second dependency.

@@ -29,6 +29,8 @@ pub struct NodeMetrics {
     pub read_index_requests: Counter,
     /// The beanstalkd commands that lacked a permission, by client and permission.
     pub refused_commands: Family<[(&'static str, String); 2], Counter>,
+    /// The puts and sends that exceeded a client's share, by client and resource.
+    pub share_refusals: Family<[(&'static str, String); 2], Counter>,
     /// The bytes for which the body pool has granted permits.
     pub body_pool_used_bytes: Gauge,
     /// The bodies that got no permit, by reason.
@@ -57,6 +59,10 @@ impl Default for NodeMetrics {
             refused_commands: set.family(
                 "refused_commands",
                 "beanstalkd commands that lacked a permission",
+            ),
+            share_refusals: set.family(
+                "share_refusals",
+                "Puts and sends that exceeded a client's share of memory or disk",
             ),
             body_pool_used_bytes: set.gauge(
                 "body_pool_used_bytes",

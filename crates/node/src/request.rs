@@ -214,7 +214,7 @@ impl SessionRequest {
 /// The memory of a request without its contents.
 const OVERHEAD_BYTES: usize = 64;
 
-fn command_bytes(command: &Command) -> usize {
+pub(crate) fn command_bytes(command: &Command) -> usize {
     match command {
         Command::Put { body, .. } => body.len(),
         Command::Send(send) => send_bytes(send),

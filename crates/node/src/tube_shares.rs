@@ -3,6 +3,12 @@
 //!
 //! Each node decides from its own state, so a client can exceed its share by what it creates
 //! through other nodes within [`COUNT_LIFETIME`].
+//!
+//! [`storage`] has the shares of memory and disk.
+
+pub(crate) mod storage;
+mod team;
+mod usage;
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

@@ -51,6 +51,7 @@ pub use row::{
     BlockedReserveRow, IncarnationRow, JobRow, JobState, MetaRow, RetentionPause, Row, TubeRow,
 };
 pub use view::{
-    IncarnationView, JobView, MessageCursor, MessageViewPage, MisplacedTube, ServerView, TubeView,
+    IncarnationView, JobView, MessageCursor, MessageViewPage, MisplacedTube, ServerView, TubeUsage,
+    TubeView,
 };
 pub use worker::{Protocol, WorkerInfo, WorkerRow};

@@ -5,6 +5,17 @@ use trellis_types::{Epoch, IncarnationId, JobId, NodeId, Priority, Seconds, Sess
 
 use crate::managed::MessageView;
 
+/// The size of a tube's jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TubeUsage<'a> {
+    pub name: &'a TubeName,
+    pub jobs: u64,
+    /// A lower bound of the accounted memory. It omits what the state does not total by tube, such
+    /// as labels and deduplication records.
+    pub memory_bytes: u64,
+    pub body_bytes: u64,
+}
+
 /// The data of `stats-job` (protocol 7.4). Times are relative to the `now` of the query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobView {

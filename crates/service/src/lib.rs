@@ -38,6 +38,7 @@ pub use auth::{
     authenticator::{Authenticator, VERIFY_INTERVAL},
     client_access::ClientAccess,
     client_list::{ClientOrigin, ListedClient},
+    producers::maintain_shares,
     token_file::{AccessFile, GeneratedToken},
     tokens::earliest_token_expiry,
 };

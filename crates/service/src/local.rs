@@ -27,7 +27,7 @@ use trellis_queue::{
 use trellis_types::{GroupId, JobId, Seconds, Timestamp, TubeName, limits};
 
 use crate::{
-    auth::access::Caller,
+    auth::{access::Caller, token_file::TokenRecord},
     budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES},
     calendar::Calendar,
     error::command_problem,
@@ -51,6 +51,8 @@ pub struct LocalQueues {
     shared: Arc<Shared>,
     /// The client whose concurrency limits in the [`Pool`] apply to work done through this handle.
     client: String,
+    /// The token whose share of memory and disk applies to jobs stored through this handle.
+    limited_token: Option<Arc<TokenRecord>>,
     /// Determines which concurrency limit applies when this handle reads bodies or history.
     read_kind: ReadKind,
     visibility: Visibility,
@@ -137,18 +139,20 @@ impl LocalQueues {
         Self {
             shared,
             client: "this node".to_owned(),
+            limited_token: None,
             read_kind: ReadKind::Scan,
             visibility: Visibility::default(),
         }
     }
 
     /// Returns a handle whose scans and bulk actions count toward the concurrency limits of
-    /// `caller`.
+    /// `caller`, and whose new jobs count toward its share.
     #[must_use]
     pub fn for_client(&self, caller: &Caller) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
             client: caller.budget_owner(),
+            limited_token: caller.limited_token(),
             read_kind: ReadKind::Scan,
             visibility: Visibility::default(),
         }
@@ -224,6 +228,14 @@ impl LocalQueues {
     pub async fn execute<C: ManagedCommand>(&self, command: C) -> Result<C::Reply, Problem> {
         let (node, command) = (self.node()?, command.into_command());
         self.require_level(node, &command).await?;
+        let _claim = match &self.limited_token {
+            Some(token) => node
+                .data_plane()
+                .claim_storage(&token.name, &token.permissions, &command)
+                .await
+                .map_err(|error| Problem::new(Code::QueueFull, error.to_string()))?,
+            None => None,
+        };
         C::result(node.data_plane().submit(command).await).map_err(command_problem)
     }
 

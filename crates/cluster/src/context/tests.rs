@@ -79,6 +79,7 @@ impl DataPlaneControl for BlockRecorder {
     }
     fn set_initial_settings(&self, _: Vec<Setting>) {}
     fn set_disk_quota(&self, _: u64) {}
+    fn set_write_budget(&self, _: u64) {}
     fn refuses_puts(&self) -> bool {
         false
     }

@@ -133,7 +133,10 @@ impl DiskMonitor {
 
 /// The bytes of disk that one byte of an entry may temporarily take: one in the log, one in the
 /// state, and one more during compaction.
-const WRITE_AMPLIFICATION: u64 = 3;
+pub const WRITE_AMPLIFICATION: u64 = 3;
+
+/// The approximate disk space that a job takes in addition to its body.
+pub const JOB_OVERHEAD_BYTES: u64 = 128;
 
 /// Returns the bytes of entries that a majority of `voters` can store without falling below the
 /// threshold. Each item is a voter's disk space, and the bytes of entries that it may have accepted

@@ -28,7 +28,7 @@ use trellis_types::NodeId;
 
 use super::{
     capacity::CapacityLimits,
-    disk::{DiskMonitor, DiskSpace, RECLAIM_GRACE, grace_budget, write_budget},
+    disk::{DiskMonitor, DiskSpace, JOB_OVERHEAD_BYTES, RECLAIM_GRACE, grace_budget, write_budget},
     history_limit::HistoryLimiter,
     refusal_log::RefusalLog,
     snapshot_policy::{SnapshotPolicy, StorageView},
@@ -43,9 +43,6 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The approximate disk space that a job takes in addition to its body.
-const JOB_OVERHEAD_BYTES: u64 = 128;
 
 /// Runs both maintenance loops. Never returns.
 ///
@@ -295,6 +292,15 @@ impl Maintenance {
             })
             .collect();
         let majority_budget = write_budget(threshold, &voter_usage);
+        if let Some(data_plane) = context.data_plane.get() {
+            // Silent voters are left out, so that an outage is not blamed on a client's backlog.
+            let reported: Vec<_> = rows
+                .iter()
+                .filter_map(|(_, row)| row.as_ref())
+                .map(|(report, _)| budget(report))
+                .collect();
+            data_plane.set_write_budget(write_budget(threshold, &reported));
+        }
         let set_disk_quota = |bytes| {
             if let Some(data_plane) = context.data_plane.get() {
                 data_plane.set_disk_quota(bytes);

@@ -41,7 +41,7 @@ use crate::{
     leader::LeaderHandle,
     session::{Effects, PendingRead, Phase, ReadQuery, SessionTable},
     totals::TotalsTable,
-    tube_shares::TubeShares,
+    tube_shares::{TubeShares, storage::StorageShares},
 };
 
 /// The state that the tasks and sessions of the data plane share.
@@ -74,6 +74,7 @@ pub(crate) struct NodeContext {
     /// It may be locked while the state machine is.
     pub(crate) tube_series: Mutex<crate::tube_series::TubeSeries>,
     pub(crate) tube_shares: TubeShares,
+    pub(crate) storage_shares: Arc<StorageShares>,
     /// Empty until `DataPlane::start`.
     pub(crate) running: OnceLock<RunningParts>,
     pub(crate) serving_state: watch::Sender<ServingState>,
@@ -125,6 +126,7 @@ impl NodeContext {
         Self {
             node_id,
             settings,
+            storage_shares: sessions.outbound.storage_shares.clone(),
             sessions: Mutex::new(sessions),
             body_pool,
             sharding: ShardingState::default(),

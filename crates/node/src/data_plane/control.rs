@@ -96,6 +96,10 @@ impl DataPlaneControl for DataPlane {
         self.0.disk_quota.set(bytes);
     }
 
+    fn set_write_budget(&self, bytes: u64) {
+        self.0.storage_shares.set_write_budget(bytes);
+    }
+
     fn refuses_puts(&self) -> bool {
         self.0.with_sessions(|sessions| sessions.drain_mode)
     }

@@ -9,6 +9,7 @@ mod connect;
 mod control;
 mod drain;
 mod incidents;
+mod shares;
 mod slow;
 pub(crate) mod submit;
 

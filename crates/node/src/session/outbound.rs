@@ -1,6 +1,6 @@
 //! The outgoing side of the session table: batches, tube references and the memory that they use.
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use trellis_queue::{BatchItem, Feature};
 use trellis_types::{ConnectionId, TubeName};
@@ -9,7 +9,10 @@ use super::{
     batches::{BatchQueue, INTERNAL_ITEM_BYTES, PendingItem, internal_item},
     tube_refs::{TubeRefKind, TubeRefs},
 };
-use crate::budget::Budget;
+use crate::{
+    budget::Budget,
+    tube_shares::storage::{Load, StorageShares},
+};
 
 /// The log is *congested* once this node's unapplied commands reach this number or this size.
 const CONGESTED_COMMANDS: usize = 4_096;
@@ -21,6 +24,7 @@ pub(crate) struct Outbound {
     pub(crate) tubes: TubeRefs,
     /// The body pool. The commands of closed sessions are charged to it.
     pub(crate) budget: Budget,
+    pub(crate) storage_shares: Arc<StorageShares>,
     /// The cluster's feature level, as of the last entry or snapshot.
     pub(super) level: u32,
 }
@@ -29,12 +33,18 @@ impl Outbound {
     /// Whether the log is congested. Pipelined requests should then wait in their sessions, because
     /// submitting them would only delay the next command of every other client.
     pub(crate) fn is_congested(&self) -> bool {
-        if self.batches.memory_bytes() >= CONGESTED_BYTES {
-            return true;
-        }
+        let load = self.load();
+        load.bytes >= CONGESTED_BYTES || load.jobs >= CONGESTED_COMMANDS
+    }
+
+    /// Measures this node's unapplied commands, as if each of them stored one job.
+    pub(crate) fn load(&self) -> Load {
         let unsent = self.batches.unsent.iter().map(|batch| batch.items.len());
         let inflight = self.batches.inflight.iter().map(|batch| batch.items.len());
-        unsent.chain(inflight).sum::<usize>() >= CONGESTED_COMMANDS
+        Load {
+            jobs: unsent.chain(inflight).sum(),
+            bytes: self.batches.memory_bytes(),
+        }
     }
 
     pub(crate) fn new(budget: Budget) -> Self {
@@ -42,6 +52,7 @@ impl Outbound {
             batches: BatchQueue::default(),
             tubes: TubeRefs::default(),
             budget,
+            storage_shares: Arc::default(),
             level: 0,
         }
     }

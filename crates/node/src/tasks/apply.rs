@@ -75,6 +75,7 @@ impl DataPlaneObserver {
 
 impl ApplyObserver for DataPlaneObserver {
     fn on_changes(&mut self, changes: &[Change], machine: &Machine) {
+        self.context.storage_shares.on_changes(changes, machine);
         if self.has_held_jobs {
             self.context
                 .sessions
@@ -149,6 +150,9 @@ impl ApplyObserver for DataPlaneObserver {
     }
 
     fn on_membership(&mut self, membership: &Membership) {
+        self.context
+            .storage_shares
+            .set_nodes(membership.members.len());
         let orphan_ms = self.context.settings.orphan_ms(membership, Duration::ZERO);
         self.context.sessions.lock().orphan_ms = orphan_ms;
     }
@@ -162,6 +166,7 @@ impl ApplyObserver for DataPlaneObserver {
     }
 
     fn on_state_replaced(&mut self, machine: &Machine, _: Option<Position>) {
+        self.context.storage_shares.on_state_replaced(machine);
         self.sync_puts_refused(machine);
         self.sync_feature_level(machine);
         self.sync_routing_table(machine);

@@ -10,5 +10,6 @@ mod rights;
 mod rights_table;
 mod serving;
 mod shards;
+mod shares;
 mod startup;
 mod upgrade;

@@ -34,7 +34,7 @@ struct Entries {
 type Tokens = HashMap<String, Arc<TokenRecord>>;
 
 #[derive(Debug)]
-pub(super) struct TokenRecord {
+pub(crate) struct TokenRecord {
     pub name: String,
     pub permissions: Permissions,
     /// The hash of the secret or, for an access key, of the key ID.
@@ -164,6 +164,20 @@ impl AccessFile {
 
     pub(super) fn earliest_expiry(&self) -> Option<Timestamp> {
         earliest_expiry(&self.0.get().entries.tokens)
+    }
+
+    /// Returns the permissions of each token that has not expired.
+    pub(super) fn token_permissions(&self, now: Timestamp) -> Vec<Permissions> {
+        let file = self.0.get();
+        let tokens = file.entries.tokens.values();
+        tokens
+            .filter(|token| token.expires_at.is_none_or(|until| until > now))
+            .map(|token| token.permissions.clone())
+            .collect()
+    }
+
+    pub(super) fn client_permissions(&self) -> Vec<Permissions> {
+        self.0.get().entries.clients.permissions()
     }
 
     /// Looks up an access key.

@@ -46,7 +46,7 @@ pub(crate) async fn find_entry(local: &LocalQueues, id: &str) -> Result<Option<S
 
 /// Returns the ID and the unparsed document of each token. Callers parse the documents after
 /// releasing the state machine, because holding it blocks `apply`.
-fn token_documents(machine: &Machine) -> Vec<(String, Bytes)> {
+pub(super) fn token_documents(machine: &Machine) -> Vec<(String, Bytes)> {
     let documents = machine.documents(DocumentKind::Token);
     documents
         .map(|document| (document.name.clone(), document.value.clone()))
@@ -77,10 +77,16 @@ pub(crate) async fn list(
         .local
         .read_linearizable(|replica| token_documents(replica.machine))
         .await?;
-    let tokens = documents.into_iter().filter_map(|(id, document)| {
-        let stored: TokenDocument = serde_json::from_slice(&document).ok()?;
+    Ok(Tokens {
+        tokens: parse_documents(&documents),
+    })
+}
+
+pub(super) fn parse_documents(documents: &[(String, Bytes)]) -> Vec<Token> {
+    let tokens = documents.iter().filter_map(|(id, document)| {
+        let stored: TokenDocument = serde_json::from_slice(document).ok()?;
         Some(Token {
-            id,
+            id: id.clone(),
             name: stored.name,
             rights: stored.rights,
             days: stored.days,
@@ -88,9 +94,7 @@ pub(crate) async fn list(
             kind: stored.kind,
         })
     });
-    Ok(Tokens {
-        tokens: tokens.collect(),
-    })
+    tokens.collect()
 }
 
 pub(crate) async fn create(

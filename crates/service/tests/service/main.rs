@@ -14,5 +14,6 @@ mod pipeline;
 mod privacy;
 mod provisional;
 mod settings;
+mod shares;
 mod sqs_settings;
 mod webhooks;

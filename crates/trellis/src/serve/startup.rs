@@ -191,6 +191,11 @@ pub(super) async fn run(
     let price = settings.api.as_ref().and_then(|api| api.price_per_million);
     let service = QueueService::new(Arc::clone(&node_slot), push, price, settings.sizes().http);
     requests.spawn(trellis_service::review_failed_jobs(service.local().clone()));
+    requests.spawn(trellis_service::maintain_shares(
+        service.clone(),
+        node.data_plane().clone(),
+        security.access_file,
+    ));
     requests.spawn(trellis_sqs::run_move_tasks(service.local().clone()));
     let peer_service = trellis_sqs::PeerService {
         service,

@@ -131,6 +131,17 @@ groups:
         annotations:
           summary: '{{ $labels.job }} uses {{ $value | humanizePercentage }} of its memory for jobs, and rejects new ones at 100%'
           runbook_url: docs/runbooks/TrellisMemoryFilling.md
+      - alert: TrellisClientOverShare
+        # A series appears with its first refusals, which increase() does not see.
+        expr: |
+          sum by (namespace, job, client, resource) (
+            increase(trellis_share_refusals_total[5m]) > 0
+            or (trellis_share_refusals_total unless last_over_time(trellis_share_refusals_total[1h] offset 5m))
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} is rejecting new jobs of {{ $labels.client }}, which has used its share of the {{ $labels.resource }}'
+          runbook_url: docs/runbooks/TrellisClientOverShare.md
       - alert: TrellisPutsRefused
         expr: max by (namespace, job) (trellis_puts_refused) == 1
         for: 1m

@@ -22,6 +22,7 @@ use crate::{
         batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
         tube_refs::TubeRefKind,
     },
+    tube_shares::storage::{Admission, Load, NewJobs},
 };
 
 /// The number of requests at the front of a pipeline that are submitted even while the log is
@@ -106,6 +107,26 @@ impl SessionState {
                 Verdict::Wait => return false,
             },
             _ => self.action(index),
+        };
+        let admission = match &action {
+            SlotAction::Submit(Command::Put { tube, .. }) if !timed_out => {
+                self.admit_put(index, tube, bytes, context)
+            }
+            _ => Admission::Allowed,
+        };
+        let action = match admission {
+            Admission::Allowed => action,
+            Admission::Wait => {
+                self.is_held = true;
+                return false;
+            }
+            Admission::Refused(error) => {
+                context
+                    .outbound
+                    .storage_shares
+                    .report(context.metrics, &error);
+                SlotAction::Reply(SessionReply::OutOfMemory)
+            }
         };
         let state = match action {
             SlotAction::Quit => return false,
@@ -207,6 +228,31 @@ impl SessionState {
         };
         self.slots[index].state = state;
         true
+    }
+
+    /// Checks the put at `index` against the client's share of memory and disk.
+    fn admit_put(
+        &self,
+        index: usize,
+        tube: &TubeName,
+        bytes: usize,
+        context: &DriveContext<'_>,
+    ) -> Admission {
+        let Some(rights) = &self.rights else {
+            return Admission::Allowed;
+        };
+        // Every client is refused then, so this one must not be named as the cause.
+        if context.puts_refused {
+            return Admission::Allowed;
+        }
+        let jobs = NewJobs {
+            client: &rights.name,
+            permissions: &rights.permissions,
+            tube,
+            load: Load { jobs: 1, bytes },
+        };
+        let shares = &context.outbound.storage_shares;
+        shares.admit(&jobs, context.outbound.load(), self.may_hold(index, bytes))
     }
 
     /// Returns whether the request at `index` waits while the log is congested.

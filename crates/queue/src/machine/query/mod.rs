@@ -10,6 +10,7 @@ mod messages;
 mod queues;
 mod references;
 mod routing;
+mod usage;
 mod workers;
 mod workers_wanted;
 
