@@ -38,7 +38,7 @@ EVERYTHING = {
                "serviceAccountName": "backups", "volumes": [{"name": "cache", "emptyDir": {}}]},
     "jobResources": {"limits": {"cpu": 1}},
     "monitoring": {part: {"enabled": True, "labels": {"release": "prometheus"}} for part in ("serviceMonitor", "rules", "dashboard")},
-    "tls": {"peers": "required", "clients": True, "issuer": {"name": "trellis-ca"}}, "accessSecret": "trellis-access",
+    "tls": {"peers": "required", "clients": True, "clientCaSecret": "teams", "issuer": {"name": "trellis-ca"}}, "accessSecret": "trellis-access",
     "groups": ["trellis-b"], "serviceAnnotations": {"a/b": "c"}, "podAnnotations": {"a/b": "c"}, "podLabels": {"a/b": "c"}, "nodeSelector": {"disk": "ssd"},
     "tolerations": [{"key": "queue", "operator": "Exists"}], "priorityClassName": "high",
     "affinity": {"nodeAffinity": {}}, "env": [{"name": "RUST_BACKTRACE", "value": "1"}],

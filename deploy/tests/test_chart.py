@@ -9,9 +9,11 @@ from pathlib import Path
 
 import yaml
 
+from k8s.manual import team_values
 from rendering import CHART, DEPLOY, Json, RefusedError, render
 
 SECURED: Json = {"api": {"enabled": True}, "accessSecret": "access", "tls": {"secret": "tls", "clients": True}}
+CLIENT_CA: Json = {**SECURED, "tls": SECURED["tls"] | {"clientCaSecret": "teams"}}
 BACKUPS: Json = {"accessSecret": "access", "backup": {"claim": "backups", "schedule": "@daily", "tokenSecret": "t", "restore": "latest"}}
 TRANSFERS: Json = {"upload": {"image": "up"}, "download": {"image": "down"}}
 
@@ -47,6 +49,18 @@ def pods(manifests: dict[str, Json]) -> list[Json]:
 
 def containers(pod: Json) -> list[Json]:
     return [*pod["spec"].get("initContainers", []), *pod["spec"]["containers"]]
+
+
+def secret_of(pod: Json, path: str) -> str:
+    """Returns the Secret that supplies a file of the node's container."""
+    directory, _, file = path.rpartition("/")
+    [name] = [mount["name"] for mount in pod["spec"]["containers"][0]["volumeMounts"] if mount["mountPath"] == directory]
+    [volume] = [volume for volume in pod["spec"]["volumes"] if volume["name"] == name]
+    if "secret" in volume:
+        return str(volume["secret"]["secretName"])
+    secrets = [source["secret"] for source in volume["projected"]["sources"]]
+    [secret] = [secret for secret in secrets if {"key": file, "path": file} in secret["items"]]
+    return str(secret["name"])
 
 
 def with_backup(**values: object) -> Json:
@@ -149,6 +163,40 @@ class Security(unittest.TestCase):
         for values, reason in refused:
             with self.subTest(values), self.assertRaisesRegex(RefusedError, reason):
                 render(values)
+
+
+class ClientCa(unittest.TestCase):
+    def test_with_the_guides_values_only_the_client_port_trusts_the_teams(self) -> None:
+        guide = yaml.safe_load(team_values())
+        for source in ({"secret": "trellis-tls"}, {"issuer": {"name": "ca"}}):
+            pod = server_pod({**guide, "api": {"enabled": True}, "tls": {**guide["tls"], **source, "peers": "required"}})
+            found = variables(pod["spec"]["containers"][0])
+            clients = found["TRELLIS_TLS_DIR"]
+            self.assertEqual(found["TRELLIS_TLS_CLIENTS"], "certificate")
+            self.assertEqual(secret_of(pod, f"{clients}/ca.crt"), guide["tls"]["clientCaSecret"])
+            for path in (f"{clients}/tls.crt", f"{clients}/tls.key", f"{found['TRELLIS_PEER_TLS_DIR']}/ca.crt", str(found["TRELLIS_CA"])):
+                self.assertEqual(secret_of(pod, path), "trellis-tls", path)
+
+    def test_backups_keep_the_nodes_ca(self) -> None:
+        self.assertEqual(backup_pod(render(BACKUPS | CLIENT_CA)), backup_pod(render(BACKUPS | SECURED)))
+
+    def test_clients_can_still_share_the_nodes_ca(self) -> None:
+        pod = server_pod({**SECURED, "config": {"tls_clients": "certificate"}})
+        directory = variables(pod["spec"]["containers"][0])["TRELLIS_TLS_DIR"]
+        self.assertEqual(secret_of(pod, f"{directory}/ca.crt"), "tls")
+
+    def test_a_ca_that_is_unused_or_trusted_by_peers_is_refused(self) -> None:
+        refused: list[tuple[Json, str]] = [
+            ({"tls": CLIENT_CA["tls"] | {"clients": False}}, "needs tls.clients"),
+            ({"tls": CLIENT_CA["tls"] | {"secret": "teams"}}, "the nodes' Secret"),
+            ({"tls": {"issuer": {"name": "ca"}, "clients": True, "clientCaSecret": "trellis-tls"}}, "the nodes' Secret"),
+            ({"config": {"tls_dir": "/own"}}, "no effect"),
+            ({"env": [{"name": "TRELLIS_TLS_DIR", "value": "/own"}]}, "no effect"),
+            ({"config": {"peer_tls_dir": "/etc/trellis-client-tls/"}}, "the peer port would trust"),
+        ]
+        for values, reason in refused:
+            with self.subTest(values), self.assertRaisesRegex(RefusedError, reason):
+                render(CLIENT_CA | values)
 
 
 class Backups(unittest.TestCase):

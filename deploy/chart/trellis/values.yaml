@@ -89,6 +89,9 @@ tls:
   peers: "off"
   # Adds port 11304 for beanstalkd clients that use TLS.
   clients: false
+  # A Secret whose ca.crt holds the CAs of beanstalkd clients. Port 11304 then requires a certificate from one of them. No other
+  # port trusts these CAs.
+  clientCaSecret: ""
   # Closes the plaintext beanstalkd port and makes the HTTP API refuse plaintext.
   required: false
   # A Secret with tls.crt, tls.key and ca.crt. The admin port and the HTTP API then also accept TLS.

@@ -92,6 +92,9 @@ volumeMounts:
   {{- if include "trellis.tlsSecret" . }}
   - {name: tls, mountPath: /etc/trellis-tls, readOnly: true}
   {{- end }}
+  {{- if .Values.tls.clientCaSecret }}
+  - {name: client-tls, mountPath: /etc/trellis-client-tls, readOnly: true}
+  {{- end }}
   {{- if .Values.accessSecret }}
   - {name: access, mountPath: /etc/trellis-access, readOnly: true}
   {{- end }}

@@ -15,6 +15,10 @@
 {{- $_ := set $settings "tls_dir" "/etc/trellis-tls" }}
 {{- $_ := set $settings "admin_tls" "both" }}
 {{- end }}
+{{- if $tls.clientCaSecret }}
+{{- $_ := set $settings "tls_dir" "/etc/trellis-client-tls" }}
+{{- $_ := set $settings "tls_clients" "certificate" }}
+{{- end }}
 {{- if ne $tls.peers "off" }}
 {{- $names := list (include "trellis.peerName" .) }}
 {{- range .Values.groups }}
@@ -43,6 +47,17 @@
 {{- $_ := set $settings $key ($isOff | ternary "off" $value) }}
 {{- end }}
 {{- toJson $settings }}
+{{- end }}
+
+{{/* A setting after `env` has been applied, or nothing if it has a valueFrom. Arguments: root context, the setting's name. */}}
+{{- define "trellis.effectiveSetting" -}}
+{{- $root := index . 0 }}
+{{- $key := index . 1 }}
+{{- $value := get (include "trellis.settings" $root | fromJson) $key }}
+{{- range $root.Values.env }}
+{{- if eq .name (printf "TRELLIS_%s" (upper $key)) }}{{ $value = get . "value" }}{{ end }}
+{{- end }}
+{{- $value }}
 {{- end }}
 
 {{/* The names of the variables in `env`, as a JSON list. */}}

@@ -128,6 +128,20 @@ spec:
         {{- with include "trellis.tlsSecret" . }}
         - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
         {{- end }}
+        {{- with .Values.tls.clientCaSecret }}
+        # A node reads its key and the clients' CA from one directory. Only ca.crt is taken from the clients' Secret, because
+        # cert-manager also stores the CA's private key there.
+        - name: client-tls
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: {{ include "trellis.tlsSecret" $ | quote }}
+                  items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: ca.crt, path: ca.crt}]
+        {{- end }}
         {{- with .Values.accessSecret }}
         - {name: access, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
         {{- end }}

@@ -15,6 +15,21 @@
 {{- if and $tls.required (not $tls.clients) }}
 {{- fail "tls.required closes the plaintext client port, so it needs tls.clients=true" }}
 {{- end }}
+{{- if $tls.clientCaSecret }}
+{{- if not $tls.clients }}
+{{- fail "tls.clientCaSecret applies to the TLS port for clients, so it needs tls.clients=true" }}
+{{- end }}
+{{- if eq $tls.clientCaSecret (include "trellis.tlsSecret" .) }}
+{{- fail "tls.clientCaSecret names the nodes' Secret, whose CA the peer port trusts: put the clients' CA in another Secret" }}
+{{- end }}
+{{- $directory := "/etc/trellis-client-tls" }}
+{{- if ne (include "trellis.effectiveSetting" (list . "tls_dir") | clean) $directory }}
+{{- fail "tls.clientCaSecret would have no effect: remove config.tls_dir, or TRELLIS_TLS_DIR from env" }}
+{{- end }}
+{{- if eq (include "trellis.effectiveSetting" (list . "peer_tls_dir") | clean) $directory }}
+{{- fail "the peer port would trust the CA in tls.clientCaSecret: remove config.peer_tls_dir, or TRELLIS_PEER_TLS_DIR from env" }}
+{{- end }}
+{{- end }}
 
 {{- $hasAccessFile := or .Values.accessSecret .Values.config.admin_access (has "TRELLIS_ADMIN_ACCESS" (include "trellis.envNames" . | fromJsonArray)) }}
 {{- if and (ne (.Values.config.listen_auth | default "none") "none") (not $hasAccessFile) }}
