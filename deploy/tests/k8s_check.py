@@ -27,7 +27,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from k8s import changes, disasters, failures, installations, previous, shards, sidecar
+from k8s import changes, disasters, failures, installations, previous, shards, sidecar, teams
 from k8s.clients import Load, report_loads, start_loads
 from k8s.commands import CheckError
 from k8s.release import Release, machines, namespace
@@ -61,6 +61,7 @@ STANDALONE: list[Test] = [
     installations.subchart,
     installations.kustomized,
     sidecar.proxy_sidecar,
+    teams.two_teams,
     disasters.restore,
     disasters.restore_from_outside,
     disasters.restore_from_bucket,

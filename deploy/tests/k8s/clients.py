@@ -15,15 +15,17 @@ from .release import DEPLOY, Release
 SCRIPTS = DEPLOY / "tests/load"
 
 
-def start_pod(release: Release, name: str, script: Path, *arguments: str, **spec: object) -> None:
+def start_pod(release: Release, name: str, script: Path, *arguments: str, tube: str = "load", **spec: Any) -> None:
     """Runs Python with these arguments. The script is in /scripts. `spec` has further fields of the pod."""
     release.create("ConfigMap", name, data={script.name: script.read_text()})
     container = {
         "image": os.environ.get("CLIENT_IMAGE", "docker.io/library/python:3.13-alpine"),
         "command": ["python3", "-u", *arguments],
+        "env": [{"name": "LOAD_TUBE", "value": tube}],
         "volumeMounts": [{"name": "scripts", "mountPath": "/scripts"}],
     }
-    release.create_pod(name, container, volumes=[{"name": "scripts", "configMap": {"name": name}}], **spec)
+    spec["volumes"] = [{"name": "scripts", "configMap": {"name": name}}, *spec.get("volumes", [])]
+    release.create_pod(name, container, **spec)
     release.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=180s")
 
 
@@ -51,14 +53,14 @@ class Client:
 class Load:
     """Producers and workers. The script prints one line for each put, delivery and error."""
 
-    def __init__(self, release: Release, name: str, script: str, address: str, **spec: object) -> None:
+    def __init__(self, release: Release, name: str, script: str, address: str, tube: str = "load", **spec: object) -> None:
         self.release = release
         self.name = name
         self.events: list[tuple[float, str, list[str]]] = []
         self.reported = 0
         # A worker needs two writes for each job, so fewer workers would build up a backlog.
         producers = int(os.environ.get("CLIENTS", "2"))
-        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", address, str(producers), str(2 * producers), **spec)
+        start_pod(release, name, SCRIPTS / script, f"/scripts/{script}", address, str(producers), str(2 * producers), tube=tube, **spec)
         self.reader = threading.Thread(target=self._follow, daemon=True)
         self.reader.start()
         self.wait_for_puts()

@@ -19,18 +19,36 @@ def create_token(release: Release) -> str:
     return token
 
 
-def create_certificates(release: Release) -> str:
-    """Creates the Secret `tls`, and returns the CA's certificate."""
-    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30"
-    authority = f"{new} -subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=critical,keyCertSign"
-    node = (
-        f"{new} -subj /CN=node -CA ca.crt -CAkey ca.key -keyout tls.key -out tls.crt"
-        " -addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth"
-        f" -addext subjectAltName=DNS:trellis-peers.{release.namespace}.svc,DNS:trellis"
-    )
+def new_certificate(options: str, files: dict[str, str]) -> dict[str, str]:
+    """Runs openssl in a directory with these files. Returns tls.crt and tls.key by name."""
+    line = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -keyout tls.key -out tls.crt {options}"
     with tempfile.TemporaryDirectory() as directory:
-        for line in (authority, node):
-            subprocess.run(line.split(), cwd=directory, check=True, capture_output=True)
-        files = {name: Path(directory, name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
-    release.create("Secret", "tls", stringData=files)
-    return files["ca.crt"]
+        for name, text in files.items():
+            Path(directory, name).write_text(text)
+        subprocess.run(line.split(), cwd=directory, check=True, capture_output=True)
+        return {name: Path(directory, name).read_text() for name in ("tls.crt", "tls.key")}
+
+
+class Authority:
+    """A self-signed CA."""
+
+    def __init__(self, name: str) -> None:
+        self.files = new_certificate(f"-subj /CN={name} -addext keyUsage=critical,keyCertSign", {})
+        self.certificate = self.files["tls.crt"]
+
+    def issue(self, *names: str, usages: str = "clientAuth") -> dict[str, str]:
+        options = (
+            "-subj /CN=test -CA ca.crt -CAkey ca.key -addext basicConstraints=critical,CA:FALSE"
+            f" -addext extendedKeyUsage={usages} -addext subjectAltName={','.join(f'DNS:{name}' for name in names)}"
+        )
+        return new_certificate(options, {"ca.crt": self.certificate, "ca.key": self.files["tls.key"]})
+
+    def issue_for_nodes(self, release: Release) -> dict[str, str]:
+        return self.issue(f"trellis-peers.{release.namespace}.svc", "trellis", "localhost", usages="serverAuth,clientAuth")
+
+
+def create_certificates(release: Release) -> Authority:
+    """Creates the Secret `tls`, and returns its CA."""
+    authority = Authority("nodes")
+    release.create("Secret", "tls", stringData={"ca.crt": authority.certificate, **authority.issue_for_nodes(release)})
+    return authority

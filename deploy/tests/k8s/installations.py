@@ -55,7 +55,8 @@ def tainted_machine(release: Release) -> None:
 
 def api_locked(release: Release) -> None:
     """Tokens and TLS cover the HTTP API, and tls.required closes the plaintext ports."""
-    token, ca = create_token(release), create_certificates(release)
+    token = create_token(release)
+    ca = create_certificates(release).certificate
     release.install(
         "api.enabled=true,accessSecret=access,tls.secret=tls,tls.clients=true,tls.peers=required",
         "ingress.enabled=true,ingress.host=queues.example.com",

@@ -29,6 +29,11 @@ def proxy_sidecar(release: Release) -> None:
         event(release)
         report_loads([load], PAUSE_MAX)
     print(load.finish())
+    expect_undisturbed(load)
+
+
+def expect_undisturbed(load: Load) -> None:
+    """The clients must have seen no error, and no job twice."""
     errors = [rest for _, kind, rest in load.events if kind == "error"]
     delivered = collections.Counter(rest[0] for _, kind, rest in load.events if kind == "got")
     repeated = [name for name, count in delivered.items() if count > 1]

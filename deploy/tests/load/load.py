@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 
-TUBE = "load"
+TUBE = os.environ.get("LOAD_TUBE", "load")
 PATIENCE = 30  # longer than a put may wait for a new leader
 PACE = 0.02  # between two puts of one producer
 stopping = threading.Event()

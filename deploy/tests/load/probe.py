@@ -1,11 +1,13 @@
 """Single requests for the Kubernetes tests: `probe.py ACTION` reads its arguments as JSON and prints its result as JSON."""
 
+import contextlib
 import http.client
 import json
 import secrets
 import socket
 import ssl
 import sys
+import tempfile
 from collections.abc import Callable
 
 
@@ -56,7 +58,24 @@ def request(host: str, path: str, body: str | None = None, token: str = "", ca: 
         return 0
 
 
-ACTIONS: dict[str, Callable[..., object]] = {"put": put, "missing": missing, "is_open": is_open, "request": request}
+def exchange(host: str, port: int, ca: str, identity: str, text: str) -> str:
+    """Sends text with the certificate and key in `identity`. Returns the first data from the server, or the name of the TLS error."""
+    context = ssl.create_default_context(cadata=ca)
+    with tempfile.NamedTemporaryFile("w") as file:
+        file.write(identity)
+        file.flush()
+        context.load_cert_chain(file.name)
+    try:
+        with context.wrap_socket(socket.create_connection((host, port), timeout=30), server_hostname=host) as connection:
+            # After a refusal the write may fail, but only the read reports the server's alert.
+            with contextlib.suppress(OSError):
+                connection.sendall(text.encode())
+            return connection.recv().decode(errors="replace").strip()
+    except ssl.SSLError as error:
+        return str(error.reason)
+
+
+ACTIONS: dict[str, Callable[..., object]] = {"put": put, "missing": missing, "is_open": is_open, "request": request, "exchange": exchange}
 
 if __name__ == "__main__":
     print(json.dumps(ACTIONS[sys.argv[1]](**json.load(sys.stdin))))
