@@ -17,6 +17,7 @@
 mod body_pool;
 mod boot;
 mod budget;
+mod client_log;
 mod clock;
 mod concurrency;
 mod context;
@@ -56,6 +57,7 @@ mod worker;
 pub use body_pool::{BodyPool, BodyRefusal, MemoryProbe, PutTarget};
 pub use boot::{BootParts, boot, boot_with};
 pub use budget::{Budget, Permit};
+pub use client_log::ClientLog;
 pub use clock::{ClockReading, ClusterClock};
 pub use counters::Counters;
 pub use data_plane::{

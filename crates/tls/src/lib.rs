@@ -28,7 +28,7 @@ pub use certificates::pem::normalize_pem;
 pub use client::{ClientTls, connect_blocking, handshake_failure};
 pub use client_certificate::ClientCertificate;
 pub use handshake_pool::HandshakePool;
-pub use limited_log::RateLimitedLog;
+pub use limited_log::{RateLimitedLog, sanitize};
 pub use metrics::{PortMetrics, PortMonitor};
 pub use outgoing::{outgoing, outgoing_without_roots};
 pub use peers::{HandshakeError, PeerTls};

@@ -85,7 +85,7 @@ impl RateLimitedLog {
 
 /// Escapes control characters and truncates `text`. It may quote a client, which must not be able
 /// to forge log lines, control a terminal or fill the log.
-fn sanitize(text: &str) -> String {
+pub fn sanitize(text: &str) -> String {
     let escaped = |c: char| {
         if c.is_control() {
             c.escape_default().to_string()

@@ -21,6 +21,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use crate::{
     PortMonitor, RateLimitedLog, Reloadable,
     certificates::{self, crypto_provider, describe, lifetime::Lifetime},
+    client_verifier::LoggingVerifier,
     metrics::Expiring,
 };
 
@@ -99,13 +100,17 @@ impl ServerTls {
         &self.failure_log
     }
 
+    /// Returns the configuration from the latest valid files.
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.material.get().config)
+    }
+
     /// Performs the server side of the handshake. An error is a message for the log.
     pub async fn accept<S>(&self, stream: S) -> Result<TlsStream<S>, String>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let config = Arc::clone(&self.material.get().config);
-        let result = TlsAcceptor::from(config).accept(stream).await;
+        let result = TlsAcceptor::from(self.config()).accept(stream).await;
         self.monitor.record_handshake(result.is_ok());
         result.map_err(|error| describe::handshake_error(&error).0)
     }
@@ -133,7 +138,7 @@ impl ServerTlsMaterial {
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(LoggingVerifier::new(verifier))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair.key)));
         // Send no session tickets. A client that writes a command and closes would leave them
         // unread, so its kernel would send a TCP reset, which can discard the command.

@@ -205,9 +205,11 @@ fn proxies_keep_the_rights_of_their_certificates_through_a_failover_on_two_shard
         near.start_node(node);
         near.wait_until_ready();
     }
-    let logs = [0, 1, 2].map(|node| far.log(node)).concat();
     let line = r#""billing" (127.0.0.1, certificate "billing.jobs.example.com") lacks the permission read:shop-far"#;
-    assert!(logs.contains(line), "{logs}");
+    wait_until("the refusal in the log", || {
+        let logs = [0, 1, 2].map(|node| far.log(node)).concat();
+        logs.contains(line).then_some(()).ok_or(logs)
+    });
     let scrape = |node| {
         http_request_with_headers(far.admin_address(node), "GET", "/metrics", &[], "", TIMEOUT)
             .expect("metrics")

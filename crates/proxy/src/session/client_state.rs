@@ -50,12 +50,17 @@ impl ClientState {
                         .extend(self.jobs.pop_first().map(JobId::group));
                 }
             }
+            // These commands are refused only if the client does not hold the job.
             (
                 Request::Delete(job)
                 | Request::Release { job, .. }
                 | Request::Bury { job, .. }
                 | Request::Touch(job),
-                Reply::Deleted | Reply::Released | Reply::Buried | Reply::NotFound,
+                Reply::Deleted
+                | Reply::Released
+                | Reply::Buried
+                | Reply::NotFound
+                | Reply::UnknownCommand,
             ) => {
                 self.jobs.remove(job);
             }

@@ -326,6 +326,14 @@ impl Caller {
         Ok(self.check(Permission::Queue(Access::Produce, queue))?)
     }
 
+    /// Returns the caller's token, unless the caller may send to every queue.
+    pub(crate) fn limited_token(&self) -> Option<Arc<TokenRecord>> {
+        if self.may(Permission::Queue(Access::Produce, "*")) {
+            return None;
+        }
+        self.token.clone().ok()
+    }
+
     /// Whether the port trusts the caller, or the caller has a valid token.
     pub fn is_identified(&self) -> bool {
         self.is_trusted || self.token.is_ok()

@@ -97,6 +97,20 @@ impl ClientList {
         })
     }
 
+    /// Returns the permissions of each entry.
+    pub(super) fn permissions(&self) -> Vec<Permissions> {
+        let certified = self.by_certificate.iter().map(|(_, client)| client);
+        certified
+            .chain(self.by_network.iter().map(|(_, client)| client))
+            .map(|client| client.permissions.clone())
+            .collect()
+    }
+
+    pub(super) fn any(&self, test: impl Fn(&ListedClient) -> bool) -> bool {
+        self.by_certificate.iter().any(|(_, client)| test(client))
+            || self.by_network.iter().any(|(_, client)| test(client))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_certificate.is_empty() && self.by_network.is_empty()
     }

@@ -145,6 +145,13 @@ impl AccessFile {
             .unmatchable(checks_certificates)
     }
 
+    /// Whether a `[[client]]` entry that grants some right has a name that passes `test`.
+    pub fn grants_rights_to(&self, test: impl Fn(&str) -> bool) -> bool {
+        let file = self.0.get();
+        let clients = &file.entries.clients;
+        clients.any(|client| test(&client.name) && client.permissions != Permissions::default())
+    }
+
     pub(super) fn client(&self, origin: &ClientOrigin) -> Option<ListedClient> {
         self.0.get().entries.clients.find(origin).cloned()
     }

@@ -73,6 +73,8 @@ pub(super) async fn run(
         connections_max: settings.connections_max,
         backups: backups.clone(),
         tls: security.tls_monitors.clone(),
+        security: Arc::clone(&security.inspector),
+        restricted_clients: frontend.clients(),
         access_file: security.access_file.clone(),
     };
     // The registry is filled only after the node has booted, but the admin port must respond before
