@@ -1,12 +1,12 @@
 //! Tests of how beanstalkd clients leave a slow node, directly and through the proxy.
 
 use std::{
-    io::{ErrorKind, Read as _, Write as _},
+    io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
 };
 
 use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress, Listener};
-use trellis_harness::{WAIT_TIMEOUT, nodes::Cluster};
+use trellis_harness::{Timers, WAIT_TIMEOUT, nodes::Cluster};
 use trellis_proxy::{NodeAddress, Proxy, ProxySettings, tcp_connector};
 use trellis_testkit::{Client, process::free_port};
 use trellis_wire::beanstalk::{Reply, Request};
@@ -17,7 +17,10 @@ fn free_address() -> SocketAddr {
 
 /// Returns the cluster and the beanstalkd addresses of its nodes.
 fn start(names: &[&str]) -> (Cluster, Vec<SocketAddr>) {
-    let mut cluster = Cluster::new(names);
+    start_cluster(Cluster::new(names), names)
+}
+
+fn start_cluster(mut cluster: Cluster, names: &[&str]) -> (Cluster, Vec<SocketAddr>) {
     cluster.start_all();
     let listen = |name: &&str| {
         let (node, address) = (cluster.node(name), free_address());
@@ -144,6 +147,33 @@ fn the_proxy_uses_a_slow_node_only_while_it_has_no_other() {
     let mut later = Client::connect(address).expect("a connection");
     later.put("x", 0).expect("a put");
     assert_eq!(cluster.node("b").data_plane().counters().producers, 1);
+}
+
+#[test]
+fn a_proxied_put_waits_for_memory_past_the_commit_timeout() {
+    let cluster = Cluster::with_timers(&["a"], Timers::Production);
+    let (cluster, nodes) = start_cluster(cluster, &["a"]);
+    let (_proxy, address) = start_proxy(&cluster, tcp_connector(None), &nodes);
+    let node = cluster.node("a");
+    let pool = node.data_plane().body_pool().ordinary();
+    let whole_pool = cluster.wait("an empty pool", |_| pool.try_reserve("test", 1 << 30));
+    let send_put = |address: SocketAddr| {
+        let mut client = TcpStream::connect(address).expect("a connection");
+        client
+            .set_read_timeout(Some(WAIT_TIMEOUT))
+            .expect("a timeout");
+        let put = format!("put 0 0 60 5000\r\n{}\r\n", "x".repeat(5_000));
+        client.write_all(put.as_bytes()).expect("a write");
+        BufReader::new(client)
+            .lines()
+            .map(|line| line.expect("a reply"))
+    };
+    let mut proxied = send_put(address);
+    cluster.wait("a waiting put", |_| pool.has_waiters().then_some(()));
+    // This put starts later, so its refusal shows that the timeout has passed for both.
+    assert_eq!(send_put(nodes[0]).next().as_deref(), Some("DRAINING"));
+    drop(whole_pool);
+    assert_eq!(proxied.next().as_deref(), Some("INSERTED 1"));
 }
 
 #[test]

@@ -105,6 +105,7 @@ pub(super) struct Host {
     pub(super) max_downtime: Duration,
     /// The job limit of the next process. A real node derives it from its memory.
     pub(super) jobs_max: u64,
+    pub(super) body_pool_bytes: usize,
     /// How much faster the monotonic clock runs than simulated time, in parts per million. It may
     /// be negative.
     pub(super) drift_ppm: i64,
@@ -208,6 +209,7 @@ impl Host {
             settings: NodeSettings {
                 node_lease: self.node_lease,
                 max_downtime: self.max_downtime,
+                body_pool_bytes: self.body_pool_bytes,
                 // Shorter than the time for which some workers keep a job.
                 drain_timeout: Duration::from_secs(2),
                 ..NodeSettings::default()

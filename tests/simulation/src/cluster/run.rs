@@ -215,6 +215,11 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         earlier_level.is_none_or(|level| Feature::ResumableSessions.is_enabled_at(level));
     let clients = client_context(node_count, uses_proxy, &net, profile, Box::new(out), header);
     let mut world = World::new(seed, net, clients.clone(), node_lease)?;
+    if variant.has_tiny_body_pool {
+        for host in &mut world.hosts {
+            host.body_pool_bytes = 32 * 1024;
+        }
+    }
     if let Some(level) = earlier_level {
         world.install_at_level(level).map_err(describe_error)?;
     }

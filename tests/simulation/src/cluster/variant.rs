@@ -30,6 +30,8 @@ pub(super) struct Variant {
     /// options, only the number of nodes and the feature level then apply.
     pub(super) has_clock_faults: bool,
     pub(super) duplicates_messages: bool,
+    /// Whether puts must often wait for the body pool. It implies the profile `bodies`.
+    pub(super) has_tiny_body_pool: bool,
 }
 
 impl Variant {
@@ -61,6 +63,7 @@ impl Variant {
             has_schedule,
             has_clock_faults,
             duplicates_messages: seed.is_multiple_of(2),
+            has_tiny_body_pool: seed % 16 == 2,
         }
     }
 }

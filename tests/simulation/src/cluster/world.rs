@@ -120,6 +120,7 @@ impl World {
             node_lease: self.node_lease,
             max_downtime: NodeSettings::default().max_downtime,
             jobs_max: trellis_types::limits::JOBS_MAX_DEFAULT,
+            body_pool_bytes: NodeSettings::default().body_pool_bytes,
             drift_ppm,
             wall_offset_ms: Arc::new(AtomicI64::new(wall_offset_ms)),
             frozen: false,
