@@ -75,15 +75,10 @@ impl Session {
         routing: RouterHandle,
         put_target: Arc<Mutex<PutTarget>>,
     ) -> Self {
-        Self {
-            id,
-            reply_queue,
-            context,
-            routing: Some(routing),
-            put_target: Some(put_target),
-            drop_is_disconnect: true,
-            may_be_resumed: AtomicBool::new(false),
-        }
+        let mut session = Self::new(id, reply_queue, context);
+        session.routing = Some(routing);
+        session.put_target = Some(put_target);
+        session
     }
 
     /// Returns the session's connection ID, which this process does not reuse.

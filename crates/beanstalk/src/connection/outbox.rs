@@ -350,8 +350,8 @@ impl Outbox {
         read.await.map_err(io::Error::other)?
     }
 
-    /// Updates the pipeline count and the memory budget after a change to the buffer, and wakes the
-    /// reader if it may continue.
+    /// Updates the allowances after a change to the buffer, and wakes the reader if it may
+    /// continue.
     fn update_accounting(&self, state: &mut OutboxState) {
         state.update_pipeline();
         state.buffer.update_allowance();

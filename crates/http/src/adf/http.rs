@@ -10,6 +10,7 @@ use axum::{
 use serde::Deserialize;
 use trellis_api::{Code, Problem};
 use trellis_service::{Caller, Permit, check_owner};
+use trellis_types::limits;
 use trellis_wire::adf::{Action, Encoding};
 
 use super::{
@@ -38,7 +39,8 @@ pub(super) async fn serve_action(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let body = match adf.admission.read_body(&caller, &headers, body).await {
+    let max = limits::API_REQUEST_BYTES_MAX;
+    let body = match adf.admission.read_body(max, &caller, &headers, body).await {
         Ok(body) => body,
         Err(problem) => return refuse_unread(problem, &headers),
     };

@@ -14,7 +14,6 @@ use futures::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 use trellis_api::{Code, Problem, RawResponse};
 use trellis_service::{Authenticator, Caller, LocalQueues, Overload, Permit, UNBUDGETED_BYTES};
-use trellis_types::limits;
 
 use super::{read_budget::ReadBudget, settings::ApiSettings};
 use crate::{browser, listener::Connection, websocket::BudgetAccount};
@@ -67,8 +66,7 @@ impl Admission {
         &self.0.lookup_budget
     }
 
-    /// The account that a caller's WebSocket messages count against. They share the budget of
-    /// request bodies.
+    /// The account that a caller's WebSocket messages count against. They share the body pool.
     pub(crate) fn account(&self, caller: &Caller) -> BudgetAccount {
         let local = self.0.local.clone();
         BudgetAccount {
@@ -130,20 +128,9 @@ impl Admission {
         Err(Problem::new(Code::NotAllowed, detail))
     }
 
-    /// Reads a request body. A large one counts against the caller's share of the body pool until
-    /// it is dropped.
+    /// Reads a request body of up to `max` bytes. A large one counts against the caller's share of
+    /// the body pool until it is dropped.
     pub(crate) async fn read_body(
-        &self,
-        caller: &Caller,
-        headers: &HeaderMap,
-        body: Body,
-    ) -> Result<Bytes, Problem> {
-        self.read_body_up_to(limits::API_REQUEST_BYTES_MAX, caller, headers, body)
-            .await
-    }
-
-    /// Like [`Self::read_body`], with the size limit `max`.
-    pub(super) async fn read_body_up_to(
         &self,
         max: usize,
         caller: &Caller,

@@ -156,7 +156,7 @@ async fn call(State((service, admission)): ApiState, route: &Route, request: Req
     let read = async {
         service.authorize(caller, &raw)?;
         admission
-            .read_body_up_to(route.request_bytes_max(), caller, &raw.headers, body)
+            .read_body(route.request_bytes_max(), caller, &raw.headers, body)
             .await
     };
     raw.body = match read.await {

@@ -58,7 +58,7 @@ async fn call(
         return Err(refuse(Problem::new(Code::NotAllowed, detail)));
     }
     let body = admission
-        .read_body_up_to(admitted.request_bytes_max(), caller, &parts.headers, body)
+        .read_body(admitted.request_bytes_max(), caller, &parts.headers, body)
         .await;
     let body = match body {
         Err(problem) if Overload::is_overload(&problem) => return Ok(problem.into()),

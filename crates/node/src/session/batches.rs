@@ -58,8 +58,6 @@ pub(crate) struct UnsentBatch {
     builder: BatchBuilder,
     /// The total weight of its commands, which estimates the cost of applying them.
     weight: usize,
-    /// The estimated size of its commands.
-    memory_bytes: usize,
     /// The bytes to which the permits of closed sessions' commands are attached.
     permits: Vec<Bytes>,
 }
@@ -72,7 +70,6 @@ pub(crate) struct InflightBatch {
     pub(crate) bytes: Bytes,
     pub(crate) items: Vec<PendingItem>,
     pub(crate) oldest_waiting_since: Option<Instant>,
-    memory_bytes: usize,
     permits: Vec<Bytes>,
 }
 
@@ -121,8 +118,13 @@ impl BatchQueue {
         let Some(batch) = self.unsent.back_mut() else {
             return self.last_id;
         };
-        batch.push(item, pending, waiting_since, bytes);
+        batch.push(item, pending, waiting_since);
         batch.id
+    }
+
+    /// Adds an internal item that has no tube name and no timeout.
+    pub(crate) fn push_internal(&mut self, pending: PendingItem) {
+        self.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
     }
 
     /// Adds an internal item to the next batch that is sent, without creating a batch for it.
@@ -173,7 +175,7 @@ impl BatchQueue {
         while batch.has_capacity_for(INTERNAL_ITEM_BYTES)
             && let Some(pending) = self.deferred.pop()
         {
-            batch.push(&internal_item(&pending), pending, None, 0);
+            batch.push(&internal_item(&pending), pending, None);
         }
         if self.deferred.is_empty() {
             self.deferred_seen_at = None;
@@ -186,51 +188,42 @@ impl BatchQueue {
             bytes: batch.builder.finish(incarnation, self.last_seq),
             items: batch.items,
             oldest_waiting_since: batch.oldest_waiting_since,
-            memory_bytes: batch.memory_bytes,
             permits: batch.permits,
         });
         self.inflight.back()
     }
 
-    /// Encodes the unsent batches again, dropping the requests for which `command_for` returns
+    /// Encodes the unsent batches again, dropping the requests for which `item_for` returns
     /// `None`.
     ///
-    /// `command_for` receives the batch ID, session and slot number. The remaining items stay in
+    /// `item_for` receives the batch ID, session and slot number. The remaining items stay in
     /// their batches, because the commands after a reserve must not be separated from it.
     pub(crate) fn rebuild_unsent(
         &mut self,
-        mut command_for: impl FnMut(u64, ConnectionId, u64) -> Option<(Command, Option<Instant>, usize)>,
+        mut item_for: impl FnMut(u64, ConnectionId, u64) -> Option<(BatchItem, Option<Instant>)>,
     ) {
         for batch in &mut self.unsent {
             let mut rebuilt = UnsentBatch::new(batch.id);
             for pending in batch.items.drain(..) {
-                let (item, waiting_since, bytes) = match &pending {
+                let remaining = match &pending {
                     PendingItem::Request { connection, slot } => {
-                        match command_for(batch.id, *connection, *slot) {
-                            Some((command, waiting_since, bytes)) => (
-                                BatchItem {
-                                    connection: *connection,
-                                    command,
-                                },
-                                waiting_since,
-                                bytes,
-                            ),
-                            None => continue,
-                        }
+                        item_for(batch.id, *connection, *slot)
                     }
-                    internal => (internal_item(internal), None, INTERNAL_ITEM_BYTES),
+                    internal => Some((internal_item(internal), None)),
                 };
-                rebuilt.push(&item, pending, waiting_since, bytes);
+                if let Some((item, waiting_since)) = remaining {
+                    rebuilt.push(&item, pending, waiting_since);
+                }
             }
             *batch = rebuilt;
         }
         self.unsent.retain(|batch| !batch.items.is_empty());
     }
 
-    /// Returns the estimated size of all unapplied commands.
+    /// Returns the encoded size of all unapplied commands.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let unsent = self.unsent.iter().map(|batch| batch.memory_bytes);
-        let inflight = self.inflight.iter().map(|batch| batch.memory_bytes);
+        let unsent = self.unsent.iter().map(|batch| batch.builder.bytes());
+        let inflight = self.inflight.iter().map(|batch| batch.bytes.len());
         unsent.chain(inflight).sum()
     }
 
@@ -310,7 +303,6 @@ impl UnsentBatch {
             oldest_waiting_since: None,
             builder: BatchBuilder::new(),
             weight: 0,
-            memory_bytes: 0,
             permits: Vec::new(),
         }
     }
@@ -326,17 +318,10 @@ impl UnsentBatch {
             || self.builder.bytes() >= limits::LARGE_BATCH_BYTES_MIN
     }
 
-    fn push(
-        &mut self,
-        item: &BatchItem,
-        pending: PendingItem,
-        waiting_since: Option<Instant>,
-        bytes: usize,
-    ) {
+    fn push(&mut self, item: &BatchItem, pending: PendingItem, waiting_since: Option<Instant>) {
         self.builder.push(item);
         self.weight += item.command.properties().weight;
         self.items.push(pending);
-        self.memory_bytes += bytes;
         if let Some(waiting_since) = waiting_since {
             self.oldest_waiting_since = Some(
                 self.oldest_waiting_since

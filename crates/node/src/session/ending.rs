@@ -6,11 +6,7 @@ use std::time::Instant;
 use trellis_queue::Feature;
 use trellis_types::{ConnectionId, limits};
 
-use super::{
-    SessionKind, SessionTable,
-    batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
-    tube_refs::TubeRefKind,
-};
+use super::{SessionKind, SessionTable, batches::PendingItem, tube_refs::TubeRefKind};
 use crate::CloseReason;
 
 /// What ended a session. This determines what happens to its reservations.
@@ -145,8 +141,7 @@ impl SessionTable {
                 self.outbound.batches.defer(pending);
             } else {
                 self.pending_closes.insert(id, None);
-                self.outbound
-                    .push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+                self.outbound.batches.push_internal(pending);
             }
         }
         session.reply_queue.set_full(false);

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use trellis_queue::{BatchItem, Feature};
+use trellis_queue::Feature;
 use trellis_types::{ConnectionId, TubeName};
 
 use super::{
@@ -50,21 +50,10 @@ impl Outbound {
         feature.is_enabled_at(self.level)
     }
 
-    /// Adds an item of about `bytes` to a batch. Returns the batch's ID.
-    pub(crate) fn push(
-        &mut self,
-        item: &BatchItem,
-        pending: PendingItem,
-        waiting_since: Option<Instant>,
-        bytes: usize,
-    ) -> u64 {
-        self.batches.push(item, pending, waiting_since, bytes)
-    }
-
     /// Adds the deferred items to a batch now.
     pub(crate) fn submit_deferred(&mut self) {
         for pending in self.batches.take_deferred() {
-            self.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+            self.batches.push_internal(pending);
         }
     }
 
@@ -80,7 +69,8 @@ impl Outbound {
         self.tubes.on_submitted(&tube);
         let bytes = INTERNAL_ITEM_BYTES + tube.as_str().len();
         let pending = PendingItem::TubeRef { tube, set, waiter };
-        self.push(&internal_item(&pending), pending, waiting_since, bytes)
+        self.batches
+            .push(&internal_item(&pending), pending, waiting_since, bytes)
     }
 
     /// Removes one session's reference to a tube. Removing the last one clears the replicated
@@ -107,7 +97,8 @@ impl Outbound {
         if self.has(Feature::KeptPauses) {
             let pending = PendingItem::KeepPause(tube.clone());
             let bytes = INTERNAL_ITEM_BYTES + tube.as_str().len();
-            self.push(&internal_item(&pending), pending, None, bytes);
+            self.batches
+                .push(&internal_item(&pending), pending, None, bytes);
         }
         self.submit_tube_ref(tube.clone(), false, None, None);
     }

@@ -32,7 +32,7 @@ const NAMES_MAX: usize = 50_000;
 pub(crate) struct ScanCache {
     /// Each queue's cache, and when it was last used.
     queues: parking_lot::Mutex<BTreeMap<TubeName, (SharedCache, Instant)>>,
-    memory: Arc<Budget>,
+    memory: Budget,
     queue_bytes_max: usize,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct QueueCache {
 pub(crate) struct CacheGuard {
     cache: OwnedMutexGuard<QueueCache>,
     queue: TubeName,
-    memory: Arc<Budget>,
+    memory: Budget,
     bytes_max: usize,
 }
 
@@ -100,7 +100,7 @@ impl ScanCache {
         let queue_bytes_max = 2 * capacity.share_bytes;
         Self {
             queues: parking_lot::Mutex::default(),
-            memory: Arc::new(Budget::new(queue_bytes_max)),
+            memory: Budget::new(queue_bytes_max),
             queue_bytes_max,
         }
     }
@@ -114,7 +114,7 @@ impl ScanCache {
                 Err(_) => SharedCache::default().lock_owned().await,
             },
             queue: queue.clone(),
-            memory: Arc::clone(&self.memory),
+            memory: self.memory.clone(),
             bytes_max: self.queue_bytes_max,
         }
     }

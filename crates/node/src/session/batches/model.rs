@@ -66,7 +66,6 @@ impl BatchQueue {
         for batch in self.inflight.drain(..) {
             decoded.items.extend(decode(batch.bytes)?.items);
             merged.items.extend(batch.items);
-            merged.memory_bytes += batch.memory_bytes;
         }
         merged.bytes = encode_batch(&decoded);
         self.last_seq = merged.seq;

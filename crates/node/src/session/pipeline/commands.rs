@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, time::Instant};
 
-use trellis_queue::{Command, NumberedCommand};
+use trellis_queue::{BatchItem, Command, NumberedCommand};
 use trellis_types::{Seconds, TubeName};
 use trellis_wire::beanstalk::Request;
 
@@ -154,13 +154,13 @@ impl SessionState {
         }
     }
 
-    /// Returns the command, timeout start and size of a request in the unsent batch `batch_id`, so
-    /// that it can be encoded again. Returns `None` if the request is no longer in that batch.
+    /// Returns the item and timeout start of a request in the unsent batch `batch_id`, so that it
+    /// can be encoded again. Returns `None` if the request is no longer in that batch.
     pub(crate) fn unsent_command(
         &self,
         index: usize,
         batch_id: u64,
-    ) -> Option<(Command, Option<Instant>, usize)> {
+    ) -> Option<(BatchItem, Option<Instant>)> {
         let slot = &self.slots[index];
         match slot.state {
             RequestState::Submitted {
@@ -173,8 +173,11 @@ impl SessionState {
         let SlotAction::Submit(command) = self.action_at_submission(index) else {
             return None;
         };
-        let bytes = slot.request.memory_bytes() + self.tube_name_bytes(&slot.request);
-        Some((slot.wrap(command), slot.waiting_since, bytes))
+        let item = BatchItem {
+            connection: self.id,
+            command: slot.wrap(command),
+        };
+        Some((item, slot.waiting_since))
     }
 
     /// Returns the action that the request at `index` had when it was submitted. Later changes to

@@ -18,9 +18,7 @@ use crate::{
     CloseReason, Counters, SessionReply, SessionRequest, TubeRefChange,
     request::RequestStats,
     session::{
-        Outbound, PendingRead, ReadQuery, SessionKind,
-        batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
-        tube_refs::TubeRefKind,
+        Outbound, PendingRead, ReadQuery, SessionKind, batches::PendingItem, tube_refs::TubeRefKind,
     },
 };
 
@@ -211,13 +209,16 @@ impl SessionState {
 
     /// Returns whether the request at `index` waits while the log is congested.
     fn may_hold(&self, index: usize, bytes: usize) -> bool {
+        // No permit covers the watch list that each reserve carries, which can have 200 KiB.
+        let is_large = bytes > SMALL_REQUEST_BYTES;
+        let is_large_reserve = is_large && self.slots[index].request.properties().is_reserve;
         // Never hold back the oldest request. Held requests are restarted when an earlier request
         // is answered, so the oldest would wait forever.
         index > 0
-            && (index >= SHORT_PIPELINE || bytes > SMALL_REQUEST_BYTES)
-            // Hold nothing back once the client has hung up. Writing a reply to its closed socket
-            // ends the session, and requests that were not yet submitted would be lost.
-            && !self.has_hung_up
+            && (index >= SHORT_PIPELINE || is_large)
+            // Once the client has hung up, writing a reply to its closed socket ends the session,
+            // and requests that were not yet submitted would be lost.
+            && (!self.has_hung_up || is_large_reserve)
             && !self.closing
             // A request whose timeout is already running must join a batch, because held requests
             // are not checked for timeouts.
@@ -257,7 +258,9 @@ impl SessionState {
             connection: self.id,
             slot: self.first_slot_number + index as u64,
         };
-        outbound.push(&item, pending, Some(waiting_since), bytes)
+        outbound
+            .batches
+            .push(&item, pending, Some(waiting_since), bytes)
     }
 
     /// Submits the worker's protocol and address, once per session, if the feature level supports
@@ -273,7 +276,7 @@ impl SessionState {
         }
         self.identified = true;
         let pending = PendingItem::Identify(self.id, self.reply_queue.worker());
-        outbound.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+        outbound.batches.push_internal(pending);
     }
 
     /// Submits a poll or a `pause-tube` through the log, because its read could not answer it.
@@ -422,7 +425,7 @@ impl SessionState {
     }
 
     /// Estimates the bytes of the tube names that a request's command carries.
-    pub(super) fn tube_name_bytes(&self, request: &SessionRequest) -> usize {
+    fn tube_name_bytes(&self, request: &SessionRequest) -> usize {
         let beanstalk = match request {
             SessionRequest::Beanstalk(beanstalk) => beanstalk,
             SessionRequest::Routed(routed) => {

@@ -44,11 +44,8 @@ use trellis_wire::beanstalk::Request;
 
 use self::kick_progress::KickProgress;
 use super::{
-    DeliveryLease, Outbound, PendingRead,
-    batches::{INTERNAL_ITEM_BYTES, PendingItem, internal_item},
-    held_jobs::HeldJobs,
-    recent_polls::RecentPolls,
-    tube_refs::TubeRefKind,
+    DeliveryLease, Outbound, PendingRead, batches::PendingItem, held_jobs::HeldJobs,
+    recent_polls::RecentPolls, tube_refs::TubeRefKind,
 };
 use crate::{
     ClientRights, CloseReason, Counters, NodeMetrics, SessionReply, SessionRequest, WriteTag,
@@ -519,7 +516,7 @@ impl SessionState {
     pub(crate) fn cancel_wait(&mut self, outbound: &mut Outbound) {
         if self.may_be_blocked() && !std::mem::replace(&mut self.cancel_pending, true) {
             let pending = PendingItem::CancelReserve(self.id);
-            outbound.push(&internal_item(&pending), pending, None, INTERNAL_ITEM_BYTES);
+            outbound.batches.push_internal(pending);
         }
     }
 }

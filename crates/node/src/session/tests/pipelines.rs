@@ -73,6 +73,27 @@ fn congestion_holds_only_deep_or_large_requests_of_a_client_that_has_not_hung_up
 }
 
 #[test]
+fn a_hang_up_does_not_copy_a_long_watch_list_for_every_pipelined_reserve() {
+    let mut fixture = SessionFixture::new();
+    let ann = fixture.connect();
+    let watches = (0..100).map(|number| Request::Watch(tube(&format!("{number:0200}"))));
+    fixture.send(&ann, watches);
+    fixture.commit_all();
+    assert_eq!(ann.take_replies().len(), 100);
+    congest(&mut fixture);
+    fixture.send(&ann, [Request::Delete(JobId(1))]);
+    let bytes = fixture.table.outbound.batches.memory_bytes();
+    fixture.send(&ann, vec![Request::ReserveWithTimeout(Seconds(0)); 20]);
+    fixture.table.on_hang_up(ann.id, fixture.now);
+    assert_eq!(fixture.table.outbound.batches.memory_bytes(), bytes);
+    fixture.commit_all();
+    for _ in 0..20 {
+        fixture.serve_reads();
+    }
+    assert_eq!(ann.take_replies().len(), 21);
+}
+
+#[test]
 fn held_requests_fail_with_an_earlier_one_that_times_out() {
     let mut fixture = SessionFixture::new();
     congest(&mut fixture);
