@@ -3,10 +3,10 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use tokio::{net::TcpStream, runtime::Handle, time::sleep};
+use tokio::{runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
 use trellis_service::{ClientOrigin, PortKind};
-use trellis_tls::HandshakePool;
+use trellis_tls::{ClientStream, HandshakePool};
 
 use crate::{
     connection::{self, Connection},
@@ -60,7 +60,7 @@ pub(crate) async fn run<B: NodeHandle>(
             handshakes.wait_for_capacity().await;
         }
         match listener.accept().await {
-            Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
+            Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(stream.tcp()) => {}
             Ok((Socket::Unix(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
             Ok((Socket::Tcp(stream), Some(peer)))
                 if !context.proxies.is_empty() && context.proxies.allows(peer) =>
@@ -107,7 +107,7 @@ struct Admission<B> {
 impl<B: NodeHandle> Admission<B> {
     /// The header is mandatory. If it were optional, a balancer that omits it would let clients
     /// choose their address.
-    async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
+    async fn admit_proxied(&self, mut stream: ClientStream, peer: IpAddr) {
         match proxy_header::read_client_address(&mut stream).await {
             Ok(None) => self.admit(Socket::Tcp(stream), Some(peer), AddressOf::Balancer),
             Ok(client) => self.admit(Socket::Tcp(stream), client, AddressOf::BalancedClient),
@@ -135,7 +135,7 @@ impl<B: NodeHandle> Admission<B> {
                 let this = self.clone();
                 let runtime = self.context.tls_runtime.get().cloned();
                 runtime.unwrap_or_else(Handle::current).spawn(async move {
-                    let handshake = handshakes.accept(stream);
+                    let handshake = handshakes.accept(stream.into_tcp());
                     match this.closed.run_until_cancelled(handshake).await {
                         Some(Ok(stream)) => {
                             this.start_session(Socket::Tls(Box::new(stream)), address, address_of)

@@ -12,6 +12,7 @@ use std::{
 
 use socket2::{Domain, Protocol, SockAddr, Type};
 use tokio::net::{TcpListener, UnixListener};
+use trellis_tls::SocketLimits;
 
 use crate::socket::Socket;
 
@@ -152,6 +153,11 @@ impl BoundSocket {
     /// Starts listening.
     pub(crate) fn open(self) -> Result<Listener, BindError> {
         let Self { listen, socket } = self;
+        if let Some(limits) = SocketLimits::installed()
+            && !matches!(listen, ListenAddress::Unix(_))
+        {
+            limits.limit_listener(&socket);
+        }
         let opened = socket.listen(BACKLOG).and_then(|()| match listen {
             ListenAddress::Tcp(_) => {
                 TcpListener::from_std(StdTcpListener::from(socket)).map(Listener::Tcp)
@@ -185,7 +191,7 @@ impl Listener {
         match self {
             Self::Tcp(listener) | Self::Tls(listener) => {
                 let (stream, address) = listener.accept().await?;
-                Ok((Socket::Tcp(stream), Some(address.ip())))
+                Ok((Socket::Tcp(stream.into()), Some(address.ip())))
             }
             Self::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;

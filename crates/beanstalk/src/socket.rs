@@ -13,11 +13,8 @@ use std::{
 use bytes::BytesMut;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{
-    io::Interest,
-    net::{TcpStream, UnixStream},
-};
-use trellis_tls::TlsSocket;
+use tokio::{io::Interest, net::UnixStream};
+use trellis_tls::{ClientStream, TlsSocket};
 
 /// A simulated client connection. As with a socket, at most one task waits for each kind of
 /// readiness at a time.
@@ -51,7 +48,7 @@ pub trait Stream: fmt::Debug + Send + Sync + 'static {
 /// connection's task waits to read.
 #[derive(Debug)]
 pub enum Socket {
-    Tcp(TcpStream),
+    Tcp(ClientStream),
     Unix(UnixStream),
     Tls(Box<TlsSocket>),
     Simulated(Arc<dyn Stream>),
@@ -62,7 +59,7 @@ impl Socket {
     /// that has vanished (design 7.7).
     pub fn configure(&self, keep_alive: &KeepAlive) -> io::Result<()> {
         let stream = match self {
-            Self::Tcp(stream) => stream,
+            Self::Tcp(stream) => stream.tcp(),
             Self::Tls(stream) => stream.tcp(),
             Self::Unix(_) | Self::Simulated(_) => return Ok(()),
         };
@@ -81,7 +78,7 @@ impl Socket {
     /// other machines from a loopback address.
     pub(crate) fn is_local(&self) -> bool {
         let stream = match self {
-            Self::Tcp(stream) => stream,
+            Self::Tcp(stream) => stream.tcp(),
             Self::Tls(stream) => stream.tcp(),
             Self::Unix(_) => return true,
             Self::Simulated(_) => return false,
@@ -104,10 +101,10 @@ impl Socket {
         matches!(self, Self::Tls(_))
     }
 
-    /// Writes as much as the socket accepts without waiting.
+    /// Writes without waiting. A partial write does not mean that the socket is full.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Tcp(stream) => stream.try_write(bytes),
+            Self::Tcp(stream) => stream.try_write_vectored(&[IoSlice::new(bytes)]),
             Self::Unix(stream) => stream.try_write(bytes),
             Self::Tls(stream) => stream.try_write_vectored(&[IoSlice::new(bytes)]),
             Self::Simulated(stream) => stream.try_write(bytes),
@@ -120,9 +117,7 @@ impl Socket {
             // The kernel reports a full socket as writable only once a third of its buffer is free.
             // Writing regardless reveals the progress of a slow reader.
             Self::Tcp(stream) => match stream.try_write_vectored(slices) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    SockRef::from(stream).send_vectored(slices)
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => stream.send(slices),
                 written => written,
             },
             Self::Unix(stream) => stream.try_write_vectored(slices),
@@ -152,9 +147,9 @@ impl Socket {
         };
         let readable = Interest::READABLE;
         let read = match self {
-            Self::Tcp(stream) => {
-                stream.try_io(readable, || mark_drained(stream.try_read_buf(buffer)))
-            }
+            Self::Tcp(stream) => stream
+                .tcp()
+                .try_io(readable, || mark_drained(stream.try_read_buf(buffer))),
             Self::Unix(stream) => {
                 stream.try_io(readable, || mark_drained(stream.try_read_buf(buffer)))
             }
@@ -166,7 +161,7 @@ impl Socket {
 
     pub async fn writable(&self) -> io::Result<()> {
         match self {
-            Self::Tcp(stream) => stream.writable().await,
+            Self::Tcp(stream) => stream.tcp().writable().await,
             Self::Unix(stream) => stream.writable().await,
             Self::Tls(stream) => stream.writable().await,
             Self::Simulated(stream) => {
@@ -179,7 +174,7 @@ impl Socket {
     /// Waits until data or the end of the input may be readable. Spurious wakeups are possible.
     pub async fn readable(&self) -> io::Result<()> {
         match self {
-            Self::Tcp(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
+            Self::Tcp(stream) => poll_fn(|cx| stream.tcp().poll_read_ready(cx)).await,
             Self::Unix(stream) => poll_fn(|cx| stream.poll_read_ready(cx)).await,
             Self::Tls(stream) => poll_fn(|cx| stream.tcp().poll_read_ready(cx)).await,
             Self::Simulated(stream) => {
@@ -196,7 +191,7 @@ impl Socket {
     /// socket is not registered for urgent data, so nothing else ends the wait.
     pub async fn wait_hung_up(&self) -> io::Result<bool> {
         let ready = match self {
-            Self::Tcp(stream) => stream.ready(Interest::PRIORITY).await?,
+            Self::Tcp(stream) => stream.tcp().ready(Interest::PRIORITY).await?,
             Self::Unix(stream) => stream.ready(Interest::PRIORITY).await?,
             Self::Tls(stream) => stream.tcp().ready(Interest::PRIORITY).await?,
             Self::Simulated(stream) => return Ok(poll_fn(|cx| stream.poll_hung_up(cx)).await),
@@ -207,7 +202,7 @@ impl Socket {
     /// Waits until the connection is broken in both directions.
     pub async fn wait_broken(&self) -> io::Result<()> {
         match self {
-            Self::Tcp(stream) => stream.ready(Interest::ERROR).await.map(drop),
+            Self::Tcp(stream) => stream.tcp().ready(Interest::ERROR).await.map(drop),
             Self::Unix(stream) => stream.ready(Interest::ERROR).await.map(drop),
             Self::Tls(stream) => stream.tcp().ready(Interest::ERROR).await.map(drop),
             Self::Simulated(stream) => {
@@ -247,7 +242,7 @@ impl Socket {
     /// Polls the socket for any of `events`, without waiting.
     fn has_events(&self, events: PollFlags) -> bool {
         let mut fds = match self {
-            Self::Tcp(stream) => [PollFd::new(stream, events)],
+            Self::Tcp(stream) => [PollFd::new(stream.tcp(), events)],
             Self::Unix(stream) => [PollFd::new(stream, events)],
             Self::Tls(stream) => [PollFd::new(stream.tcp(), events)],
             Self::Simulated(_) => return false,
@@ -265,7 +260,7 @@ impl Socket {
     /// replies in transit.
     pub fn close_gracefully(&self) {
         let result = match self {
-            Self::Tcp(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
+            Self::Tcp(stream) => SockRef::from(stream.tcp()).shutdown(Shutdown::Write),
             Self::Unix(stream) => SockRef::from(stream).shutdown(Shutdown::Write),
             Self::Tls(stream) => {
                 stream.send_close_notify();
@@ -332,7 +327,7 @@ impl Default for KeepAlive {
 mod tests {
     use std::time::Duration;
 
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 
@@ -342,7 +337,7 @@ mod tests {
     async fn the_user_timeout_covers_all_keepalive_probes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let client = TcpStream::connect(listener.local_addr().expect("bound")).await;
-        let client = Socket::Tcp(client.expect("it listens"));
+        let client = Socket::Tcp(client.expect("it listens").into());
         let timeout_for = |probes, user_timeout| {
             let keep_alive = KeepAlive {
                 idle: Duration::from_secs(10),
@@ -354,7 +349,7 @@ mod tests {
             let Socket::Tcp(client) = &client else {
                 unreachable!("made above");
             };
-            let limit = SockRef::from(client)
+            let limit = SockRef::from(client.tcp())
                 .tcp_user_timeout()
                 .expect("it is open");
             limit.expect("it is set").as_secs()

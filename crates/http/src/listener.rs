@@ -38,7 +38,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use trellis_service::{AccessControl, Endpoints, Overload, PortKind, SEND_TIMEOUT};
-use trellis_tls::{ServerStream, ServerTls};
+use trellis_tls::{ServerStream, ServerTls, SocketLimits};
 
 use crate::{
     connection_table::{Activity, ConnectionTable, Place, sockets_max},
@@ -109,6 +109,9 @@ impl Connection {
 /// Binds a nonblocking listener. This needs no Tokio runtime.
 pub(crate) fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
+    if let Some(limits) = SocketLimits::installed() {
+        limits.limit_listener(&listener);
+    }
     // The default backlog of 128 resets connections when many clients arrive at once. The kernel
     // caps this value.
     SockRef::from(&listener).listen(i32::MAX)?;

@@ -1,11 +1,12 @@
-//! Layer 1: TLS, certificates, reloading of files while a node runs, and the cryptography for
-//! tokens.
+//! Layer 1: TLS, certificates, reloading of files while a node runs, the cryptography for tokens,
+//! and the limits on clients' socket buffers.
 //!
 //! This is the only crate of the server that depends directly on rustls or *ring*, so changing the
 //! cryptography provider affects no other.
 
 mod certificates;
 mod client;
+mod client_stream;
 mod handshake_pool;
 mod limited_log;
 mod metrics;
@@ -16,12 +17,14 @@ mod secret;
 mod self_signed;
 mod server;
 mod socket;
+mod socket_limits;
 mod stream;
 
 pub use certificates::crypto_provider;
 pub use certificates::describe::OWN_CERTIFICATE;
 pub use certificates::pem::normalize_pem;
 pub use client::{ClientTls, connect_blocking, handshake_failure};
+pub use client_stream::ClientStream;
 pub use handshake_pool::HandshakePool;
 pub use limited_log::RateLimitedLog;
 pub use metrics::{PortMetrics, PortMonitor};
@@ -32,4 +35,5 @@ pub use rustls::ClientConfig;
 pub use secret::{constant_time_eq, hmac_sha256, sha256};
 pub use server::{ClientCertificates, ServerTls, starts_with_tls};
 pub use socket::TlsSocket;
+pub use socket_limits::SocketLimits;
 pub use stream::{Duplex, ServerStream, TlsMode};

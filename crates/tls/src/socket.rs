@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use rustls::ServerConnection;
 use tokio::{net::TcpStream, task::yield_now};
 
-use crate::certificates::describe;
+use crate::{ClientStream, certificates::describe};
 
 /// The maximum plaintext size of one TLS record.
 const RECORD_BYTES_MAX: usize = 16 * 1024;
@@ -30,7 +30,7 @@ const BYTES_BEFORE_YIELD: usize = 256 * 1024;
 /// A client's TLS connection. As on a `TcpStream`, the `try_` methods take `&self` and do not wait
 /// for the network.
 pub struct TlsSocket {
-    tcp: TcpStream,
+    stream: ClientStream,
     session: Mutex<TlsSession>,
     /// Set when a write returned `WouldBlock` only in order to yield. The next [`Self::writable`]
     /// then does not wait for the kernel.
@@ -55,7 +55,7 @@ impl TlsSocket {
             bytes_since_yield: 0,
         };
         Self {
-            tcp,
+            stream: tcp.into(),
             session: Mutex::new(session),
             must_yield: AtomicBool::new(false),
         }
@@ -64,7 +64,7 @@ impl TlsSocket {
     /// Returns the underlying socket, for options and readiness. Reading or writing it directly
     /// would corrupt the TLS stream.
     pub fn tcp(&self) -> &TcpStream {
-        &self.tcp
+        self.stream.tcp()
     }
 
     /// Returns the DNS and URI names of the client's certificate, which the handshake has verified.
@@ -90,7 +90,7 @@ impl TlsSocket {
             }
             session.pending_bytes = session.encrypt(slices)?;
         }
-        session.flush(&self.tcp)?;
+        session.flush(&self.stream)?;
         let written = std::mem::take(&mut session.pending_bytes);
         session.bytes_since_yield += written;
         Ok(written)
@@ -103,7 +103,7 @@ impl TlsSocket {
             return Ok(());
         }
         self.session.lock().bytes_since_yield = 0;
-        self.tcp.writable().await
+        self.tcp().writable().await
     }
 
     /// Appends decrypted bytes to `buffer`, up to its capacity, and returns their number. Returns 0
@@ -126,10 +126,10 @@ impl TlsSocket {
                 Err(error) => return Err(error),
             }
             // If this reaches the end of the input, `fill_buf` reports it in the next iteration.
-            session.tls.read_tls(&mut NonBlockingIo(&self.tcp))?;
+            session.tls.read_tls(&mut NonBlockingIo(&self.stream))?;
             if let Err(error) = session.tls.process_new_packets() {
                 // Send the TLS alert, if the socket can accept it.
-                let _ = session.flush(&self.tcp);
+                let _ = session.flush(&self.stream);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
         }
@@ -140,7 +140,7 @@ impl TlsSocket {
         let mut session = self.session.lock();
         session.tls.send_close_notify();
         // Ignore a failure, because the client also sees the TCP connection close.
-        let _ = session.flush(&self.tcp);
+        let _ = session.flush(&self.stream);
     }
 }
 
@@ -169,9 +169,9 @@ impl TlsSession {
     }
 
     /// Writes all encrypted bytes to the kernel, or fails with `WouldBlock` if the socket is full.
-    fn flush(&mut self, tcp: &TcpStream) -> io::Result<()> {
+    fn flush(&mut self, stream: &ClientStream) -> io::Result<()> {
         while self.tls.wants_write() {
-            if self.tls.write_tls(&mut NonBlockingIo(tcp))? == 0 {
+            if self.tls.write_tls(&mut NonBlockingIo(stream))? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
@@ -179,8 +179,8 @@ impl TlsSession {
     }
 }
 
-/// Exposes a socket's `try_read` and `try_write` as `Read` and `Write`, for rustls.
-struct NonBlockingIo<'a>(&'a TcpStream);
+/// Exposes a socket's `try_` methods as `Read` and `Write`, for rustls.
+struct NonBlockingIo<'a>(&'a ClientStream);
 
 impl Read for NonBlockingIo<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -190,7 +190,7 @@ impl Read for NonBlockingIo<'_> {
 
 impl Write for NonBlockingIo<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.try_write(bytes)
+        self.0.try_write_vectored(&[IoSlice::new(bytes)])
     }
 
     fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -204,6 +204,6 @@ impl Write for NonBlockingIo<'_> {
 
 impl fmt::Debug for TlsSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("TlsSocket").field(&self.tcp).finish()
+        f.debug_tuple("TlsSocket").field(&self.stream).finish()
     }
 }

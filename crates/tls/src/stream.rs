@@ -22,7 +22,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{ServerTls, starts_with_tls};
+use crate::{ClientStream, ServerTls, starts_with_tls};
 
 /// The time limit for a client to complete its handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,7 +83,10 @@ enum StreamState {
 impl ServerStream {
     /// Wraps a connection on a port without TLS.
     pub fn plain(stream: TcpStream) -> Self {
-        Self(StreamState::Ready(Box::new(stream)), Arc::default())
+        Self(
+            StreamState::Ready(Box::new(ClientStream::from(stream))),
+            Arc::default(),
+        )
     }
 
     /// Wraps a connection on a port with TLS. Unless TLS is `required`, a client that starts in
@@ -136,7 +139,7 @@ async fn negotiate(
         // The client closed without sending anything, as a TCP health check does. This is not
         // logged.
         None => Err(io::ErrorKind::UnexpectedEof.into()),
-        Some(false) if !required => Ok(Box::new(stream)),
+        Some(false) if !required => Ok(Box::new(ClientStream::from(stream))),
         Some(false) => {
             stream.write_all(TLS_REQUIRED_RESPONSE).await?;
             stream.shutdown().await?;
@@ -149,6 +152,7 @@ async fn negotiate(
         }
         Some(true) => {
             let peer_ip = stream.peer_addr()?.ip();
+            let stream = ClientStream::from(stream);
             let tls_stream = tls.accept(stream).await.map_err(|reason| {
                 tls.failure_log()
                     .record(&format_args!("{peer_ip}: {reason}"));

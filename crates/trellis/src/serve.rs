@@ -69,6 +69,10 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), Failure> {
     let descriptors = raise_descriptor_limit();
     let connections = fit_to_memory(settings.memory_bytes_max, settings.connections_max);
     settings.connections_max = fit_to_descriptors(descriptors, connections);
+    settings
+        .sizes()
+        .socket_limits(settings.connections_max)
+        .install();
 
     // Ports and certificates are checked before the data directory is opened, so that an error in
     // them leaves it untouched.

@@ -3,6 +3,7 @@
 use trellis_consensus::ConsensusSettings;
 use trellis_service::Capacity;
 use trellis_store::StoreOptions;
+use trellis_tls::SocketLimits;
 use trellis_types::limits;
 
 const KIB: usize = 1024;
@@ -24,6 +25,10 @@ pub(crate) struct Sizes {
     pub(crate) watches_max: usize,
     /// The input buffers of busy beanstalkd connections.
     pub(crate) read_ahead_bytes: usize,
+    /// The initial socket buffers of all clients together, in each direction.
+    initial_sockets_bytes: usize,
+    /// See [`SocketLimits::new`].
+    busy_socket_bytes: usize,
     pub(crate) http: Capacity,
     pub(crate) webhooks_max: usize,
     pub(crate) webhook_bytes: usize,
@@ -64,6 +69,8 @@ impl Sizes {
             pipelined_commands_max: memory / (32 * KIB),
             watches_max: memory / (8 * KIB),
             read_ahead_bytes: buffers / 32,
+            initial_sockets_bytes: memory / 8,
+            busy_socket_bytes: memory / 256,
             http: Capacity {
                 share_bytes: (memory / 128).clamp(2 * MIB, 64 * MIB),
                 waits: (memory / (128 * KIB)).clamp(256, limits::API_CONNECTIONS_MAX),
@@ -78,6 +85,20 @@ impl Sizes {
             raft_window_bytes: ConsensusSettings::default().window_bytes.min(buffers / 32),
             store,
         }
+    }
+
+    /// Returns the limits for a node that admits this many beanstalkd `connections`.
+    pub(crate) fn socket_limits(&self, connections: usize) -> SocketLimits {
+        SocketLimits::new(
+            self.initial_socket_bytes(connections),
+            self.busy_socket_bytes,
+        )
+    }
+
+    fn initial_socket_bytes(&self, connections: usize) -> usize {
+        let bytes = self.initial_sockets_bytes / (connections + self.http.connections);
+        // A smaller buffer would not hold two full packets.
+        bytes.clamp(8 * KIB, SocketLimits::DEFAULT_BYTES)
     }
 }
 
@@ -109,13 +130,25 @@ impl Sizes {
         ]
     }
 
-    /// The other limits that one HTTP port, the webhooks and idle beanstalkd clients can reach.
-    pub(crate) fn other_limits(&self) -> [(&'static str, usize); 3] {
+    /// The socket buffers of the beanstalkd port and one HTTP port, if all are full in both
+    /// directions. The few that the kernel sizes are counted with their shares.
+    pub(crate) fn socket_bytes(&self) -> usize {
+        let connections = self.connections_max.min(limits::CONNECTIONS_MAX_DEFAULT);
+        let initial = self.initial_socket_bytes(connections);
+        // This bounds the sum of `busy / n - initial` over all shares that grow.
+        let busy = self.busy_socket_bytes as f64;
+        let growth = busy * (busy / initial as f64).ln();
+        2 * ((connections + self.http.connections) * initial + growth as usize)
+    }
+
+    /// The other limits that one HTTP port, the webhooks and beanstalkd clients can reach.
+    pub(crate) fn other_limits(&self) -> [(&'static str, usize); 4] {
         let connections = self.connections_max.min(limits::CONNECTIONS_MAX_DEFAULT);
         [
             // Responses and results take two shares each, scans one, and their cache four.
             ("HTTP responses and searches", 9 * self.http.share_bytes),
             ("Webhook requests", self.webhook_bytes),
+            ("Incoming beanstalkd commands", self.read_ahead_bytes),
             ("Idle beanstalkd connections", connections * 8 * KIB),
         ]
     }
@@ -136,8 +169,8 @@ mod tests {
         parts.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Neither sum includes socket buffers, busy or HTTP connections, Adf, snapshots, or the
-    /// requests that other nodes forward. `make memory-check` measures a whole node.
+    /// No sum includes the heap of busy or HTTP connections, Adf, snapshots, or the requests
+    /// that other nodes forward. `make memory-check` measures a whole node.
     #[test]
     fn the_sizes_add_up_for_every_memory_limit() {
         for mib in 128..=64 * 1_024 {
@@ -147,6 +180,15 @@ mod tests {
             // The other limits fit only because plain jobs use two thirds of what is counted.
             let all = sizes.job_bytes() * 2 / 3 + buffers + total(&sizes.other_limits());
             assert!(all <= mib * MIB, "{mib} MiB: {all} bytes");
+            // Full sockets do not fit beside all of that. The node then refuses bodies, which
+            // empties the buffers that jobs pass through.
+            let [.., (_, connections)] = sizes.other_limits();
+            let clients = connections
+                + sizes.socket_bytes()
+                + sizes.read_ahead_bytes
+                + sizes.reply_pool_bytes;
+            let refusing = sizes.job_bytes() * 2 / 3 + PROCESS_BYTES + clients;
+            assert!(refusing <= mib * MIB, "{mib} MiB: {refusing} bytes");
         }
     }
 

@@ -46,5 +46,6 @@ fn column(sizes: &Sizes) -> Vec<(String, String)> {
     ];
     cells.extend(sizes.buffers().map(mib));
     cells.extend(sizes.other_limits().map(mib));
+    cells.push(mib(("Clients' socket buffers", sizes.socket_bytes())));
     cells
 }

@@ -82,15 +82,14 @@ fn spare_bytes(memory_bytes: u64, state_bytes: u64) -> usize {
     (memory_bytes.saturating_sub(state_bytes) as usize).saturating_sub(memory::FIXED_BYTES)
 }
 
-/// Returns what a cgroup of either version uses. Socket buffers count one and a half times, because
-/// a burst keeps filling them while the node discards the bodies that it has refused.
+/// Returns what a cgroup of either version uses.
 fn cgroup_usage(dir: &Path) -> u64 {
     let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap_or_default();
     let stat = read("memory.stat");
     let heap = sum(&stat, &["total_rss", "anon", "slab_unreclaimable"]);
     let v1_sockets = read("memory.kmem.tcp.usage_in_bytes").trim().parse::<u64>();
     let sockets = v1_sockets.unwrap_or_else(|_| sum(&stat, &["sock"]));
-    heap + sockets * 3 / 2
+    heap + sockets
 }
 
 /// Adds up the numbers in the lines that start with one of `names`.
@@ -115,9 +114,9 @@ mod tests {
         let write =
             |name: &str, text: &str| fs::write(dir.path().join(name), text).expect("a file");
         write("memory.stat", "anon 100\nfile 900\nsock 20\nanon_thp 50\n");
-        assert_eq!(cgroup_usage(dir.path()), 130);
+        assert_eq!(cgroup_usage(dir.path()), 120);
         write("memory.stat", "cache 900\nrss 150\ntotal_rss 200\n");
         write("memory.kmem.tcp.usage_in_bytes", "40\n");
-        assert_eq!(cgroup_usage(dir.path()), 260);
+        assert_eq!(cgroup_usage(dir.path()), 240);
     }
 }

@@ -64,7 +64,8 @@ fn register(socket: OwnedFd) -> io::Result<(Socket, Option<IpAddr>)> {
     // This fails for a socket of another family.
     if stream.local_addr().is_ok() {
         let address = stream.peer_addr().ok().map(|address| address.ip());
-        return Ok((Socket::Tcp(stream.try_into()?), address));
+        let stream = tokio::net::TcpStream::from_std(stream)?;
+        return Ok((Socket::Tcp(stream.into()), address));
     }
     let stream = UnixStream::from(OwnedFd::from(stream));
     Ok((Socket::Unix(stream.try_into()?), None))
@@ -89,7 +90,7 @@ pub(crate) fn handover(notifier: &SystemdNotifier) -> Option<Handover> {
     let used_bytes = AtomicUsize::new(0);
     Some(Box::new(move |client, state| {
         let socket = match client {
-            Socket::Tcp(stream) => stream.as_fd(),
+            Socket::Tcp(stream) => stream.tcp().as_fd(),
             Socket::Unix(stream) => stream.as_fd(),
             Socket::Tls(_) | Socket::Simulated(_) => return,
         };
