@@ -63,7 +63,8 @@ pub(crate) async fn run<B: NodeHandle>(
             Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(stream.tcp()) => {}
             Ok((Socket::Unix(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
             Ok((Socket::Tcp(stream), Some(peer)))
-                if !context.proxies.is_empty() && context.proxies.allows(peer) =>
+                if !context.settings.proxies.is_empty()
+                    && context.settings.proxies.allows(peer) =>
             {
                 let permit = Arc::clone(&context.pending_headers).acquire_owned().await;
                 let admission = admission.clone();
@@ -77,16 +78,6 @@ pub(crate) async fn run<B: NodeHandle>(
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 context.refusal_log.record(&error);
-                // Free a descriptor to accept and close one connection, so that its client does not
-                // hang.
-                if context.spare_descriptor.release() {
-                    if let Ok(excess) =
-                        tokio::time::timeout(ACCEPT_RETRY_DELAY, listener.accept()).await
-                    {
-                        drop(excess);
-                    }
-                    context.spare_descriptor.reacquire();
-                }
                 sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -121,11 +112,13 @@ impl<B: NodeHandle> Admission<B> {
 
     fn admit(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
         let address = address.map(|address| address.to_canonical());
-        if let Some(address) = address.filter(|address| !self.context.allow.allows(*address)) {
+        if let Some(address) =
+            address.filter(|address| !self.context.settings.allow.allows(*address))
+        {
             let reason = format_args!("{address} is not in listen_allow");
             return self.context.refusal_log.record(&reason);
         }
-        if let Err(error) = socket.configure(&self.context.keep_alive) {
+        if let Err(error) = socket.configure(&self.context.settings.keep_alive) {
             // The client has probably disconnected already.
             tracing::debug!(%error, "connection failed during setup");
             return;

@@ -1,20 +1,15 @@
 //! The state that the accept loops and all connections share.
 
-use std::{
-    fs,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Semaphore};
 use trellis_node::Budget;
 use trellis_tls::{HandshakePool, RateLimitedLog};
-use trellis_types::{AllowList, limits};
+use trellis_types::limits;
 
 use crate::{
     allowance::AllowancePool, error_replies::ErrorReplies, identity::Clients,
-    settings::FrontendSettings, socket::KeepAlive,
+    settings::FrontendSettings,
 };
 
 /// The number of threads that may read bodies from disk at once, for all connections together.
@@ -37,10 +32,7 @@ const DELAYED_CLOSES_MAX: usize = 64;
 
 /// The settings, budgets and logs that all connections share.
 pub(crate) struct FrontendContext {
-    /// See [`FrontendSettings::allow`].
-    pub allow: AllowList,
-    /// See [`FrontendSettings::proxies`].
-    pub proxies: AllowList,
+    pub settings: FrontendSettings,
     /// See [`PENDING_HEADERS_MAX`].
     pub pending_headers: Arc<Semaphore>,
     /// Identifies clients and their permissions. Set by
@@ -52,12 +44,6 @@ pub(crate) struct FrontendContext {
     pub tls: OnceLock<HandshakePool>,
     /// See [`Frontend::with_tls_runtime`](crate::Frontend::with_tls_runtime).
     pub tls_runtime: OnceLock<Handle>,
-    /// See [`FrontendSettings::body_bytes_max`].
-    pub body_bytes_max: u32,
-    /// See [`FrontendSettings::keep_alive`].
-    pub keep_alive: KeepAlive,
-    /// See [`FrontendSettings::stall_timeout`].
-    pub stall_timeout: Duration,
     /// A quarter of [`FrontendSettings::unsent_reply_bytes_max`], for replies that were at hand and
     /// that their socket did not accept.
     pub unsent_replies: Arc<AllowancePool>,
@@ -80,7 +66,6 @@ pub(crate) struct FrontendContext {
     pub refusal_log: RateLimitedLog,
     /// Logs connections that were closed to free memory.
     pub eviction_log: RateLimitedLog,
-    pub spare_descriptor: SpareDescriptor,
 }
 
 impl FrontendContext {
@@ -88,16 +73,12 @@ impl FrontendContext {
         let unsent_bytes = settings.unsent_reply_bytes_max / 4;
         let fetched_bytes = settings.unsent_reply_bytes_max - unsent_bytes;
         Self {
-            allow: settings.allow.clone(),
-            proxies: settings.proxies.clone(),
+            settings: settings.clone(),
             pending_headers: Arc::new(Semaphore::new(PENDING_HEADERS_MAX)),
             clients: OnceLock::new(),
             delayed_closes: Arc::new(Semaphore::new(DELAYED_CLOSES_MAX)),
             tls: OnceLock::new(),
             tls_runtime: OnceLock::new(),
-            body_bytes_max: settings.body_bytes_max,
-            keep_alive: settings.keep_alive,
-            stall_timeout: settings.stall_timeout,
             unsent_replies: AllowancePool::new(unsent_bytes, limits::UNBUDGETED_BYTES),
             fetched_bodies: Budget::new(fetched_bytes / 2),
             fetch_charge_max: fetched_bytes / 4,
@@ -108,29 +89,6 @@ impl FrontendContext {
             errors: Arc::default(),
             refusal_log: RateLimitedLog::new("refusing connections"),
             eviction_log: RateLimitedLog::new("closing connections"),
-            spare_descriptor: SpareDescriptor::new(),
-        }
-    }
-}
-
-/// A file descriptor kept in reserve. When the process has no other, releasing it allows one
-/// connection to be accepted and closed.
-#[derive(Debug)]
-pub(crate) struct SpareDescriptor(Mutex<Option<fs::File>>);
-
-impl SpareDescriptor {
-    pub(crate) fn new() -> Self {
-        Self(Mutex::new(fs::File::open("/dev/null").ok()))
-    }
-
-    pub(crate) fn release(&self) -> bool {
-        self.0.lock().take().is_some()
-    }
-
-    pub(crate) fn reacquire(&self) {
-        let mut spare = self.0.lock();
-        if spare.is_none() {
-            *spare = fs::File::open("/dev/null").ok();
         }
     }
 }

@@ -277,7 +277,8 @@ impl Outbox {
                     if is_finished && stalled_for >= CLOSE_TIMEOUT {
                         return WriteEnd::Broken;
                     }
-                    if stalled_for >= self.context.stall_timeout && self.is_memory_wanted() {
+                    if stalled_for >= self.context.settings.stall_timeout && self.is_memory_wanted()
+                    {
                         let reason = "a client stopped reading replies, and others need the memory";
                         self.context.eviction_log.record(&reason);
                         return WriteEnd::Broken;
@@ -290,7 +291,7 @@ impl Outbox {
                             }
                         }
                         () = self.writer_wakeup.notified() => {}
-                        () = sleep(STALL_CHECK_INTERVAL.min(self.context.stall_timeout)) => {}
+                        () = sleep(STALL_CHECK_INTERVAL.min(self.context.settings.stall_timeout)) => {}
                     }
                 }
                 WriteStep::Fetch(pending) => match self.fetch(pending).await {

@@ -100,7 +100,7 @@ pub(crate) async fn serve<B: NodeHandle>(
     if let Some(identity) = &identity {
         session.set_rights(identity.rights());
     }
-    let mut decoder = Decoder::new(context.body_bytes_max);
+    let mut decoder = Decoder::new(context.settings.body_bytes_max);
     decoder.allow_hello();
     let reader = Reader {
         node: &node,
@@ -377,7 +377,7 @@ impl<B: NodeHandle> Reader<'_, B> {
             &mut self.proxied,
             message,
             connection,
-            self.context.body_bytes_max,
+            self.context.settings.body_bytes_max,
         );
         if self.proxied.is_some() {
             self.decoder.allow_proxy_messages();
@@ -503,7 +503,7 @@ impl<B: NodeHandle> Reader<'_, B> {
         tokio::select! {
             biased;
             ready = self.socket.readable() => ready,
-            () = self.puts.stalled(&self.decoder, self.context.stall_timeout) => {
+            () = self.puts.stalled(&self.decoder, self.context.settings.stall_timeout) => {
                 let reason = "a client stalled within a put, and others need the memory";
                 self.context.eviction_log.record(&reason);
                 Err(io::ErrorKind::TimedOut.into())
