@@ -5,13 +5,12 @@ use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use tokio::{
-    net::TcpStream,
     runtime::Handle,
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use trellis_service::{ClientOrigin, PortKind};
-use trellis_tls::{CertificateHolder, ClientCertificate, HandshakePool};
+use trellis_tls::{CertificateHolder, ClientCertificate, ClientStream, HandshakePool};
 
 use crate::{
     connection::{self, Connection},
@@ -69,10 +68,11 @@ pub(crate) async fn run<B: NodeHandle>(
             handshakes.wait_for_capacity().await;
         }
         match listener.accept().await {
-            Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
+            Ok((Socket::Tcp(stream), _)) if !PortKind::Client.may_keep(stream.tcp()) => {}
             Ok((Socket::Unix(stream), _)) if !PortKind::Client.may_keep(&stream) => {}
             Ok((Socket::Tcp(stream), Some(peer)))
-                if !context.proxies.is_empty() && context.proxies.allows(peer) =>
+                if !context.settings.proxies.is_empty()
+                    && context.settings.proxies.allows(peer) =>
             {
                 let permit = Arc::clone(&context.pending_headers).acquire_owned().await;
                 let admission = admission.clone();
@@ -86,14 +86,6 @@ pub(crate) async fn run<B: NodeHandle>(
             Err(error) if is_connection_error(&error) => {}
             Err(error) => {
                 context.refusal_log.record(&error);
-                // Free a descriptor to accept and close one connection, so that its client does not
-                // hang.
-                if context.spare_descriptor.release() {
-                    if let Ok(excess) = timeout(ACCEPT_RETRY_DELAY, listener.accept()).await {
-                        drop(excess);
-                    }
-                    context.spare_descriptor.reacquire();
-                }
                 sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -114,7 +106,7 @@ struct Admission<B> {
 impl<B: NodeHandle> Admission<B> {
     /// The header is mandatory. If it were optional, a balancer that omits it would let clients
     /// choose their address.
-    async fn admit_proxied(&self, mut stream: TcpStream, peer: IpAddr) {
+    async fn admit_proxied(&self, mut stream: ClientStream, peer: IpAddr) {
         match proxy_header::read_client_address(&mut stream).await {
             Ok(None) => self.admit(Socket::Tcp(stream), Some(peer), AddressOf::Balancer),
             Ok(client) => self.admit(Socket::Tcp(stream), client, AddressOf::BalancedClient),
@@ -128,11 +120,13 @@ impl<B: NodeHandle> Admission<B> {
 
     fn admit(&self, socket: Socket, address: Option<IpAddr>, address_of: AddressOf) {
         let address = address.map(|address| address.to_canonical());
-        if let Some(address) = address.filter(|address| !self.context.allow.allows(*address)) {
+        if let Some(address) =
+            address.filter(|address| !self.context.settings.allow.allows(*address))
+        {
             let reason = format_args!("{address} is not in listen_allow");
             return self.context.refusal_log.record(&reason);
         }
-        if let Err(error) = socket.configure(&self.context.keep_alive) {
+        if let Err(error) = socket.configure(&self.context.settings.keep_alive) {
             // The client has probably disconnected already.
             tracing::debug!(%error, "connection failed during setup");
             return;
@@ -142,7 +136,7 @@ impl<B: NodeHandle> Admission<B> {
                 let this = self.clone();
                 let runtime = self.context.tls_runtime.get().cloned();
                 runtime.unwrap_or_else(Handle::current).spawn(async move {
-                    let handshake = handshakes.accept(stream);
+                    let handshake = handshakes.accept(stream.into_tcp());
                     match this.closed.run_until_cancelled(handshake).await {
                         Some(Ok(stream)) => {
                             this.start_session(Socket::Tls(Box::new(stream)), address, address_of)

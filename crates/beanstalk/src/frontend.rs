@@ -132,7 +132,7 @@ impl Frontend {
             let watches = Arc::clone(&context.watches);
             context
                 .clients
-                .get_or_init(|| Clients::new(access, context.connections_max, watches));
+                .get_or_init(|| Clients::new(access, context.settings.connections_max, watches));
         }
         self
     }

@@ -7,12 +7,11 @@ use std::{io, time::Duration};
 
 use rustls::{Error, ServerConnection};
 use tokio::{
-    net::TcpStream,
     sync::Notify,
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::{ServerTls, certificates::describe, socket::NonBlockingIo};
+use crate::{ClientStream, ServerTls, certificates::describe, socket::NonBlockingIo};
 
 /// A client counts as stalled if its first message takes longer than this.
 const HELLO_TIME: Duration = Duration::from_secs(1);
@@ -38,7 +37,7 @@ impl From<io::Error> for Failure {
 /// error is a message for the log.
 pub(crate) async fn accept(
     tls: &ServerTls,
-    stream: &TcpStream,
+    stream: &ClientStream,
     pool_full: &Notify,
 ) -> Result<ServerConnection, String> {
     let result = match exchange(tls, stream, pool_full).await {
@@ -57,13 +56,13 @@ pub(crate) async fn accept(
 
 async fn exchange(
     tls: &ServerTls,
-    stream: &TcpStream,
+    stream: &ClientStream,
     pool_full: &Notify,
 ) -> Result<ServerConnection, Failure> {
     let mut deadline = Instant::now() + HELLO_TIME;
     // The handshake would fail anyway, but with an error that does not point to the load balancer.
     let mut start = [0; 5];
-    unless_stalled(stream.peek(&mut start), deadline, pool_full).await?;
+    unless_stalled(stream.tcp().peek(&mut start), deadline, pool_full).await?;
     if matches!(&start, b"PROXY" | b"\r\n\r\n\0") {
         return Err(Failure::ProxyHeader);
     }
@@ -71,11 +70,11 @@ async fn exchange(
     let mut socket = NonBlockingIo(stream);
     while session.is_handshaking() || session.wants_write() {
         let transferred = if session.wants_write() {
-            unless_stalled(stream.writable(), deadline, pool_full).await?;
+            unless_stalled(stream.tcp().writable(), deadline, pool_full).await?;
             deadline = Instant::now() + RESPONSE_TIME;
             session.write_tls(&mut socket)
         } else {
-            unless_stalled(stream.readable(), deadline, pool_full).await?;
+            unless_stalled(stream.tcp().readable(), deadline, pool_full).await?;
             session.read_tls(&mut socket)
         };
         match transferred {

@@ -14,8 +14,8 @@ use tokio::{
 };
 
 use crate::{
-    ClientCertificate, ClientRenewals, ServerTls, TlsSocket, certificates::lifetime::unix_now,
-    handshake, stream::HANDSHAKE_TIMEOUT,
+    ClientCertificate, ClientRenewals, ClientStream, ServerTls, TlsSocket,
+    certificates::lifetime::unix_now, handshake, stream::HANDSHAKE_TIMEOUT,
 };
 
 /// The niceness of the handshake thread, which gives it a lower priority than the work that the
@@ -97,6 +97,7 @@ impl HandshakePool {
         let stream = stream.into_std().map_err(to_message)?;
         let task = self.runtime.spawn(async move {
             let stream = TcpStream::from_std(stream).map_err(to_message)?;
+            let stream = ClientStream::for_handshake(stream);
             let started_at = unix_now();
             let result = timeout(HANDSHAKE_TIMEOUT, handshake::accept(&tls, &stream, &full)).await;
             let session =
@@ -104,7 +105,8 @@ impl HandshakePool {
             let certificate = session
                 .peer_certificates()
                 .and_then(|chain| ClientCertificate::new(chain, started_at));
-            Ok::<_, String>((stream.into_std().map_err(to_message)?, session, certificate))
+            let stream = stream.into_tcp().into_std().map_err(to_message)?;
+            Ok::<_, String>((stream, session, certificate))
         });
         let (stream, session, certificate) = task.await.map_err(|error| error.to_string())??;
         let stream = TcpStream::from_std(stream).map_err(to_message)?;

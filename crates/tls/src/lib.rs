@@ -1,5 +1,5 @@
-//! Layer 1: TLS, certificates, reloading of files while a node runs, and the cryptography for
-//! tokens.
+//! Layer 1: TLS, certificates, reloading of files while a node runs, the cryptography for tokens,
+//! and the limits on clients' socket buffers.
 //!
 //! This is the only crate of the server that depends directly on rustls or *ring*, so changing the
 //! cryptography provider affects no other.
@@ -7,6 +7,7 @@
 mod certificates;
 mod client;
 mod client_certificate;
+mod client_stream;
 mod client_verifier;
 mod handshake;
 mod handshake_pool;
@@ -20,6 +21,7 @@ mod secret;
 mod self_signed;
 mod server;
 mod socket;
+mod socket_limits;
 mod stream;
 
 pub use certificates::crypto_provider;
@@ -27,6 +29,7 @@ pub use certificates::describe::OWN_CERTIFICATE;
 pub use certificates::pem::normalize_pem;
 pub use client::{ClientTls, connect_blocking, handshake_failure};
 pub use client_certificate::ClientCertificate;
+pub use client_stream::ClientStream;
 pub use handshake_pool::HandshakePool;
 pub use limited_log::{RateLimitedLog, sanitize};
 pub use metrics::{PortMetrics, PortMonitor};
@@ -38,4 +41,5 @@ pub use rustls::ClientConfig;
 pub use secret::{constant_time_eq, hmac_sha256, sha256};
 pub use server::{ClientCertificates, ServerTls, starts_with_tls};
 pub use socket::TlsSocket;
+pub use socket_limits::SocketLimits;
 pub use stream::{Duplex, ServerStream, TlsMode};

@@ -296,7 +296,8 @@ impl Outbox {
                     if is_finished && stalled_for >= CLOSE_TIMEOUT {
                         return WriteEnd::Broken;
                     }
-                    if stalled_for >= self.context.stall_timeout && self.is_memory_wanted() {
+                    if stalled_for >= self.context.settings.stall_timeout && self.is_memory_wanted()
+                    {
                         let reason = "a client stopped reading replies, and others need the memory";
                         self.context.eviction_log.record(&reason);
                         return WriteEnd::Broken;
@@ -309,7 +310,7 @@ impl Outbox {
                             }
                         }
                         () = self.writer_wakeup.notified() => {}
-                        () = sleep(STALL_CHECK_INTERVAL.min(self.context.stall_timeout)) => {}
+                        () = sleep(STALL_CHECK_INTERVAL.min(self.context.settings.stall_timeout)) => {}
                     }
                 }
                 WriteStep::Fetch(pending) => match self.fetch(pending).await {
@@ -370,8 +371,8 @@ impl Outbox {
         read.await.map_err(io::Error::other)?
     }
 
-    /// Updates the pipeline count and the memory budget after a change to the buffer, and wakes the
-    /// reader if it may continue.
+    /// Updates the allowances after a change to the buffer, and wakes the reader if it may
+    /// continue.
     fn update_accounting(&self, state: &mut OutboxState) {
         state.update_pipeline();
         state.buffer.update_allowance();
