@@ -1,14 +1,19 @@
 //! Failed messages grouped by their last error.
 
+mod patterns;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use trellis_types::limits::ERROR_BYTES_MAX;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::{fields::present, messages::MessageState};
 
 /// The cause of messages that have no error text.
 const NO_ERROR: &str = "(no error)";
+/// Each of these begins the part of a database error that quotes the query or the row.
+const QUERY_MARKERS: [&str; 4] = [" (Connection:", " (SQL:", " [SQL:", " DETAIL:"];
 
 /// The query of a list of causes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
@@ -36,11 +41,11 @@ pub struct Causes {
     pub at_least: bool,
 }
 
-/// Messages whose last errors differ only in numbers and IDs.
+/// Messages whose last errors differ only in numbers, IDs and other values.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Cause {
-    /// The error, with `#` for each number and ID other than a status code. The filter `cause`
-    /// selects these messages.
+    /// The error, with `#` for each number and ID other than a status code, `<*>` for any other
+    /// value that varies, and `…` for an SQL query. The filter `cause` selects these messages.
     pub cause: String,
     /// The number of messages by job name, for up to 100 names. Only failed jobs and messages
     /// without an error are counted. Omitted if none of them has a name.
@@ -53,6 +58,52 @@ pub struct Cause {
     pub example_id: String,
     /// The original error of the example message.
     pub example_error: String,
+    /// When the latest of them became a failed job or a dead letter. Omitted if that is unknown for
+    /// any of them, as for a message that waits for its retry or that a worker has buried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false, format = DateTime)]
+    pub last_seen_at: Option<String>,
+}
+
+/// Whether the filter `cause` selects a message with this error. A result of [`cause_of`] selects
+/// only its own errors, even if a list has merged it with others.
+pub fn has_cause(error: &str, cause: &str) -> bool {
+    let own = cause_of(error);
+    own == cause || patterns::matches(cause, &without_query(own))
+}
+
+/// Cuts a cause before its SQL query, into which Laravel writes the values without quotes.
+pub fn without_query(mut cause: String) -> String {
+    if let Some(start) = QUERY_MARKERS
+        .into_iter()
+        .filter_map(|marker| cause.find(marker))
+        .min()
+    {
+        cause.replace_range(start.., " …");
+    }
+    cause
+}
+
+/// Finds the causes that differ only in values. Returns a common cause for each group, and the
+/// indexes of all `causes` that it selects as a filter. No index is in two groups.
+pub fn group_similar(causes: &[&str]) -> Vec<(String, Vec<usize>)> {
+    let mut is_taken = vec![false; causes.len()];
+    let mut groups = Vec::new();
+    for pattern in patterns::find(causes) {
+        let members: Vec<_> = (0..causes.len())
+            .filter(|index| patterns::matches(&pattern, causes[*index]))
+            .collect();
+        // The API checks the length of a filter, and the CLI checks that it is a cause.
+        let is_valid_filter =
+            pattern.chars().count() <= ERROR_BYTES_MAX && cause_of(&pattern) == pattern;
+        if is_valid_filter && members.iter().all(|index| !is_taken[*index]) {
+            for index in &members {
+                is_taken[*index] = true;
+            }
+            groups.push((pattern, members));
+        }
+    }
+    groups
 }
 
 /// Reduces an error text to its *cause*, by which similar errors are grouped.
@@ -165,6 +216,78 @@ fn is_status_code(before: &str, word: &str, after: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn varying_values_share_a_cause_that_selects_only_their_errors() {
+        let kinds = [
+            (
+                "Deadlock found (Connection: mysql, SQL: set a = NAME)",
+                "Deadlock found …",
+            ),
+            (
+                "Duplicate entry 'Dr NAME' for key 'name' (SQL: NAME)",
+                "Duplicate entry <*> for key 'name' …",
+            ),
+            (
+                "Duplicate entry 'NAME' for key 'login' (SQL: NAME)",
+                "Duplicate entry <*> for key 'login' …",
+            ),
+            (
+                "fopen(/srv/NAME.csv): No such file",
+                "fopen(<*>): No such file",
+            ),
+            (
+                "fopen(/srv/NAME.csv): Permission denied",
+                "fopen(<*>): Permission denied",
+            ),
+            ("GET https://crm/NAME got 503", "GET https://crm<*> got 503"),
+            ("GET https://crm/NAME got 404", "GET https://crm<*> got 404"),
+            (
+                "user NAME can't pay, so tell NAME",
+                "user <*> can't pay, so tell <*>",
+            ),
+        ];
+        let errors =
+            |kind: &str| ["ann", "bob", "zoë", "x7"].map(|name| kind.replace("NAME", name));
+        let causes: Vec<_> = kinds
+            .iter()
+            .flat_map(|(kind, _)| errors(kind))
+            .map(|error| without_query(cause_of(&error)))
+            .collect();
+        let mut rows: Vec<_> = causes.iter().map(String::as_str).collect();
+        let groups = group_similar(&rows);
+        for (pattern, members) in &groups {
+            for index in members {
+                rows[*index] = pattern.as_str();
+            }
+        }
+        rows.dedup();
+        assert_eq!(rows, kinds.map(|(_, cause)| cause));
+        for (kind, cause) in kinds {
+            let [first, second, ..] = errors(kind);
+            for row in &rows {
+                assert_eq!(has_cause(&first, row), *row == cause, "{first}: {row}");
+            }
+            let narrow = cause_of(&first);
+            assert!(has_cause(&first, &narrow) && !has_cause(&second, &narrow));
+        }
+    }
+
+    #[test]
+    fn different_failures_stay_apart() {
+        for (kind, words) in [
+            ("the request got status X", ["401", "404", "429", "503"]),
+            ("job has thrown XError", ["Key", "Type", "Value", "OS"]),
+            (
+                "IOException: connection X",
+                ["refused", "reset", "closed", "lost"],
+            ),
+        ] {
+            let causes = words.map(|word| kind.replace('X', word));
+            let groups = group_similar(&causes.each_ref().map(String::as_str));
+            assert!(groups.is_empty(), "{groups:?}");
+        }
+    }
 
     #[test]
     fn numbers_and_ids_are_masked() {

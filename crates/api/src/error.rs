@@ -10,6 +10,11 @@ use utoipa::ToSchema;
 /// The start of the advice for HTTP clients in the detail of `queue_not_found`. [`Problem::reason`]
 /// cuts the detail there.
 const CREATE_HINT: &str = "; PUT /v1/queues/";
+/// The rest of that advice, which follows the queue's name.
+const CREATE_EFFECT: &str = "creates it; by default, a queue drops a job at its fourth failure or beanstalkd release, \
+    which {\"max_retries\": null} prevents";
+/// The reason of `queue_not_found` if the state machine reports it, which does not name the queue.
+const UNNAMED_QUEUE: &str = "the queue does not exist";
 
 /// Why a request failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -205,7 +210,7 @@ impl Problem {
 
     /// The problem for a queue that does not exist.
     pub fn no_queue(name: &str) -> Self {
-        let detail = format!("queue {name:?} does not exist{CREATE_HINT}{name} creates it");
+        let detail = format!("queue {name:?} does not exist{CREATE_HINT}{name} {CREATE_EFFECT}");
         Self::new(Code::QueueNotFound, detail)
     }
 
@@ -233,6 +238,15 @@ impl Problem {
     pub fn unexpected() -> Self {
         let detail = "unexpected response from the node; please report this bug";
         Self::new(Code::InternalError, detail)
+    }
+
+    /// Names the queue if the problem says only that one does not exist, and `name` is not empty.
+    pub fn with_queue_name(self, name: &str) -> Self {
+        if self.reason() == UNNAMED_QUEUE && self.field().is_none() && !name.is_empty() {
+            Self::no_queue(name)
+        } else {
+            self
+        }
     }
 
     /// Names the invalid field.
@@ -316,7 +330,7 @@ impl From<QueueError> for Problem {
     fn from(error: QueueError) -> Self {
         let (code, detail) = match error {
             QueueError::NoQueue => {
-                let detail = format!("the queue does not exist{CREATE_HINT}NAME creates it");
+                let detail = format!("{UNNAMED_QUEUE}{CREATE_HINT}NAME {CREATE_EFFECT}");
                 return Self::new(Code::QueueNotFound, detail);
             }
             QueueError::Conflict(0) => (Code::Conflict, "the resource does not exist"),
@@ -327,7 +341,9 @@ impl From<QueueError> for Problem {
                 return Self::new(Code::Conflict, detail);
             }
             QueueError::NoDeadLetterQueue => {
-                let detail = "the dead-letter queue does not exist: create it first";
+                let detail = format!(
+                    "the dead-letter queue does not exist: create it first{CREATE_HINT}NAME {CREATE_EFFECT}"
+                );
                 return Self::new(Code::QueueNotFound, detail).with_field("dead_letter_queue");
             }
             QueueError::DeadLetterLoop => {

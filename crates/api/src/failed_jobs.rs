@@ -12,6 +12,12 @@ use crate::{
 /// The maximum number of IDs in a [`FailedJobSelection`].
 pub const IDS_MAX: usize = 250;
 
+/// The `field` of the error for a job that is not resent, because its deadline has passed.
+pub const DEADLINE_FIELD: &str = "retryUntil";
+/// Explains why such a job is not sent, and what to do instead.
+pub const DEADLINE_ADVICE: &str = "Laravel fails a job without running it once its retryUntil has passed; \
+    use `php artisan queue:retry`, which renews the deadline, or dispatch the job again";
+
 /// Unresolved failed jobs that meet all given conditions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -81,6 +87,14 @@ pub struct FailedJobProgress {
     pub unchecked_reason: Option<String>,
     /// The number of jobs that cannot be retried, because history lacks their body.
     pub without_body: u64,
+    /// The number of jobs that were not retried, even with `force`, because their `retryUntil` has
+    /// passed. Laravel would fail them without running them. `php artisan queue:retry` renews it.
+    #[serde(default)]
+    pub past_deadline: u64,
+    /// The keys whose jobs were not retried, because they are at `per_key.max_messages`. Retry them
+    /// again when they have room. A dry run does not check for room.
+    #[serde(default)]
+    pub full_keys: Vec<FullKey>,
     /// The copies that this request has sent, oldest first.
     pub copies: Vec<JobCopy>,
     /// A `cursor` that restarts this selection from its beginning, and excludes jobs that have
@@ -99,4 +113,17 @@ pub struct JobCopy {
     pub original: String,
     /// The ID of the copy.
     pub id: String,
+}
+
+/// A key that had no room for the copies of its failed jobs.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct FullKey {
+    /// The key. Omitted for jobs that had none, and whose copies get one from their bodies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub key: Option<String>,
+    /// The number of jobs that were not retried.
+    pub jobs: u64,
+    /// The ID of the first of them.
+    pub first_id: String,
 }

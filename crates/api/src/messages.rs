@@ -25,8 +25,8 @@ const LISTED_BODY_BYTES_MAX: usize = 4 * 1_024;
 pub struct Message {
     /// The message ID, which is the same for all deliveries.
     pub id: String,
-    /// The job's class or task, if its body has a well-known format and at most 256 KiB. Omitted
-    /// for the worker that pulls it.
+    /// The job's class or task, if its body has a well-known format. Omitted for the worker that
+    /// pulls it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = String, required = false)]
     pub name: Option<String>,
@@ -124,6 +124,11 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Exit, required = false)]
     pub finished: Option<Exit>,
+    /// Whether this finished job cannot be retried or resent, because its `retryUntil` in Laravel
+    /// has passed. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub past_deadline: bool,
 }
 
 impl Message {

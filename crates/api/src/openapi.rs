@@ -92,7 +92,8 @@ pub(crate) struct MessageParams {
     #[param(required = false, min_length = 1, max_length = 200)]
     name: String,
     /// Only messages whose body contains this text, with the same case. In a JSON body, escapes
-    /// such as `\u00fc` also match the characters that they stand for.
+    /// such as `\u00fc` also match the characters that they stand for. A job also matches by its
+    /// name and its arguments as lists show them, such as `User#3`.
     #[param(required = false, min_length = 1, max_length = 1_000)]
     text: String,
     /// Only dead letters with this reason.

@@ -8,7 +8,7 @@ use trellis_types::{Timestamp, limits};
 use utoipa::ToSchema;
 
 use crate::{
-    causes::cause_of,
+    causes::has_cause,
     error::Problem,
     fields::{check_length, check_range, integer, present},
     job,
@@ -70,7 +70,8 @@ pub(crate) struct FilterSchema {
     /// except when the filter selects messages for a bulk operation.
     #[schema(value_type = String, required = false, min_length = 1, max_length = 200)]
     name: String,
-    /// Text that the body contains.
+    /// Text that the body contains. A failed job also matches by its name and its arguments as
+    /// lists show them, such as `User#3`.
     #[schema(value_type = String, required = false, min_length = 1, max_length = 1_000)]
     text: String,
     /// Labels that must all be present. A field `"label.NAME": "VALUE"` is equivalent.
@@ -163,23 +164,23 @@ impl Filter {
 
     /// Whether a body meets the conditions on it.
     pub fn matches_body(&self, body: &[u8]) -> bool {
-        self.matches_body_by(body, job::is_name_for)
+        let has_text =
+            |wanted: &str| text::contains(body, wanted) || text::is_shown_for(body, wanted);
+        self.text.as_deref().is_none_or(has_text) && self.matches_name(body, job::is_name_for)
     }
 
-    /// Like [`Self::matches_body`], but requires the exact job name: `Mail` does not match
-    /// `App\Jobs\Mail`. Bulk operations use this because they can delete messages, so what they
-    /// select must not change when a release accepts more short forms of a name.
+    /// Like [`Self::matches_body`], but requires the exact job name, and text of the body itself:
+    /// `Mail` does not match `App\Jobs\Mail`. Bulk operations use this because they can delete
+    /// messages, so what they select must not change when a release accepts more notations.
     pub fn matches_body_exactly(&self, body: &[u8]) -> bool {
-        self.matches_body_by(body, str::eq)
+        let has_text = |wanted: &str| text::contains(body, wanted);
+        self.text.as_deref().is_none_or(has_text) && self.matches_name(body, str::eq)
     }
 
-    fn matches_body_by(&self, body: &[u8], is_name_for: fn(&str, &str) -> bool) -> bool {
-        let has_name =
-            |typed| is_name_for(typed, job::name_of(body).as_deref().unwrap_or(job::NO_NAME));
-        self.text
-            .as_ref()
-            .is_none_or(|wanted| text::contains(body, wanted))
-            && self.name.as_deref().is_none_or(has_name)
+    fn matches_name(&self, body: &[u8], is_name_for: fn(&str, &str) -> bool) -> bool {
+        self.name.as_deref().is_none_or(|typed| {
+            is_name_for(typed, job::name_of(body).as_deref().unwrap_or(job::NO_NAME))
+        })
     }
 
     /// Whether the filter has no conditions.
@@ -209,7 +210,7 @@ impl Filter {
             && self
                 .cause
                 .as_ref()
-                .is_none_or(|cause| cause_of(&message.error) == *cause)
+                .is_none_or(|cause| has_cause(&message.error, cause))
     }
 }
 

@@ -2,6 +2,11 @@
 
 use memchr::{memchr, memmem};
 
+use crate::job;
+
+/// The words that a summary of arguments has in place of PHP's notation.
+const DECODED_WORDS: [&str; 4] = ["true", "false", "null", "reference"];
+
 /// Whether `body` contains `text`, as stored or with its JSON escapes decoded. Python and PHP
 /// escape every character outside ASCII by default, and PHP also escapes `/`.
 pub(crate) fn contains(body: &[u8], text: &str) -> bool {
@@ -10,6 +15,30 @@ pub(crate) fn contains(body: &[u8], text: &str) -> bool {
         || (is_json
             && memchr(b'\\', body).is_some()
             && memmem::find(&unescape(body), text.as_bytes()).is_some())
+}
+
+/// Whether `text` is in what lists derive from `body`: the job's name or the summary of its
+/// arguments. A number must be complete, so `User#3` does not find `User#31`.
+pub(crate) fn is_shown_for(body: &[u8], text: &str) -> bool {
+    let is_digit = |character: char| character.is_ascii_digit();
+    let has_text = |shown: String| {
+        shown.match_indices(text).any(|(start, _)| {
+            !(text.ends_with(is_digit) && shown[start + text.len()..].starts_with(is_digit))
+        })
+    };
+    may_be_shown_for(body, text)
+        && (job::long_summary_of(body).is_some_and(has_text)
+            || job::name_of(body).is_some_and(has_text))
+}
+
+/// Rules out most bodies without decoding them. Decoding changes the punctuation and keeps the
+/// words, unless the body or its field `body` is in base64.
+fn may_be_shown_for(body: &[u8], text: &str) -> bool {
+    let has = |word: &str| memmem::find(body, word.as_bytes()).is_some();
+    let mut words = text.split(|character: char| !character.is_ascii_alphanumeric());
+    words.all(|word| has(word) || DECODED_WORDS.contains(&word))
+        || body.trim_ascii_start().starts_with(b"ey")
+        || has("\"body\"")
 }
 
 /// Decodes the escapes and keeps everything else, so that a text may span a name and its value.

@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use proptest::{collection::vec, prelude::*, sample::select};
 use serde_json::{Value, json};
-use trellis_api::job::{
-    BODY_BYTES_MAX, NAME_BYTES_MAX, SUMMARY_BYTES_MAX, arguments_of, arguments_summary_of,
-    is_name_for, name_of,
+use trellis_api::{
+    job::{
+        DECODED_BYTES_MAX, NAME_BYTES_MAX, SUMMARY_BYTES_MAX, arguments_of, arguments_summary_of,
+        framework_id_of, is_name_for, is_past_deadline, name_of,
+    },
+    search::Filter,
 };
 
 fn samples() -> BTreeMap<String, String> {
@@ -122,7 +125,80 @@ fn size_and_depth_are_bounded() {
         .map(|name| name.len())
     };
     assert_eq!(name_length(1_000), Some(NAME_BYTES_MAX));
-    assert_eq!(name_length(BODY_BYTES_MAX), None);
+    assert_eq!(name_length(DECODED_BYTES_MAX), Some(NAME_BYTES_MAX));
+}
+
+#[test]
+fn a_large_job_has_its_name_and_id_in_every_format() {
+    let long = "ä\"\0".repeat(DECODED_BYTES_MAX / 2);
+    let text = json!(long);
+    let php = format!(r#"O:1:"A":1:{{s:1:"v";{}}}"#, serialize(&text));
+    let envelope = format!("Envelope\\0message\\\";{php}");
+    let celery = format!(r#"{{"body":{text},"headers":{{"task":"A","id":"7"}}}}"#);
+    let with_id = [
+        json!({"uuid": "7", "displayName": "A", "data": {"command": php}}).to_string(),
+        format!(r#"{{"args":[{text}],"class":"A","jid":"7"}}"#),
+        json!({"args": [{"job_class": "A", "job_id": "7", "arguments": [text]}]}).to_string(),
+        STANDARD.encode(&celery),
+        celery,
+    ];
+    let without_id = [
+        json!({"body": text, "headers": {"type": "A"}}).to_string(),
+        json!({"body": envelope}).to_string(),
+        json!({"body": STANDARD.encode(&envelope)}).to_string(),
+        php,
+    ];
+    for (index, body) in with_id.iter().chain(&without_id).enumerate() {
+        let body = body.as_bytes();
+        let id = (index < with_id.len()).then_some("7");
+        assert_eq!(name_of(body).as_deref(), Some("A"), "{index}");
+        assert_eq!(framework_id_of(body).as_deref(), id, "{index}");
+        assert_eq!(arguments_summary_of(body), None, "{index}");
+    }
+}
+
+#[test]
+fn a_deadline_passes_as_in_laravel() {
+    for (deadline, has_passed) in [
+        ("99", true),
+        ("99.5", true),
+        ("\"99\"", true),
+        ("100", false),
+        ("0", false),
+        ("null", false),
+    ] {
+        let body = format!(r#"{{"displayName":"A","retryUntil":{deadline}}}"#);
+        assert_eq!(
+            is_past_deadline(body.as_bytes(), 100_999),
+            has_passed,
+            "{body}"
+        );
+    }
+    assert!(!is_past_deadline(br#"{"retryUntil":99}"#, 100_999));
+}
+
+#[test]
+fn a_search_finds_what_lists_show() {
+    let filter = |text: &str| Filter {
+        text: Some(text.to_owned()),
+        ..Filter::default()
+    };
+    for body in samples().values().map(String::as_bytes) {
+        for shown in name_of(body).into_iter().chain(arguments_summary_of(body)) {
+            // A summary may be cut within a word or a number.
+            let whole = shown
+                .trim_end_matches('…')
+                .trim_end_matches(char::is_alphanumeric);
+            assert!(filter(whole).matches_body(body), "{shown}");
+        }
+    }
+    let class = r"Illuminate\Contracts\Database\ModelIdentifier";
+    let user = json!({"__class": class, "class": r"App\User", "id": 31});
+    let command = serialize(&json!({"note": "x".repeat(SUMMARY_BYTES_MAX), "user": user}));
+    let body = json!({"displayName": "A", "data": {"command": command}}).to_string();
+    assert!(filter("user: User#31").matches_body(body.as_bytes()));
+    assert!(!filter("User#3").matches_body(body.as_bytes()));
+    assert!(!filter("User#31").matches_body_exactly(body.as_bytes()));
 }
 
 /// PHP's `serialize`, for JSON values.

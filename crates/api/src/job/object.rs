@@ -8,6 +8,13 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
+/// A longer string is cut, so that a large body is not copied to find the name at its start.
+pub(super) const TEXT_BYTES_MAX: usize = 256 * 1024;
+/// The length of the longest escape, a surrogate pair such as `\ud83d\ude00`.
+const ESCAPE_BYTES_MAX: usize = 12;
+/// Further fields are ignored, which limits the memory for a body that has millions.
+const FIELDS_MAX: usize = 65_536;
+
 /// A JSON object whose values are not parsed yet. Building a map would cost more than the lookups.
 pub(super) struct Object<'a>(Vec<(FieldName<'a>, &'a RawValue)>);
 
@@ -31,8 +38,16 @@ impl<'a> Object<'a> {
         Self::parse(self.get(field)?.get().as_bytes())
     }
 
+    /// Returns the string in `field`, up to [`TEXT_BYTES_MAX`].
     pub(super) fn text(&self, field: &str) -> Option<String> {
-        let text: String = serde_json::from_str(self.get(field)?.get()).ok()?;
+        let json = self.get(field)?.get();
+        let text: String = if json.len() <= TEXT_BYTES_MAX {
+            serde_json::from_str(json).ok()?
+        } else {
+            // A cut within an escape or a character does not parse.
+            (TEXT_BYTES_MAX - ESCAPE_BYTES_MAX..TEXT_BYTES_MAX)
+                .find_map(|end| serde_json::from_str(&[json.get(..end)?, "\""].concat()).ok())?
+        };
         (!text.is_empty()).then_some(text)
     }
 }
@@ -49,7 +64,9 @@ impl<'a> Visitor<'a> for ObjectVisitor {
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Object<'a>, A::Error> {
         let mut fields = Vec::new();
         while let Some(field) = map.next_entry()? {
-            fields.push(field);
+            if fields.len() < FIELDS_MAX {
+                fields.push(field);
+            }
         }
         Ok(Object(fields))
     }

@@ -8,11 +8,14 @@ use serde_json::Value;
 
 /// Limits the recursion. A deeper value is not decoded.
 const DEPTH_MAX: usize = 32;
+/// A longer class name is cut before it is copied.
+const CLASS_BYTES_MAX: usize = 1024;
 
 /// Returns the class of the object at the start of `serialized`.
 pub(super) fn class_of(serialized: &[u8]) -> Option<String> {
     let mut parser = Parser(serialized.strip_prefix(b"O:")?);
     let class = parser.string().filter(|class| !class.is_empty())?;
+    let class = &class[..class.len().min(CLASS_BYTES_MAX)];
     Some(String::from_utf8_lossy(class).into_owned())
 }
 

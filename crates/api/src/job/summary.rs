@@ -42,15 +42,16 @@ const LARAVEL_MODEL: &str = r"Illuminate\Contracts\Database\ModelIdentifier";
 const LARAVEL_LISTENER: &str = r"Illuminate\Events\CallQueuedListener";
 
 /// Returns the summary of `arguments`, which is empty for a job without arguments.
-pub(super) fn summarize(arguments: &RawValue, is_laravel: bool) -> String {
+pub(super) fn summarize(arguments: &RawValue, is_laravel: bool, bytes_max: usize) -> String {
     let mut summary = Summary {
         text: String::new(),
         is_laravel,
+        bytes_max,
     };
     summary.write(arguments, 0);
     let mut text = summary.text;
-    if text.len() > SUMMARY_BYTES_MAX {
-        text.truncate(text.floor_char_boundary(SUMMARY_BYTES_MAX - '…'.len_utf8()));
+    if text.len() > bytes_max {
+        text.truncate(text.floor_char_boundary(bytes_max - '…'.len_utf8()));
         text.push('…');
     }
     text
@@ -59,6 +60,7 @@ pub(super) fn summarize(arguments: &RawValue, is_laravel: bool) -> String {
 struct Summary {
     text: String,
     is_laravel: bool,
+    bytes_max: usize,
 }
 
 impl Summary {
@@ -123,7 +125,7 @@ impl Summary {
         let is_nested = depth > 0;
         self.text.extend(is_nested.then_some(open));
         for (index, (name, value)) in items.enumerate() {
-            if self.text.len() > SUMMARY_BYTES_MAX {
+            if self.text.len() > self.bytes_max {
                 return;
             }
             self.text.extend((index > 0).then_some(", "));

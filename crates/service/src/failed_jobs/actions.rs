@@ -4,18 +4,23 @@
 //! next retry or the leader's background check ([`super::review`]) finds the copy by its label
 //! `resent_from`. Concurrent retries of a job share an idempotency key, so they send one copy.
 
-use std::{collections::BTreeSet, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
 
 use futures::future::join_all;
 use trellis_api::{
-    Problem, Request,
-    failed_jobs::{FailedJobProgress, FailedJobSelection, IDS_MAX, JobCopy},
+    Code, Problem, Request,
+    failed_jobs::{FailedJobProgress, FailedJobSelection, FullKey, IDS_MAX, JobCopy},
     fields::{check_range, message_id, parse_id},
     routes,
 };
 use trellis_queue::{
     Feature,
-    managed::{FailureResolution, IdempotencyKey, Message, SendCommand, SendOutcome, hash},
+    managed::{
+        FailureResolution, IdempotencyKey, Message, QueueError, SendCommand, SendOutcome, hash,
+    },
 };
 use trellis_types::{JobId, Timestamp, TubeName};
 
@@ -54,6 +59,7 @@ pub(crate) async fn retry(
         match successors.finding(job) {
             Finding::Resolved(resolution) => resolved.push((job, resolution)),
             _ if job.body_bytes.is_none() => progress.without_body += 1,
+            _ if job.is_past_deadline => progress.past_deadline += 1,
             Finding::Unchecked(reason) if !selection.force => {
                 progress.unchecked += 1;
                 progress.unchecked_reason = Some(reason.to_owned());
@@ -88,6 +94,16 @@ pub(crate) async fn retry(
             .clone()
             .or_else(|| Some(progress.start.clone()));
         (progress.unchecked, progress.without_body) = (0, 0);
+        progress.past_deadline = 0;
+    } else {
+        progress.full_keys = sends.full_keys.into_values().collect();
+        let is_first_page = selection
+            .cursor
+            .as_ref()
+            .is_none_or(|cursor| *cursor == progress.start);
+        if is_first_page && progress.next.is_none() {
+            refuse_if_all_full(&progress.full_keys, jobs.len())?;
+        }
     }
     progress.without_body += sends.expired;
     progress.done = sends.copies.len() as u64;
@@ -102,6 +118,24 @@ pub(crate) async fn retry(
     // history, and in a full history those could evict jobs that have not been copied yet.
     resolve(local, queue, &resolved).await?;
     Ok(progress)
+}
+
+/// Fails if full keys have refused all `selected` jobs. An error then holds up no other job, and it
+/// also reaches a client that does not read `full_keys`.
+fn refuse_if_all_full(full_keys: &[FullKey], selected: usize) -> Result<(), Problem> {
+    let refused: u64 = full_keys.iter().map(|full| full.jobs).sum();
+    if refused == 0 || refused < selected as u64 {
+        return Ok(());
+    }
+    let first = &full_keys[0];
+    let key = match &first.key {
+        Some(key) => format!("{key:?}"),
+        None => format!("that of {}", first.first_id),
+    };
+    let detail = format!(
+        "each selected job has a key that is at per_key.max_messages, such as {key}; retry when the keys have room"
+    );
+    Err(Problem::new(Code::QueueFull, detail))
 }
 
 pub(crate) async fn dismiss(
@@ -193,13 +227,14 @@ struct Sends<'a> {
     copies: Vec<(&'a FailedJob, JobId)>,
     /// The number of jobs that have left history since they were selected.
     expired: u64,
-    /// The latest error that prevented a copy from being sent.
+    full_keys: BTreeMap<Option<String>, FullKey>,
+    /// The latest error, other than a full key, that prevented a copy from being sent.
     problem: Option<Problem>,
 }
 
 impl<'a> Sends<'a> {
     /// Sends a copy of each job that is still unresolved. If the queue refuses a copy, this records
-    /// the refusal in `problem` and continues, because jobs with other keys may still be accepted.
+    /// the refusal and continues, because other jobs may still be accepted.
     async fn add(
         &mut self,
         local: &LocalQueues,
@@ -223,18 +258,39 @@ impl<'a> Sends<'a> {
             if let Some((stored, None)) = exit
                 && let Some(message) = copy_of(stored)
             {
-                sends.push(async move { (*job, send_copy(local, queue, job.id, message).await) });
+                let key = message.key.clone();
+                // The key may have room by now, but this job must not overtake the refused one.
+                if key.is_some() && self.full_keys.contains_key(&key) {
+                    self.add_full_key(key, job.id);
+                    continue;
+                }
+                sends.push(
+                    async move { (*job, key, send_copy(local, queue, job.id, message).await) },
+                );
             }
         }
         let mut result = Ok(());
-        for (job, outcome) in join_all(sends).await {
+        for (job, key, outcome) in join_all(sends).await {
             match outcome.map(|outcome| outcome.job()) {
                 Ok(Ok(copy)) => self.copies.push((job, copy)),
+                Ok(Err(QueueError::KeyFull)) => self.add_full_key(key, job.id),
                 Ok(Err(refusal)) => self.problem = Some(refusal.into()),
                 Err(problem) => result = Err(problem),
             }
         }
         result
+    }
+
+    fn add_full_key(&mut self, key: Option<String>, job: JobId) {
+        let full = self
+            .full_keys
+            .entry(key.clone())
+            .or_insert_with(|| FullKey {
+                key,
+                jobs: 0,
+                first_id: message_id(job),
+            });
+        full.jobs += 1;
     }
 }
 

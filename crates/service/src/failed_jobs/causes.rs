@@ -14,13 +14,13 @@ pub(crate) async fn list(
         let mut counts = CauseCounts::default();
         let is_complete = history.update_list(&mut cache.failed_jobs)?;
         for job in &cache.failed_jobs.jobs {
-            counts.add(job.id, job.error.clone(), job.name.clone());
+            counts.add(job.id, job.error.clone(), job.name.clone(), Some(job.at));
         }
         let has_uncounted = history
             .segments
             .iter()
             .any(|(_, segment)| segment.failed_jobs.is_none());
-        Ok(counts.finish(!is_complete || has_uncounted))
+        Ok(counts.finish(!is_complete || has_uncounted, history.calendar))
     };
     read_queue_history(cx.local, &request.path, read).await
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use trellis_api::{
     Code, Problem, Request,
+    failed_jobs::{DEADLINE_ADVICE, DEADLINE_FIELD},
     fields::{message_id, parse_id},
     history::RESENT_FROM,
+    job::is_past_deadline,
     permissions::Permission,
     routes,
     send::SentMessages,
@@ -74,6 +76,8 @@ pub(crate) async fn resend(
         return Err(Problem::new(Code::NotKept, detail));
     };
     let is_unresolved = stored.record.is_failed_job() && resolution.is_none();
+    let calendar = cx.local.read_local(|replica| replica.calendar())?;
+    let must_fail = is_past_deadline(&stored.body, calendar.unix_ms(calendar.now));
     let Some(message) = copy_of(stored) else {
         let detail = format!(
             "the body of {id} was not kept, because it was too large or part of a mass deletion"
@@ -85,6 +89,12 @@ pub(crate) async fn resend(
         idempotency_key,
         messages: vec![message],
     };
+    // A repeated request must return the copy that it has sent before the deadline.
+    let is_repeated = |replica: &StateView<'_>| replica.machine.is_repeated_send(&send);
+    if must_fail && !cx.local.read_local(is_repeated)? {
+        let detail = format!("cannot send {id} again: {DEADLINE_ADVICE}");
+        return Err(Problem::new(Code::NotKept, detail).with_field(DEADLINE_FIELD));
+    }
     let sent = respond(cx.local, &queue, &cx.local.execute(send).await?)?;
     if is_unresolved {
         // The copy exists, so the request has succeeded even if the original cannot be resolved

@@ -13,7 +13,7 @@ use trellis_types::{Timestamp, TubeName};
 
 use super::{
     render,
-    scan::{READ_BYTES_MAX, Scan, bodies_per_read},
+    scan::{READ_BYTES_MAX, Scan},
     search::EXAMINED_MAX,
 };
 use crate::{
@@ -48,7 +48,7 @@ async fn list_page(
     scan.next = cursor.or(scan.next);
     let mut messages = Vec::new();
     loop {
-        let wanted = bodies_per_read(local, filter)?.min(limit - messages.len());
+        let wanted = limit - messages.len();
         let page = scan
             .next_page(filter, (wanted, EXAMINED_MAX - scan.examined))
             .await?;

@@ -11,7 +11,7 @@ use trellis_node::{PinnedBody, load_body};
 use trellis_queue::managed::{MessageView, Phase};
 use trellis_types::SessionId;
 
-use super::scan::{examine_bodies, loaded_bytes_max};
+use super::scan::examine_bodies;
 use crate::{calendar::Calendar, local::LocalQueues};
 
 /// Adds a summary of its body to each message, for display in a list. Omits the messages whose
@@ -23,21 +23,11 @@ pub(crate) async fn summarize(
     encoding: Encoding,
 ) -> Result<Vec<Message>, Problem> {
     let filter = filter.clone();
-    examine_bodies(
-        local,
-        messages,
-        loaded_bytes_max(&filter),
-        move |mut message, content| {
-            filter
-                .matches_body(content.unwrap_or_default().body)
-                .then(|| {
-                    if let Some(content) = content {
-                        message.set_summary(content.body, content.trailer, encoding);
-                    }
-                    message
-                })
-        },
-    )
+    examine_bodies(local, messages, usize::MAX, move |mut message, content| {
+        let content = content.filter(|content| filter.matches_body(content.body))?;
+        message.set_summary(content.body, content.trailer, encoding);
+        Some(message)
+    })
     .await
 }
 

@@ -7,7 +7,7 @@ use trellis_node::PinnedBody;
 use trellis_queue::managed::MessageView;
 use trellis_types::{Timestamp, TubeName};
 
-use super::search::{SearchPosition, search};
+use super::search::{SearchPage, SearchPosition, search};
 use crate::{history::cache::KnownNames, local::LocalQueues};
 
 /// The maximum number of message bodies that a scan pins (protects from deletion) in one read of
@@ -65,7 +65,9 @@ impl<'a> Scan<'a> {
         let (queue, state, filter) = (self.queue.clone(), self.state, filter.clone());
         let read = self.local.read_page_after(self.now, move |replica| {
             let matches = |view: &MessageView| filter.matches(view, replica.now);
-            let found = search(replica, &queue, state, position, bounds, matches)?;
+            let found = within_read_limit(bounds, |bounds| {
+                search(replica, &queue, state, position, bounds, matches)
+            })?;
             Some((
                 replica.with_bodies(found.messages),
                 found.next,
@@ -91,20 +93,39 @@ pub(crate) fn read_cost<T>(items: &[(T, PinnedBody)]) -> usize {
         .sum()
 }
 
-/// Returns the size above which a body is not loaded for `filter`. A text search needs every body.
-/// Other filters need at most the job's name, which is not parsed from very large bodies.
-pub(crate) fn loaded_bytes_max(filter: &Filter) -> usize {
-    match filter.text {
-        Some(_) => usize::MAX,
-        None => job::BODY_BYTES_MAX,
+/// Calls `find` for a page whose bodies will be loaded. If they exceed [`READ_BYTES_MAX`], repeats
+/// the search with a lower limit, so that the page ends with the body that has exceeded it.
+pub(crate) fn within_read_limit(
+    (limit, examined_max): (usize, usize),
+    find: impl Fn((usize, usize)) -> Option<SearchPage>,
+) -> Option<SearchPage> {
+    let page = find((limit, examined_max))?;
+    let mut bytes = 0;
+    for (index, view) in page.messages.iter().enumerate() {
+        if bytes >= READ_BYTES_MAX {
+            return find((index, examined_max));
+        }
+        bytes += view.body_bytes as usize;
     }
+    Some(page)
 }
 
-/// Returns how many bodies to read per batch, so that a batch stays within [`READ_BYTES_MAX`] even
-/// if every body has the largest size that is loaded for `filter`.
-pub(crate) fn bodies_per_read(local: &LocalQueues, filter: &Filter) -> Result<usize, Problem> {
-    let largest = local.node()?.data_plane().settings().body_bytes_max as usize;
-    Ok((READ_BYTES_MAX / largest.clamp(1, loaded_bytes_max(filter))).clamp(1, BODIES_PER_READ))
+/// Returns a size such that the bodies up to it fit into [`READ_BYTES_MAX`] together. This limits
+/// the reads for a list that has no cursor, and so cannot end early.
+pub(crate) fn loaded_bytes_max<T>(items: &[(T, PinnedBody)]) -> usize {
+    let mut sizes: Vec<_> = items
+        .iter()
+        .map(|(_, body)| body.bytes() as usize)
+        .collect();
+    sizes.sort_unstable();
+    let mut total = 0;
+    for size in sizes {
+        total += size;
+        if total > READ_BYTES_MAX {
+            return size - 1;
+        }
+    }
+    usize::MAX
 }
 
 /// A loaded body, and the SQS metadata that is stored after it.
@@ -159,7 +180,7 @@ pub(crate) async fn with_names(
         unknown.extend(name.is_none().then_some((index, body)));
         named.push((view, name.unwrap_or_default()));
     }
-    let names = examine_bodies(local, unknown, job::BODY_BYTES_MAX, |index, content| {
+    let names = examine_bodies(local, unknown, usize::MAX, |index, content| {
         Some((index, job::name_of(content.unwrap_or_default().body)))
     });
     for (index, name) in names.await? {

@@ -27,7 +27,7 @@ use trellis_types::{Timestamp, TubeName};
 use super::{
     browse::render_listed,
     render::summarize,
-    scan::{bodies_per_read, examine_bodies, loaded_bytes_max},
+    scan::{BODIES_PER_READ, examine_bodies, within_read_limit},
     search::{EXAMINED_MAX, SearchPage, SearchPosition, search, search_keyed},
 };
 use crate::{
@@ -477,7 +477,7 @@ impl Selection {
         };
         let (selection, needs_body) = (self.clone(), self.filter.needs_body());
         let (limit, candidates_max) = if needs_body {
-            (limit.min(bodies_per_read(local, &self.filter)?), usize::MAX)
+            (limit.min(BODIES_PER_READ), usize::MAX)
         } else {
             (limit, keep)
         };
@@ -494,7 +494,7 @@ impl Selection {
                     && count.replace(count.get() + 1) < candidates_max
             };
             let includes_in_flight = in_flight || state == MessageState::InFlight;
-            let found = match stage {
+            let find = |bounds: (usize, usize)| match stage {
                 SearchStage::Keyed => search_keyed(
                     replica,
                     queue,
@@ -508,6 +508,11 @@ impl Selection {
                         (view.key.is_none() || view.queue != *queue) && wanted(view)
                     })
                 }
+            };
+            let found = if needs_body {
+                within_read_limit(bounds, find)
+            } else {
+                find(bounds)
             };
             let messages = found.iter().flat_map(|found| &found.messages);
             let bodies = messages
@@ -537,16 +542,11 @@ impl Selection {
             messages.into_iter().zip(bodies).collect(),
             self.filter.clone(),
         );
-        let mut matching = examine_bodies(
-            local,
-            candidates,
-            loaded_bytes_max(&filter),
-            move |view, content| {
-                filter
-                    .matches_body_exactly(content.unwrap_or_default().body)
-                    .then_some(view)
-            },
-        )
+        let mut matching = examine_bodies(local, candidates, usize::MAX, move |view, content| {
+            filter
+                .matches_body_exactly(content.unwrap_or_default().body)
+                .then_some(view)
+        })
         .await?;
         let count = matching.len();
         matching.truncate(keep);

@@ -56,7 +56,7 @@ impl AuthorizedRequest<'_> {
                 let queue = self.params.get("queue").unwrap_or_default();
                 self.cx
                     .local
-                    .explain_plain_tube(problem, &queue)
+                    .explain_plain_tube(problem.with_queue_name(&queue), &queue)
                     .await
                     .into()
             }

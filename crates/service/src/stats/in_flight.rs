@@ -16,7 +16,10 @@ use crate::{
     auth::access::Caller,
     context::Context,
     local::LocalQueues,
-    messages::{render, scan::examine_bodies},
+    messages::{
+        render,
+        scan::{examine_bodies, loaded_bytes_max},
+    },
     routing::fan_out::GROUP_TIMEOUT,
 };
 
@@ -97,7 +100,8 @@ async fn list_local(
         )
     });
     let (found, calendar) = messages.await?;
-    let messages = examine_bodies(local, found, job::BODY_BYTES_MAX, move |view, content| {
+    let bytes_max = loaded_bytes_max(&found);
+    let messages = examine_bodies(local, found, bytes_max, move |view, content| {
         Some(Message {
             name: content.and_then(|content| job::name_of(content.body)),
             queue: Some(view.queue.to_string()),
