@@ -12,10 +12,11 @@ use std::{
 };
 
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use trellis_api::{
     Code, IDEMPOTENCY_KEY, Operation, Precondition, Problem, Request,
-    queues::Queue,
-    routes::{PatchQueue, PutQueue, ShowQueue},
+    queues::{Queue, QueueQuery},
+    routes::{ListQueues, PatchQueue, PutQueue, ShowQueue},
     settings::{ChangedSettings, Settings},
 };
 use trellis_types::{GroupId, TubeName};
@@ -31,6 +32,8 @@ use crate::{
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The most pages of the list of queues that are searched for a similar name.
+const NAME_PAGES_MAX: usize = 10;
 
 /// A successful response. It is parsed on demand, so `--json` also works for values that this
 /// release does not know.
@@ -71,6 +74,49 @@ impl Client {
         request: &Request<O>,
         key: Option<&str>,
     ) -> Result<Response<O::Response>, ClientError> {
+        self.call_without_hint(request, key)
+            .map_err(|error| error.with_near_name(|typed| self.near_name(typed)))
+    }
+
+    /// Returns the error for a queue that does not exist.
+    pub(crate) fn no_queue(&self, name: &str) -> ClientError {
+        ClientError::from(Problem::no_queue(name)).with_near_name(|typed| self.near_name(typed))
+    }
+
+    /// Finds the tube or queue of which `typed` is probably a misspelling. This is only a hint, so
+    /// errors and unreachable shards are ignored.
+    fn near_name(&self, typed: &str) -> Option<String> {
+        // Any two short names are similar, so allow one mistake for every three characters.
+        let mistakes_max = (typed.len() / 3).min(2);
+        let mut similar = BTreeSet::new();
+        let mut cursor = String::new();
+        for _ in 0..NAME_PAGES_MAX {
+            let query = QueueQuery {
+                cursor,
+                ..QueueQuery::default()
+            };
+            let raw = ListQueues::request((), ()).with_query(query).encode();
+            let page: Value = serde_json::from_str(&self.send(Port::Api, &raw).ok()?.text).ok()?;
+            for queue in page["queues"].as_array()? {
+                let name = queue["name"].as_str()?;
+                let mistakes = strsim::osa_distance(&typed.to_lowercase(), &name.to_lowercase());
+                if mistakes <= mistakes_max && name != typed {
+                    similar.insert((mistakes, name.to_owned()));
+                }
+            }
+            let Some(next) = page["next"].as_str() else {
+                break;
+            };
+            cursor = next.to_owned();
+        }
+        similar.pop_first().map(|(_, name)| name)
+    }
+
+    fn call_without_hint<O: Operation>(
+        &self,
+        request: &Request<O>,
+        key: Option<&str>,
+    ) -> Result<Response<O::Response>, ClientError> {
         let mut raw = request.encode();
         if let Some(key) = key {
             let invalid = |_| Problem::malformed("Idempotency-Key", "invalid idempotency key");
@@ -90,7 +136,7 @@ impl Client {
 
     /// Reads a queue or plain tube, if it exists.
     pub fn queue(&self, name: &str) -> Result<Option<Queue>, ClientError> {
-        match self.call(&ShowQueue::request(queue_name(name)?, ())) {
+        match self.call_without_hint(&ShowQueue::request(queue_name(name)?, ()), None) {
             Err(error) if error.has_code(Code::QueueNotFound) => Ok(None),
             result => Ok(Some(result?.parse()?)),
         }

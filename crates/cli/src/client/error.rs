@@ -5,7 +5,10 @@ use trellis_api::{Code, Problem, fields::is_job_reference};
 use ureq::http::StatusCode;
 
 use super::transport::Reply;
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    output::shell_word,
+};
 
 /// Why an API request failed.
 #[derive(Debug)]
@@ -40,6 +43,18 @@ impl ClientError {
         self.problem.as_ref()?.selection()
     }
 
+    /// If a queue does not exist and `find` returns a similar name, suggests that name instead of
+    /// creating the queue.
+    pub(super) fn with_near_name(mut self, find: impl FnOnce(&str) -> Option<String>) -> Self {
+        if let Some(problem) = &self.problem
+            && let Some(near) = missing_name(problem).and_then(find)
+        {
+            let advice = format!("did you mean {}?", shell_word(&near));
+            self.failure.message = with_advice(problem, &advice);
+        }
+        self
+    }
+
     /// Whether a retry may succeed, possibly on another node.
     pub fn is_transient(&self) -> bool {
         self.failure.exit == Exit::Unreachable
@@ -68,22 +83,34 @@ impl ClientError {
     }
 }
 
+/// Returns the name of the queue if the problem is that it does not exist. The name is empty if the
+/// server has not given it.
+fn missing_name(problem: &Problem) -> Option<&str> {
+    let is_missing = problem.code() == Code::QueueNotFound
+        && problem.field() != Some("dead_letter_queue")
+        && problem.reason() != problem.detail();
+    is_missing.then(|| problem.reason().split('"').nth(1).unwrap_or_default())
+}
+
+fn with_advice(problem: &Problem, advice: &str) -> String {
+    format!("{}: {advice} ({})", problem.reason(), problem.code_name())
+}
+
 impl From<Problem> for ClientError {
     fn from(problem: Problem) -> Self {
-        let message = match problem.code() {
-            Code::QueueNotFound
-                if problem.field() != Some("dead_letter_queue")
-                    && problem.reason() != problem.detail() =>
-            {
-                let name = problem.reason().split('"').nth(1).unwrap_or_default();
-                let advice = if is_job_reference(name) {
-                    "for a job, put its queue or '*' first, or use `trellis queues show`"
-                } else {
-                    "create it with `trellis queues create`"
-                };
-                format!("{}: {advice} ({})", problem.reason(), problem.code_name())
+        let message = match missing_name(&problem) {
+            Some(name) if is_job_reference(name) => with_advice(
+                &problem,
+                "for a job, put its queue or '*' first, or use `trellis queues show`",
+            ),
+            // With its defaults, `queues create` would drop a job that is released four times.
+            Some(name) => {
+                let name = shell_word(if name.is_empty() { "NAME" } else { name });
+                let advice =
+                    format!("`trellis tubes convert {name}` creates it without a retry limit");
+                with_advice(&problem, &advice)
             }
-            _ => problem.to_string(),
+            None => problem.to_string(),
         };
         Self {
             problem: Some(problem),
@@ -157,7 +184,7 @@ mod tests {
     fn a_missing_queue_suggests_the_command_instead_of_the_route() {
         assert_eq!(
             ClientError::from(Problem::no_queue("a;b")).failure.message,
-            "queue \"a;b\" does not exist: create it with `trellis queues create` (queue_not_found)"
+            "queue \"a;b\" does not exist: `trellis tubes convert 'a;b'` creates it without a retry limit (queue_not_found)"
         );
     }
 }

@@ -118,16 +118,14 @@ fn create(mut args: CreateArgs) -> Result<(), Failure> {
     if args.dry_run
         && let Some(queue) = &request.body.queue
     {
-        let problem = match args.common.connect()?.queue(queue) {
-            Ok(None) => Some(Problem::no_queue(queue)),
-            Ok(Some(found)) if !found.managed => Some(Problem::plain_tube(queue)),
+        let client = args.common.connect()?;
+        let error = match client.queue(queue) {
+            Ok(None) => Some(client.no_queue(queue)),
+            Ok(Some(found)) if !found.managed => Some(Problem::plain_tube(queue).into()),
             _ => None,
         };
-        if let Some(problem) = problem {
-            notice(&format!(
-                "warning: {}",
-                ClientError::from(problem).failure.message
-            ));
+        if let Some(error) = error {
+            notice(&format!("warning: {}", error.failure.message));
         }
     }
     for warning in response

@@ -9,7 +9,7 @@ use std::{
 use jiff::Timestamp;
 use serde_json::json;
 use trellis_api::{
-    Code, Operation as _, Problem,
+    Code, Operation as _,
     bulk::{Action, NewSelection, Selection, Verb},
     fields::parse_id,
     messages::{Message, MessageState},
@@ -99,8 +99,9 @@ pub(super) fn move_to(
     }
     // Check that the target exists, because the cluster would create a plain tube for a mistyped
     // name.
-    match common.connect()?.queue(target) {
-        Ok(None) => return Err(ClientError::from(Problem::no_queue(target)).into()),
+    let client = common.connect()?;
+    match client.queue(target) {
+        Ok(None) => return Err(client.no_queue(target).into()),
         // A token may send to a queue that it cannot read.
         Err(error) if !error.has_code(Code::NotAllowed) => return Err(error.into()),
         _ => {}

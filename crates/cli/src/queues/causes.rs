@@ -71,15 +71,17 @@ fn format_causes(found: Causes) -> Option<String> {
     if found.causes.is_empty() && !found.at_least {
         return None;
     }
-    let header = ["count", "example", "cause"].map(str::to_owned);
+    let header = ["count", "example", "last seen", "cause"].map(str::to_owned);
     let rows = found.causes.into_iter().flat_map(|cause| {
         let row = [
             cause.count.to_string(),
             cause.example_id,
+            cause.last_seen_at.unwrap_or_else(|| "-".to_owned()),
             one_line(&cause.cause),
         ];
         let name_row = |(name, count): (String, u64)| {
             [
+                String::new(),
                 String::new(),
                 String::new(),
                 format!("  {count} of {}", one_line(&name)),

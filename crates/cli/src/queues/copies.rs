@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use trellis_api::{
     Code, Operation as _,
     exit::ExitOutcome,
+    failed_jobs::{DEADLINE_FIELD, FullKey},
     fields::{message_id, parse_id},
     history::{Coverage, RESENT_FROM, SearchQuery},
     messages::Message,
@@ -28,25 +29,52 @@ const NAMED_KEYS_MAX: usize = 20;
 #[derive(Default)]
 pub(super) struct FullKeys {
     messages: u64,
-    /// For each key at its message limit: the key, its queue and the first refused message's ID.
-    keys: Vec<String>,
+    /// The ID of the first refused message, by queue and key.
+    keys: BTreeMap<(TubeName, Option<String>), String>,
+    /// The errors of the requests in which full keys have refused every job.
+    errors: BTreeSet<String>,
 }
 
 impl FullKeys {
+    pub(super) fn add(&mut self, queue: &TubeName, full: FullKey) {
+        self.messages += full.jobs;
+        self.keys
+            .entry((queue.clone(), full.key))
+            .or_insert(full.first_id);
+    }
+
+    pub(super) fn add_error(&mut self, queue: &TubeName, error: ClientError) {
+        self.errors.insert(error.failure.context(queue).message);
+    }
+
     /// Fails if any message was not resent because its key had reached `per_key.max_messages`.
-    pub(super) fn require_none(mut self) -> Result<(), Failure> {
-        if self.keys.is_empty() {
+    pub(super) fn require_none(self) -> Result<(), Failure> {
+        let mut reasons = Vec::new();
+        if !self.keys.is_empty() {
+            reasons.push(format!(
+                "could not resend {} of full keys: {}; repeat the command when they have room",
+                message_count(self.messages),
+                self.format_keys()
+            ));
+        }
+        reasons.extend(self.errors);
+        if reasons.is_empty() {
             return Ok(());
         }
-        let unnamed = self.keys.len().saturating_sub(NAMED_KEYS_MAX);
-        self.keys.truncate(NAMED_KEYS_MAX);
-        self.keys
-            .extend((unnamed > 0).then(|| format!("and {unnamed} more")));
-        let (count, keys) = (message_count(self.messages), self.keys.join(", "));
-        let reason = format!(
-            "could not resend {count} of full keys: {keys}; repeat the command when they have room"
-        );
-        Err(Failure::new(Exit::Failed, reason))
+        Err(Failure::new(Exit::Failed, reasons.join("; ")))
+    }
+
+    fn format_keys(&self) -> String {
+        let mut names = Vec::new();
+        for ((queue, key), id) in self.keys.iter().take(NAMED_KEYS_MAX) {
+            // If the original had no key, the queue has derived the copy's key from its body.
+            let name = one_line(key.as_deref().unwrap_or("the body's key"));
+            names.push(format!("{name} in {queue} (from {id})"));
+        }
+        if self.keys.len() > NAMED_KEYS_MAX {
+            names.push(format!("and {} more", self.keys.len() - NAMED_KEYS_MAX));
+        }
+        names.join(", ")
     }
 }
 
@@ -92,6 +120,8 @@ impl Originals {
                     && message.labels.contains_key(RESENT_FROM);
                 if resent.contains(&message.id) || is_done_copy {
                     skipped.already_resent += 1;
+                } else if message.past_deadline {
+                    skipped.past_deadline += 1;
                 } else if has_body(&message) {
                     jobs.insert(job, message.key);
                 } else {
@@ -128,14 +158,16 @@ impl Originals {
             // send only one copy.
             match send_copy(client, queue, &id, Some(format!("resend-{id}"))) {
                 Ok(_) => tally.done += 1,
+                Err(error) if error.field() == Some(DEADLINE_FIELD) => tally.past_deadline += 1,
                 Err(error) if error.has_code(Code::NotKept) => tally.not_kept += 1,
                 Err(error) if is_key_full(&error) => {
                     refused_keys.extend(key);
-                    // If the original had no key, the queue has derived the copy's key from its
-                    // body.
-                    let name = one_line(key.unwrap_or("the body's key"));
-                    full.keys.push(format!("{name} in {queue} (from {id})"));
-                    full.messages += 1;
+                    let refused = FullKey {
+                        key: key.map(str::to_owned),
+                        jobs: 1,
+                        first_id: id,
+                    };
+                    full.add(queue, refused);
                 }
                 Err(error) => return Err(error),
             }
@@ -146,7 +178,7 @@ impl Originals {
 
 /// Whether a send was refused because the message's key is full. A full queue has the same error
 /// code, so this also checks which setting the error message names.
-fn is_key_full(error: &ClientError) -> bool {
+pub(super) fn is_key_full(error: &ClientError) -> bool {
     error.has_code(Code::QueueFull) && error.failure.message.contains("per_key.max_messages")
 }
 

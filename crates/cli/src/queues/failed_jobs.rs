@@ -17,7 +17,7 @@ use trellis_types::{JobId, TubeName};
 use super::{
     args::State,
     bulk::partial_failure,
-    copies::{FullKeys, Originals},
+    copies::{FullKeys, Originals, has_body, is_key_full},
     hints::suggest_names,
     patterns::{change_each, read_each},
     search::{for_each_match, read_page},
@@ -66,6 +66,7 @@ enum Jobs {
 #[derive(Default)]
 struct Progress {
     tally: Tally,
+    full_keys: FullKeys,
     unchecked_reasons: BTreeSet<String>,
     start: Option<String>,
 }
@@ -90,16 +91,20 @@ impl<'a> Plan<'a> {
         let mut left = limit.map(|limit| limit as usize);
         read_each(client, pattern, |queue| {
             let ids = left
-                .map(|left| oldest_ids(client, queue, query, left))
+                .as_mut()
+                .map(|left| oldest_ids(client, verb, queue, query, left))
                 .transpose()?;
-            left = left.zip(ids.as_ref()).map(|(left, ids)| left - ids.len());
             plan.add(queue, query, ids.as_ref())
         })?;
         if plan.parts.iter().all(Part::is_empty) {
             if !pattern.ends_with('*') {
                 require_history(client, pattern)?;
             }
-            suggest_names(client, pattern, query.list.filter.name.as_deref());
+            let has_skipped =
+                |part: &Part| part.expected.tally.past_deadline + part.expected.tally.not_kept > 0;
+            if !plan.parts.iter().any(has_skipped) {
+                suggest_names(client, pattern, query.list.filter.name.as_deref());
+            }
         }
         Ok(plan)
     }
@@ -168,7 +173,7 @@ impl<'a> Plan<'a> {
                 ..originals.skipped
             },
             unchecked_reasons: [OLDER_RELEASE.to_owned()].into(),
-            start: None,
+            ..Progress::default()
         };
         self.parts.push(Part {
             queue: queue.clone(),
@@ -185,18 +190,29 @@ impl<'a> Plan<'a> {
         progress: &mut Progress,
     ) -> Result<(), ClientError> {
         loop {
-            let (queue, body) = (queue.clone(), selection.clone());
+            let path = queue.clone();
+            let body = selection.clone();
             let response = match self.verb {
-                Verb::Retry => self.client.call(&RetryFailedJobs::request(queue, body)),
-                Verb::Dismiss => self.client.call(&DismissFailedJobs::request(queue, body)),
+                Verb::Retry => self.client.call(&RetryFailedJobs::request(path, body)),
+                Verb::Dismiss => self.client.call(&DismissFailedJobs::request(path, body)),
             };
-            let page = response?.parse()?;
+            let page = match response {
+                Err(error) if is_key_full(&error) => {
+                    progress.full_keys.add_error(queue, error);
+                    return Ok(());
+                }
+                response => response?.parse()?,
+            };
+            for full in page.full_keys {
+                progress.full_keys.add(queue, full);
+            }
             progress.tally.add(Tally {
                 done: page.done,
                 already_resent: 0,
                 not_kept: page.without_body,
                 superseded: page.superseded,
                 unchecked: page.unchecked,
+                past_deadline: page.past_deadline,
             });
             progress.unchecked_reasons.extend(page.unchecked_reason);
             progress.start.get_or_insert(page.start);
@@ -208,8 +224,9 @@ impl<'a> Plan<'a> {
     }
 
     /// Asks for confirmation if necessary, and executes the plan. A dry run changes nothing, and
-    /// returns the counts that are expected with `--yes`.
-    pub(super) fn run(&self, confirm: &ConfirmArgs) -> Result<Tally, Failure> {
+    /// returns the counts that are expected with `--yes`. The caller reports the counts first, and
+    /// then fails if there were full keys.
+    pub(super) fn run(&self, confirm: &ConfirmArgs) -> Result<(Tally, FullKeys), Failure> {
         let mut expected = Tally::default();
         self.parts
             .iter()
@@ -220,7 +237,7 @@ impl<'a> Plan<'a> {
             expected.done += std::mem::take(&mut expected.unchecked);
         }
         if confirm.dry_run {
-            return Ok(expected);
+            return Ok((expected, FullKeys::default()));
         }
         // `unchecked` counts the failed jobs that may already have run again. If the user has
         // declined to retry those, ask whether to retry the other jobs.
@@ -237,7 +254,7 @@ impl<'a> Plan<'a> {
                     .map_err(|error| partial_failure(error, progress.tally.done, expected.done))
             },
         )?;
-        Ok(progress.tally)
+        Ok((progress.tally, progress.full_keys))
     }
 
     fn run_part(
@@ -258,9 +275,12 @@ impl<'a> Plan<'a> {
             }
             Jobs::Listed(originals) if force => {
                 progress.tally.add(originals.skipped);
-                let mut full = FullKeys::default();
-                originals.send(self.client, &part.queue, &mut progress.tally, &mut full)?;
-                Ok(full.require_none()?)
+                originals.send(
+                    self.client,
+                    &part.queue,
+                    &mut progress.tally,
+                    &mut progress.full_keys,
+                )
             }
             Jobs::Selected(_) | Jobs::Listed(_) => {
                 progress.tally.add(part.expected.tally);
@@ -354,25 +374,38 @@ fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJob
         .collect()
 }
 
+/// Returns the IDs of up to `left` of the oldest matching jobs, and subtracts their number from it.
+/// Jobs that cannot be retried do not count, or each run with `--limit` would select only those
+/// again. Some of them are returned too, so that the command reports why it skips them.
 fn oldest_ids(
     client: &Client,
+    verb: Verb,
     queue: &TubeName,
     query: &SearchQuery,
-    limit: usize,
+    left: &mut usize,
 ) -> Result<BTreeSet<JobId>, ClientError> {
-    let mut ids = BTreeSet::new();
+    let mut selected = BTreeSet::<JobId>::new();
+    let mut skipped = BTreeSet::<JobId>::new();
     for_each_match(
         client,
         queue.as_str(),
         State::Failed.restrict(query.clone()),
         |message| {
+            let is_skipped = verb == Verb::Retry && (message.past_deadline || !has_body(&message));
+            let ids = if is_skipped {
+                &mut skipped
+            } else {
+                &mut selected
+            };
             ids.extend(parse_id("id", &message.id));
-            if ids.len() > limit {
+            if ids.len() > *left {
                 ids.pop_last();
             }
         },
     )?;
-    Ok(ids)
+    *left -= selected.len();
+    selected.append(&mut skipped);
+    Ok(selected)
 }
 
 /// Fails for a queue without history, where "0 jobs" would suggest that none has failed.

@@ -57,7 +57,7 @@ pub(super) fn list(args: &KeysArgs) -> Result<(), Failure> {
     };
     let format =
         |_: &TubeName, found: Keys| (!found.keys.is_empty()).then(|| format_keys(&found, args));
-    let nothing = "no message has a key; see --key-from of `trellis queues set`";
+    let nothing = "no message has a key; see --key-from of `trellis queues set`, but first run `trellis tubes convert` for a plain tube";
     print_each(&client, &args.queue, &args.common, read, format, nothing)
 }
 

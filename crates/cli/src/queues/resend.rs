@@ -1,7 +1,9 @@
 //! `trellis queues resend`.
 
 use serde_json::json;
-use trellis_api::{exit::Resolution, fields::parse_id, history::SearchQuery};
+use trellis_api::{
+    exit::Resolution, failed_jobs::DEADLINE_ADVICE, fields::parse_id, history::SearchQuery,
+};
 use trellis_types::TubeName;
 
 use super::{
@@ -57,9 +59,15 @@ fn preview(client: &Client, queue: &TubeName, id: &str, args: &ResendArgs) -> Re
         ..SearchQuery::default()
     };
     let mut is_kept = false;
+    let mut is_past_deadline = false;
     for_each_match(client, queue.as_str(), query, |message| {
-        is_kept |= has_body(&message)
+        is_kept |= has_body(&message);
+        is_past_deadline |= message.past_deadline;
     })?;
+    if is_past_deadline {
+        let reason = format!("cannot send {id} again: {DEADLINE_ADVICE}");
+        return Err(Failure::new(Exit::Failed, reason));
+    }
     if !is_kept {
         let reason = format!(
             "the history of {queue} does not have {id} as a finished message with its body"
@@ -85,10 +93,10 @@ fn resend_failed(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Res
             already_resent += u64::from(resolution == Some(Resolution::Retried));
         })
     })?;
-    let mut tally = plan.run(&args.confirm)?;
+    let (mut tally, full_keys) = plan.run(&args.confirm)?;
     tally.already_resent += already_resent;
     report(tally, &plan.queues(), args);
-    Ok(())
+    full_keys.require_none()
 }
 
 fn resend_matching(client: &Client, query: &SearchQuery, args: &ResendArgs) -> Result<(), Failure> {

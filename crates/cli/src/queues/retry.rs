@@ -87,7 +87,9 @@ fn act(
     }
     let (client, query) = (common.connect()?, period.restrict(subset.content.query()?));
     let plan = Plan::matching(&client, verb, pattern, &query, subset.limit)?;
-    plan.report(plan.run(confirm)?, confirm, common);
+    let (tally, full_keys) = plan.run(confirm)?;
+    plan.report(tally, confirm, common);
+    full_keys.require_none()?;
     if !confirm.dry_run {
         client.require_all_shards()?;
     }
@@ -116,14 +118,14 @@ fn act_on_ids(
         return RETRY.apply_to_ids(queue.as_str(), &others, confirm, common);
     }
     let plan = Plan::of_ids(&client, verb, &queue, &failed)?;
-    let mut tally = plan.run(confirm)?;
+    let (mut tally, full_keys) = plan.run(confirm)?;
     if confirm.dry_run {
         tally.done += RETRY.affected(&client, queue.as_str(), &others)?.len() as u64;
     } else if !others.is_empty() {
         tally.done += RETRY.change(&client, queue.as_str(), &others)?;
     }
     plan.report(tally, confirm, common);
-    Ok(())
+    full_keys.require_none()
 }
 
 /// Splits `ids` into failed jobs and other messages. Prints a notice for each message that has

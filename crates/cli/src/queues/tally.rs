@@ -2,8 +2,12 @@
 
 use serde::Serialize;
 use serde_json::json;
+use trellis_api::failed_jobs::DEADLINE_ADVICE;
 
-use crate::{args::CommonArgs, output::print};
+use crate::{
+    args::CommonArgs,
+    output::{notice, print},
+};
 
 /// The number of messages that an action has processed or skipped. The field names are the keys of
 /// `--json`.
@@ -16,6 +20,8 @@ pub(super) struct Tally {
     pub(super) superseded: u64,
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) unchecked: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) past_deadline: u64,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -29,6 +35,7 @@ impl Tally {
         self.not_kept += other.not_kept;
         self.superseded += other.superseded;
         self.unchecked += other.unchecked;
+        self.past_deadline += other.past_deadline;
     }
 
     /// Prints `summary`, such as `resent: 3 messages`, and what was skipped.
@@ -38,14 +45,28 @@ impl Tally {
         } else {
             format!("{summary}{}\n", self.format_skipped())
         });
+        self.advise();
     }
 
     /// As [`Self::print`], for a dry run of `action`.
     pub(super) fn print_dry_run(self, action: &str, common: &CommonArgs) {
         if common.json {
             print(&format!("{}\n", json!({ "count": self.done })));
+            self.advise();
         } else {
             self.print(&format!("would {action}"), common);
+        }
+    }
+
+    /// Names another way to run the jobs that Trellis cannot send again.
+    fn advise(self) {
+        if self.past_deadline > 0 {
+            notice(DEADLINE_ADVICE);
+        }
+        if self.not_kept > 0 {
+            notice(
+                "only the application can repeat a job whose body was not kept, for example with `php artisan queue:retry`",
+            );
         }
     }
 
@@ -55,6 +76,7 @@ impl Tally {
             (self.superseded, "a later job does the same work"),
             (self.unchecked, "may have run since"),
             (self.not_kept, "body not kept"),
+            (self.past_deadline, "retryUntil has passed"),
         ];
         reasons
             .into_iter()

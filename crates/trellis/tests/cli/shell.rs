@@ -122,6 +122,16 @@ fn queue_commands_describe_what_happens_to_failed_jobs() {
     );
     let refused = shell.fails("queues stats nowhere");
     assert!(refused.contains("queue_not_found"), "{refused}");
+    assert!(refused.contains("tubes convert nowhere"), "{refused}");
+    for line in [
+        "queues stats emials",
+        "queues send Email 1",
+        "queues workers email",
+        "queues move failed --to emals --yes",
+    ] {
+        let refused = shell.fails(line);
+        assert!(refused.contains("did you mean emails?"), "{refused}");
+    }
     let names = shell.json("queues list");
     let names: Vec<_> = names["queues"]
         .as_array()
