@@ -164,6 +164,16 @@ impl TubeSeries {
             .flat_map(|(series, index)| &series.steps[index])
     }
 
+    /// Returns each tube's longest wait in the minute before the last complete one, in seconds.
+    pub(crate) fn earlier_waits(&self, now: Timestamp) -> impl Iterator<Item = (&TubeName, u32)> {
+        let current = Resolution::Minute.bucket_at(now);
+        self.tubes.iter().map(move |(name, series)| {
+            let mut latest = series.steps[0].iter().rev().take(3);
+            let step = latest.find(|step| u64::from(step.number) + 2 == current);
+            (name, step.map_or(0, |step| step.oldest_age_s))
+        })
+    }
+
     /// Returns the tubes that have a series.
     pub fn names(&self) -> impl Iterator<Item = &TubeName> {
         self.tubes.keys()

@@ -35,10 +35,13 @@ use self::read_queue::ReadQueue;
 use crate::{
     BodyPool, CloseReason, ClusterClock, NodeMetrics, NodeSettings, PeerCalls, QueueMetrics,
     ServingState, WallClock,
+    census::WorkerCensus,
     drain_policy::ClientDrain,
     groups::state::ShardingState,
     incidents::{IncidentReport, Incidents},
     leader::LeaderHandle,
+    pull_workers::RecentPulls,
+    refused_reports::RefusedReports,
     session::{Effects, PendingRead, Phase, ReadQuery, SessionTable},
     totals::TotalsTable,
     tube_shares::{TubeShares, storage::StorageShares},
@@ -94,6 +97,11 @@ pub(crate) struct NodeContext {
     /// uses this to see whether load balancers still send clients.
     pub(crate) last_arrival: Mutex<Option<Instant>>,
     pub(crate) totals: Mutex<TotalsTable>,
+    pub(crate) recent_pulls: Mutex<RecentPulls>,
+    /// It may be locked while the state machine is.
+    pub(crate) refused_reports: Mutex<RefusedReports>,
+    /// The latest census that was expensive, and the time until which it is reused.
+    pub(crate) large_census: Mutex<Option<(Instant, Arc<WorkerCensus>)>>,
     /// Set when the node shuts down. It then opens no further incarnation.
     pub(crate) stopping: Mutex<bool>,
     /// The reason given to `DataPlane::block_clients`, while it applies.
@@ -154,6 +162,9 @@ impl NodeContext {
             slow_since: watch::Sender::new(None),
             last_arrival: Mutex::new(None),
             totals: Mutex::default(),
+            recent_pulls: Mutex::default(),
+            refused_reports: Mutex::default(),
+            large_census: Mutex::default(),
             stopping: Mutex::new(false),
             block_reason: watch::Sender::new(None),
             tasks: Mutex::new(JoinSet::new()),

@@ -5,10 +5,12 @@
 //! [tasks](crate::tasks) around it. Replies to writes come from `apply`, through
 //! [`DataPlaneObserver`]. See design 5 to 9.
 
+mod census;
 mod connect;
 mod control;
 mod drain;
 mod incidents;
+mod refused_reports;
 mod shares;
 mod slow;
 pub(crate) mod submit;
@@ -460,14 +462,22 @@ impl DataPlane {
                 .0
                 .with_sessions(|table| table.pollers(tube.as_ref(), time::now())));
         }
-        Ok(pb::CensusReply {
-            totals: if request.totals.is_empty() {
-                Vec::new()
-            } else {
-                self.0.merge_totals(&request.totals)
-            },
-            ..self.0.local_counters(tube.as_ref())
-        })
+        self.0
+            .refused_reports
+            .lock()
+            .merge(&request.refused_reports);
+        let mut reply = self.0.local_counters(tube.as_ref());
+        if !request.totals.is_empty() {
+            reply.totals = self.0.merge_totals(&request.totals);
+        }
+        if request.counts_workers {
+            reply.worker_census = self.local_census();
+        }
+        if request.counts_workers || !request.totals.is_empty() {
+            self.expire_refused_reports();
+            reply.refused_reports = self.0.refused_reports.lock().encode();
+        }
+        Ok(reply)
     }
 
     /// Serves the `IdleReferences` call.

@@ -59,6 +59,7 @@ mod table;
 pub(crate) mod tests;
 mod timeouts;
 mod tube_refs;
+mod workers;
 
 pub(crate) use apply::AppliedEntry;
 pub(crate) use delivery_lease::DeliveryLease;

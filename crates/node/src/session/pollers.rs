@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use trellis_rpc::pb;
-use trellis_types::{ConnectionId, TubeName};
+use trellis_types::{ConnectionId, Seconds, TubeName};
 
 use super::table::SessionTable;
 
@@ -16,25 +16,32 @@ impl SessionTable {
     /// checks bypass the session's request pipeline, so they must be recorded separately.
     pub(crate) fn record_poll(&mut self, id: ConnectionId, tubes: &[TubeName], now: Instant) {
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.recent_polls.record(tubes, now);
+            session.recent_polls.record(tubes, Some(Seconds(0)), now);
         }
     }
 
-    /// Returns a census reply that contains only the clients that have recently polled `only_tube`,
-    /// or any tube if `only_tube` is `None`.
+    /// Returns a census reply that contains only the clients that poll `only_tube`, or any tube if
+    /// `only_tube` is `None`. A client that has not polled recently is listed, but not counted.
     pub(crate) fn pollers(&self, only_tube: Option<&TubeName>, now: Instant) -> pb::CensusReply {
-        let (mut counts, mut examined) = (BTreeMap::new(), 0);
+        let (mut counts, mut examined) = (BTreeMap::<_, u64>::new(), 0);
         for session in self.sessions.values() {
             let is_wanted = |tube: &&TubeName| only_tube.is_none_or(|only| only == *tube);
-            let tubes: Vec<_> = session.recent_polls.tubes(now).filter(is_wanted).collect();
+            let polls = &session.recent_polls;
+            let tubes: Vec<_> = polls
+                .tubes(session.kind.is_sharded(), now)
+                .filter(|tube| is_wanted(tube) && polls.is_polling(tube, now).is_some())
+                .collect();
             examined += tubes.len();
             if examined > TUBES_MAX {
                 break;
             }
             if !tubes.is_empty() {
+                let is_polling = tubes
+                    .iter()
+                    .any(|tube| polls.is_polling(tube, now) == Some(true));
                 *counts
                     .entry((session.reply_queue.address(), tubes))
-                    .or_default() += 1;
+                    .or_default() += u64::from(is_polling);
             }
         }
         let pollers = counts

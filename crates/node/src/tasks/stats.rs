@@ -14,8 +14,8 @@ use crate::{
     session::Phase,
 };
 
-/// How long [`share_totals`] and [`collect_pollers`] wait for each other member.
-const SHARE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a call that does not serve `stats` waits for each other member.
+pub(crate) const SHARE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The sum of the local counters of all members that responded.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ pub(crate) async fn collect_counters(
             Some(_) => Vec::new(),
             None => context.merge_totals(&[]),
         },
-        lists_pollers: false,
+        ..pb::CensusRequest::default()
     };
     let mut cluster = ClusterCounters::default();
     cluster.add(&context.local_counters(tube));
@@ -69,7 +69,7 @@ pub(crate) async fn collect_counters(
 }
 
 /// Returns the clients that have recently polled for jobs on the members that respond, and whether
-/// any member truncated its list.
+/// any member truncated its list or did not respond.
 pub(crate) async fn collect_pollers(
     context: &NodeContext,
     running: &RunningParts,
@@ -77,11 +77,12 @@ pub(crate) async fn collect_pollers(
 ) -> (Vec<pb::Poller>, bool) {
     let request = pb::CensusRequest {
         tube: tube.map(|tube| tube.as_str().to_owned().into_bytes().into()),
-        totals: Vec::new(),
         lists_pollers: true,
+        ..pb::CensusRequest::default()
     };
     let replies = query_members(context, running, &request, SHARE_TIMEOUT).await;
     let mut all = context.with_sessions(|sessions| sessions.pollers(tube, time::now()));
+    all.has_more_pollers |= replies.iter().any(Result::is_err);
     for reply in replies.into_iter().flatten() {
         all.pollers.extend(reply.pollers);
         all.has_more_pollers |= reply.has_more_pollers;
@@ -89,12 +90,12 @@ pub(crate) async fn collect_pollers(
     (all.pollers, all.has_more_pollers)
 }
 
-/// Exchanges totals with the other members.
+/// Exchanges totals and refused failure reports with the other members.
 pub(crate) async fn share_totals(context: &NodeContext, running: &RunningParts) {
     let request = pb::CensusRequest {
-        tube: None,
         totals: context.merge_totals(&[]),
-        lists_pollers: false,
+        refused_reports: context.refused_reports.lock().encode(),
+        ..pb::CensusRequest::default()
     };
     query_members(context, running, &request, SHARE_TIMEOUT).await;
 }
@@ -114,7 +115,7 @@ pub(crate) async fn restore_totals(context: Arc<NodeContext>, running: RunningPa
 
 /// Returns the reply of each other member, or its name if there is no reply. Members that the
 /// leader has suspended, expired or found lagging are not queried.
-async fn query_members(
+pub(crate) async fn query_members(
     context: &NodeContext,
     running: &RunningParts,
     request: &pb::CensusRequest,
@@ -148,6 +149,7 @@ async fn query_members(
             }
             context.totals.lock().merge(&reply.totals);
         }
+        context.refused_reports.lock().merge(&reply.refused_reports);
         Ok(reply)
     });
     join_all(queries).await

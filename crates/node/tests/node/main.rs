@@ -1,6 +1,7 @@
 //! Tests of nodes in the in-process clusters of `trellis_harness`.
 
 mod bootstrap;
+mod census;
 mod failover;
 mod health;
 mod leadership;

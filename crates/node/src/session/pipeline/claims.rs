@@ -104,5 +104,6 @@ impl SessionState {
             self.has_untracked_jobs = true;
         }
         self.reserved_jobs.insert(job);
+        self.recent_polls.record_job(job);
     }
 }

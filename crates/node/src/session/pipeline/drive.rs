@@ -126,6 +126,12 @@ impl SessionState {
                 SlotAction::Reply(SessionReply::OutOfMemory)
             }
         };
+        // A requeued reserve is not recorded again, because that would look like an idle round.
+        if let SlotAction::Submit(Command::Reserve { tubes, timeout }) = &action
+            && !self.slots[index].stats_recorded
+        {
+            self.recent_polls.record(tubes, *timeout, context.now);
+        }
         let state = match action {
             SlotAction::Quit => return false,
             SlotAction::Reply(reply) => RequestState::Done(reply),
@@ -190,18 +196,8 @@ impl SessionState {
             SlotAction::Submit(Command::Reserve {
                 tubes,
                 timeout: Some(Seconds(0)),
-            }) if index == 0 => {
-                self.recent_polls.record(&tubes, context.now);
-                self.start_read(ReadQuery::Poll(tubes), context)
-            }
+            }) if index == 0 => self.start_read(ReadQuery::Poll(tubes), context),
             SlotAction::Submit(command) => {
-                if let Command::Reserve {
-                    tubes,
-                    timeout: Some(Seconds(0)),
-                } = &command
-                {
-                    self.recent_polls.record(tubes, context.now);
-                }
                 let properties = command.properties();
                 let may_block_session = properties.may_block;
                 if may_block_session {

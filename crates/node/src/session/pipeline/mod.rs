@@ -148,6 +148,11 @@ impl SessionKind {
     pub(crate) fn is_client_connection(self) -> bool {
         matches!(self, Self::Beanstalk | Self::Routed)
     }
+
+    /// Returns whether the session's client may also have sessions in other groups.
+    pub(crate) fn is_sharded(self) -> bool {
+        matches!(self, Self::Routed | Self::Remote)
+    }
 }
 
 /// One unanswered request.
