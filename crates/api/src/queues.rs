@@ -20,7 +20,7 @@ use crate::{
 pub struct Queue {
     /// The name.
     pub name: String,
-    /// False for a plain tube, which has no settings.
+    /// False for a plain tube, which has no settings and does not count `failed_jobs`.
     pub managed: bool,
     /// The version of the settings, also sent as the ETag.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -59,6 +59,12 @@ pub struct Queue {
     pub buried: u64,
     /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
+    /// Its workers on all nodes, whether they wait, poll, work or are busy with another queue.
+    /// `null` if that is unknown, as while a node is unreachable.
+    pub workers: Option<u64>,
+    /// The workers that were found. It equals `workers` unless that is `null`.
+    #[serde(default)]
+    pub workers_found: u64,
     /// The number of workers that it can keep busy: its messages in flight, and the ready ones that
     /// its pause and its limits would let start.
     #[serde(default)]
@@ -204,7 +210,7 @@ pub struct QueueTotals {
 pub struct QueueSummary {
     /// The name.
     pub name: String,
-    /// False for a plain tube.
+    /// False for a plain tube, which does not count `failed_jobs`.
     pub managed: bool,
     /// Messages that are due, including those held back by their key, a pause or a limit.
     pub ready: u64,
@@ -216,6 +222,12 @@ pub struct QueueSummary {
     pub buried: u64,
     /// Workers and webhook senders waiting for a message.
     pub waiting: u64,
+    /// Its workers on all nodes, whether they wait, poll, work or are busy with another queue.
+    /// `null` if that is unknown, as while a node is unreachable.
+    pub workers: Option<u64>,
+    /// The workers that were found. It equals `workers` unless that is `null`.
+    #[serde(default)]
+    pub workers_found: u64,
     /// The longest wait of a ready message in seconds, since it last became ready or a pause ended.
     pub oldest_age_s: Option<u64>,
     /// Seconds until its pause ends; 0 if it is not paused.

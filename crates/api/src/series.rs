@@ -149,6 +149,10 @@ pub struct Step {
     /// The events in it.
     #[serde(flatten)]
     pub counts: Counts,
+    /// The part of `done` that was deleted from plain tubes. These jobs may have succeeded or
+    /// failed.
+    #[serde(default)]
+    pub done_in_plain_tubes: u64,
     /// The most ready messages that the responding node has sampled in it.
     #[serde(default)]
     pub ready: u64,

@@ -13,6 +13,10 @@ pub struct QueueStatus {
     /// Whether messages are stuck, failing, lost or refused for a reason that an operator should
     /// look at.
     pub needs_attention: bool,
+    /// The key that floods the queue, whatever `code` is. Omitted if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = String, required = false)]
+    pub flooding_key: Option<String>,
 }
 
 /// The latest failed or rejected delivery of a queue.
@@ -51,6 +55,9 @@ pub enum QueueCondition {
     /// A noticeable share of the queue's recent jobs, or of its recent jobs with one name, has
     /// failed and is unresolved.
     FailedJobs,
+    /// It is a plain tube, which cannot record failures, and a worker has reported one within the
+    /// last hour.
+    UnrecordedFailures,
     /// Most of the queue's recent deliveries failed, or for several minutes its workers have
     /// released jobs without finishing any.
     Failing,
@@ -60,9 +67,15 @@ pub enum QueueCondition {
     RateLimited,
     /// Every ready message waits for an earlier message of its key.
     BlockedByKey,
-    /// Its ready messages are dead letters of other queues, and no worker takes them.
+    /// It is a dead-letter queue or has only dead letters ready, and no worker takes them.
     HoldsDeadLetters,
-    /// Messages are ready, and no worker takes them.
+    /// Messages are ready, and its workers are busy with other queues.
+    WorkersBusy,
+    /// Messages are ready, and its workers are connected but do not ask for them.
+    WorkersInactive,
+    /// Messages are ready, no worker takes them, and it is not known whether it has workers.
+    WorkersUnknown,
+    /// Messages are ready, and it has no workers.
     NoWorkers,
     /// The queue, or one of its keys, refuses new messages because of a limit.
     Full,
@@ -71,6 +84,10 @@ pub enum QueueCondition {
     /// The queue has a `per_key` setting, but none of its last 100 messages had a key. Also
     /// reported if the key of a recent message could not be read from its body.
     MissingKeys,
+    /// One key has at least 100 ready messages, and more than all others together.
+    Flooded,
+    /// At least 10 messages are ready, and the longest wait exceeds a minute and is growing.
+    BacklogGrowing,
     /// Messages are being delivered.
     Active,
     /// No message is ready or in flight.
@@ -82,7 +99,7 @@ pub enum QueueCondition {
 
 impl QueueCondition {
     /// All conditions of this release.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 25] = [
         Self::Deleting,
         Self::Paused,
         Self::OutgoingPaused,
@@ -91,15 +108,21 @@ impl QueueCondition {
         Self::Dropping,
         Self::Stalled,
         Self::FailedJobs,
+        Self::UnrecordedFailures,
         Self::Failing,
         Self::ConcurrencyLimited,
         Self::RateLimited,
         Self::BlockedByKey,
         Self::HoldsDeadLetters,
+        Self::WorkersBusy,
+        Self::WorkersInactive,
+        Self::WorkersUnknown,
         Self::NoWorkers,
         Self::Full,
         Self::Closed,
         Self::MissingKeys,
+        Self::Flooded,
+        Self::BacklogGrowing,
         Self::Active,
         Self::Idle,
     ];

@@ -103,8 +103,8 @@ pub struct WorkerQuery {
 pub struct Workers {
     /// The workers, longest-running delivery first.
     pub workers: Vec<ActiveWorker>,
-    /// Whether the list is incomplete: it exceeds `limit`, or only 100,000 deliveries or watched
-    /// tubes were examined.
+    /// Whether the list is incomplete: it exceeds `limit`, a node did not respond, or only 100,000
+    /// deliveries or watched tubes were examined.
     pub more: bool,
     /// Shards that did not respond, whose data is missing. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -155,6 +155,7 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
         "{list}"
     );
     shell.wait_for_metrics(&[
+        "queue_workers{queue=\"busy\"} 1",
         "queues{status=\"blocked_by_key\"} 1",
         "queues{status=\"receiver_failing\"} 0",
     ]);

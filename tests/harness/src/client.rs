@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 use trellis_node::{CloseReason, DataPlane, ReplySink, Session, SessionReply, SessionRequest};
 use trellis_types::{JobId, Priority, Seconds, TubeName};
-use trellis_wire::beanstalk::Request;
+pub use trellis_wire::beanstalk::Request;
 
 use crate::WAIT_TIMEOUT;
 

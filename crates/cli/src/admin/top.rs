@@ -100,7 +100,7 @@ fn format_screen(status: &StatusSummary, page: &Queues, rate: Option<f64>) -> St
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,
-        "leader {}; {} ready, {} in flight, {} delayed, {} buried, {}; {} workers or webhook senders waiting; {} puts/s\n",
+        "leader {}; {} ready, {} in flight, {} delayed, {} buried, {} recorded; {} workers or webhook senders waiting; {} puts/s\n",
         status.leader.as_deref().unwrap_or("none"),
         totals.ready.saturating_sub(totals.ready_dead_letters),
         totals.in_flight,

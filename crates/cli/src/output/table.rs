@@ -50,6 +50,15 @@ fn status_cell(queue: &QueueSummary) -> String {
     }
 }
 
+/// Formats a number of workers. An unknown number is `?`, or `2+` if two workers were found.
+pub(crate) fn format_worker_count(workers: Option<u64>, found: u64) -> String {
+    match (workers, found) {
+        (Some(count), _) => count.to_string(),
+        (None, 0) => "?".to_owned(),
+        (None, _) => format!("{found}+"),
+    }
+}
+
 /// Formats a table of queues or tubes. `heading` is the title of the name column. Dead letters that
 /// wait in a dead-letter queue are counted as dead, not as ready.
 pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
@@ -70,7 +79,7 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
         "in flight",
         "delayed",
         "dead",
-        "waiting",
+        "workers",
         "oldest",
         failed_cell("failed jobs")
     );
@@ -79,7 +88,6 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
             name,
             in_flight,
             delayed,
-            waiting,
             ..
         } = queue;
         let ready = queue.ready.saturating_sub(queue.ready_dead_letters);
@@ -87,9 +95,12 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
         let dead = queue.dead.max(queue.buried) + queue.ready_dead_letters;
         let oldest = queue.oldest_age_s.filter(|_| ready > 0);
         let oldest = oldest.map_or_else(|| "-".to_owned(), format_duration);
+        let workers = format_worker_count(queue.workers, queue.workers_found);
+        // A plain tube does not know whether its jobs have failed.
+        let failed_jobs = optional_cell(queue.managed.then_some(queue.failed_jobs));
         let line = format!(
-            "{name:width$} {ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {waiting:>8} {oldest:>8}{}  {}",
-            failed_cell(&queue.failed_jobs.to_string()),
+            "{name:width$} {ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {workers:>8} {oldest:>8}{}  {}",
+            failed_cell(&failed_jobs),
             status_cell(queue)
         );
         text += line.trim_end();
@@ -101,4 +112,34 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
 /// Formats a value for a table, or `-` if it is unknown.
 pub fn optional_cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_count_is_not_shown_as_zero() {
+        let rows = [(true, Some(0), 0), (true, None, 2), (false, None, 0)];
+        let queues = rows.map(|(managed, workers, workers_found)| QueueSummary {
+            name: "mail".to_owned(),
+            managed,
+            workers,
+            workers_found,
+            failed_jobs: u64::from(managed),
+            ..QueueSummary::default()
+        });
+        let table = queue_table("tube", &queues);
+        let ends: Vec<String> = table
+            .lines()
+            .skip(1)
+            .map(|line| {
+                line.split_whitespace()
+                    .skip(5)
+                    .collect::<Vec<_>>()
+                    .join(" ")
+            })
+            .collect();
+        assert_eq!(ends, ["0 - 1", "2+ - 1", "? - -"]);
+    }
 }

@@ -19,7 +19,7 @@ use crate::{
     output::{
         consumer::describe_consumer,
         format_duration, format_milliseconds, notice, one_line, print,
-        table::{format_status, queue_table},
+        table::{format_status, format_worker_count, queue_table},
     },
 };
 
@@ -87,7 +87,8 @@ fn format_stats(stats: Stats) -> String {
     if let Some(age) = queue.oldest_age_s.filter(|_| ready > 0) {
         text += &format!(", longest wait {}", format_duration(age));
     }
-    text += &format!(", waiting {}", queue.waiting);
+    let workers = format_worker_count(queue.workers, queue.workers_found);
+    text += &format!(", workers {workers}, waiting {}", queue.waiting);
     // The status normally describes a pause, but earlier releases send no status.
     if queue.status.is_none() && queue.pause_left_s > 0 {
         text += &format!(", pause left {}", format_duration(queue.pause_left_s));

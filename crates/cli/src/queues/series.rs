@@ -12,6 +12,8 @@ use crate::{args::CommonArgs, exit::Failure, output::table::align_columns};
 
 /// The number of numeric columns. The last column holds a maximum, and the others hold sums.
 const COUNTS: usize = 9;
+/// The columns that a plain tube counts: sent, done and most ready.
+const PLAIN_COLUMNS: [usize; 3] = [1, 3, 9];
 
 pub(super) fn show(queue: &str, range: Range, common: &CommonArgs) -> Result<(), Failure> {
     let client = common.connect()?;
@@ -52,6 +54,7 @@ fn format_series(series: Series, is_plain: bool) -> String {
     let row = |first: &str, counts: [u64; COUNTS]| -> [String; COUNTS + 1] {
         std::array::from_fn(|column| match column {
             0 => first.to_owned(),
+            _ if is_plain && !PLAIN_COLUMNS.contains(&column) => "-".to_owned(),
             _ => counts[column - 1].to_string(),
         })
     };
@@ -60,7 +63,11 @@ fn format_series(series: Series, is_plain: bool) -> String {
         let counts = [
             events.sent,
             events.delivered,
-            events.succeeded(),
+            if is_plain {
+                events.done
+            } else {
+                events.succeeded().saturating_sub(step.done_in_plain_tubes)
+            },
             events.given_up,
             events.failed_attempts(),
             events.postponed,
@@ -77,5 +84,14 @@ fn format_series(series: Series, is_plain: bool) -> String {
         }
     }
     rows.push(row("total", totals));
-    align_columns(&rows)
+    let mut text = align_columns(&rows);
+    let unknown: u64 = series
+        .steps
+        .iter()
+        .map(|step| step.done_in_plain_tubes)
+        .sum();
+    if !is_plain && unknown > 0 {
+        text += &format!("done before the tube was converted, with unknown results: {unknown}\n");
+    }
+    text
 }

@@ -50,7 +50,7 @@ pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Re
 }
 
 fn format_workers(found: &Workers) -> Option<String> {
-    if found.workers.is_empty() {
+    if found.workers.is_empty() && !found.more {
         return None;
     }
     let header = [
@@ -66,7 +66,7 @@ fn format_workers(found: &Workers) -> Option<String> {
     ];
     let rows = once(header.map(str::to_owned)).chain(found.workers.iter().map(row));
     let more = if found.more {
-        "the list is incomplete: name a queue, or raise --limit\n"
+        "the list is incomplete: name a queue, raise --limit, or check `trellis status`\n"
     } else {
         ""
     };

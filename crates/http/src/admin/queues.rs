@@ -96,7 +96,9 @@ async fn list(
     others: RawRequest,
 ) -> Option<Page> {
     let local_page = async {
-        let unused = node.data_plane().unused_tubes(None).await;
+        let data_plane = node.data_plane();
+        let (unused, census) =
+            tokio::join!(data_plane.unused_tubes(None), data_plane.count_workers());
         let node = node.clone();
         let reading = tokio::task::spawn_blocking(move || {
             let filter = QueueFilter {
@@ -107,7 +109,7 @@ async fn list(
                 retain: None,
             };
             let mut page = list_page(&node, filter, order, limit);
-            add_statuses(&node, None, &mut page.queues);
+            add_statuses(&node, None, &census, &Caller::node(), &mut page.queues);
             page
         });
         reading.await
@@ -128,10 +130,10 @@ async fn list(
     // This route needs no token, so it must not quote message keys and error texts.
     for queue in &mut page.queues {
         queue.last_failure = None;
-        queue
-            .status
-            .iter_mut()
-            .for_each(|status| status.detail.clear());
+        if let Some(status) = &mut queue.status {
+            status.detail.clear();
+            status.flooding_key = None;
+        }
     }
     Some(Page {
         page,

@@ -23,9 +23,27 @@ use crate::{
     context::Context,
     local::StateView,
     messages::error_text::{full_error, shorten_error, shorten_message},
+    queues::refused_reports,
 };
 
 pub(crate) async fn report(
+    cx: &Context<'_>,
+    request: Request<routes::ReportFailure>,
+) -> Result<(), Problem> {
+    let queue = request.path.0.clone();
+    let result = submit_report(cx, request).await;
+    if let Err(problem) = &result
+        && matches!(
+            problem.code(),
+            Code::QueueNotFound | Code::UpgradeUnfinished
+        )
+    {
+        refused_reports::record(cx.local, &queue).await;
+    }
+    result
+}
+
+async fn submit_report(
     cx: &Context<'_>,
     request: Request<routes::ReportFailure>,
 ) -> Result<(), Problem> {

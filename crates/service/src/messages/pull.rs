@@ -122,6 +122,7 @@ pub async fn pull_leases(
         pull.provisional_after = Some(local.node()?.data_plane().delivery_lease_end());
     }
     let (queue, is_replayable) = (pull.tube.clone(), pull.idempotency_key.is_some());
+    let worker = pull.worker.clone();
     let delivered = local.execute(pull).await?;
     recheck_consumer(local, &queue, &delivered).await?;
     let guard = LeaseGuard::new(local, &queue, !delivered.is_empty());
@@ -139,6 +140,9 @@ pub async fn pull_leases(
         }
     }
     guard.disarm();
+    if let (Some(worker), Ok(node)) = (worker, local.node()) {
+        node.data_plane().record_pull(queue, worker);
+    }
     Ok(leased)
 }
 

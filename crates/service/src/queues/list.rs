@@ -1,5 +1,7 @@
 //! Listing the queues of all groups.
 
+use std::collections::BTreeSet;
+
 use crate::{QueueFilter, QueueOrder, QueuePage, list_page, pool::Work};
 use trellis_api::{
     Problem, Request,
@@ -9,6 +11,7 @@ use trellis_api::{
     routes,
     tokens::Access,
 };
+use trellis_types::TubeName;
 
 use super::status::add_statuses;
 use crate::{context::Context, routing::fan_out::GROUP_TIMEOUT, stats::series};
@@ -34,16 +37,21 @@ pub(crate) async fn list(
     let node = cx.local.node()?;
     let local_page = async {
         cx.local.catch_up().await?;
-        let unused = node.data_plane().unused_tubes(None).await;
+        let data_plane = node.data_plane();
+        let (unused, census) =
+            tokio::join!(data_plane.unused_tubes(None), data_plane.count_workers());
         let (node, push, caller) = (node.clone(), cx.local.push()?.clone(), cx.caller.clone());
         let reading = cx.local.slot(Work::Page).await?.run(move |_slot| {
             let may_read = |queue: &str| caller.may(Permission::Queue(Access::Read, queue));
+            let reported = node.data_plane().tubes_with_refused_reports();
+            let reported: BTreeSet<_> = reported.iter().map(TubeName::as_str).collect();
             let retain_needing_attention = |queues: &mut Vec<QueueSummary>| {
                 queues.retain(|queue| {
                     queue.managed
                         || queue.ready + queue.delayed + queue.in_flight + queue.buried > 0
+                        || reported.contains(queue.name.as_str())
                 });
-                add_statuses(&node, Some(&push), queues);
+                add_statuses(&node, Some(&push), &census, &caller, queues);
                 queues.retain(|queue| {
                     queue
                         .status
@@ -62,7 +70,7 @@ pub(crate) async fn list(
             };
             let mut page = list_page(&node, filter, order, limit);
             if !query.needs_attention {
-                add_statuses(&node, Some(&push), &mut page.queues);
+                add_statuses(&node, Some(&push), &census, &caller, &mut page.queues);
             }
             let series = query
                 .range

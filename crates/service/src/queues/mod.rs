@@ -6,6 +6,7 @@ pub(crate) mod delete;
 pub(crate) mod list;
 pub(crate) mod page;
 pub(crate) mod preview;
+pub(crate) mod refused_reports;
 pub(crate) mod render;
 pub(crate) mod settings;
 pub(crate) mod share;

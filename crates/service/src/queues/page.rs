@@ -1,6 +1,6 @@
 //! Lists tubes and their job counts for `GET /v1/queues`.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use trellis_api::queues::{QueueSummary, QueueTotals};
@@ -153,12 +153,24 @@ pub fn list_page(
     let calendar = Calendar::at(node.data_plane(), now);
     let mut queues: Vec<QueueSummary> = Vec::new();
     let mut has_more = false;
-    let mut scanned = ScanTotals::default();
+    let mut scanned = ScanTotals {
+        vanished: node.data_plane().tubes_with_refused_reports(),
+        ..ScanTotals::default()
+    };
     let mut next = Some(TubeCursor::default());
     while let Some(start) = next {
         let mut found;
         (found, next) =
             scan(cluster, start, filter, order, calendar, &mut scanned).unwrap_or_default();
+        if next.is_none() {
+            scanned.vanished.retain(|tube| filter.is_visible(tube));
+            scanned.totals.queues += scanned.vanished.len() as u64;
+            let vanished = scanned.vanished.iter().filter(|tube| filter.matches(tube));
+            found.extend(vanished.map(|tube| QueueSummary {
+                name: tube.to_string(),
+                ..QueueSummary::default()
+            }));
+        }
         if let Some(retain) = filter.retain {
             retain(&mut found);
         }
@@ -180,7 +192,7 @@ pub fn list_page(
         let cluster_totals = totals(machine);
         let queues = cluster_totals.queues.saturating_sub(scanned.skipped_tubes);
         QueueTotals {
-            queues,
+            queues: queues + scanned.vanished.len() as u64,
             ..cluster_totals
         }
     };
@@ -202,6 +214,9 @@ struct ScanTotals {
     totals: QueueTotals,
     /// The number of tubes that are unused, or that another group lists.
     skipped_tubes: u64,
+    /// The tubes that have refused a failure report, and that no scan has found. They are listed as
+    /// empty, because they need attention.
+    vanished: BTreeSet<TubeName>,
 }
 
 /// Scans one page of tubes from `start` on, and updates `scanned`. Returns those that match, and
@@ -223,6 +238,7 @@ fn scan(
                 scanned.skipped_tubes += 1;
                 continue;
             }
+            scanned.vanished.remove(tube);
             if filter.visible.is_some()
                 && filter.is_visible(tube)
                 && let Some(view) = machine.tube(tube, now)
@@ -269,6 +285,8 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         in_flight: view.reserved,
         buried: view.buried,
         waiting: view.waiting,
+        workers: None,
+        workers_found: 0,
         oldest_age_s: machine
             .oldest_ready(tube)
             .map(|since| now.seconds_since(since)),

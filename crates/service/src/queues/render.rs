@@ -13,16 +13,25 @@ use trellis_types::Timestamp;
 
 use super::{
     change::sqs_settings,
-    status::{last_failure, receiver_error, statuses},
+    status::{assess, last_failure, receiver_error},
 };
 use crate::{auth::access::Caller, local::LocalQueues};
 
-pub(crate) fn queue(
+pub(crate) async fn queue(
     local: &LocalQueues,
     caller: &Caller,
     view: &QueueView,
     now: Timestamp,
 ) -> Queue {
+    let assessment = match local.node() {
+        Ok(node) => {
+            let census = node.data_plane().count_workers().await;
+            let names = std::slice::from_ref(&view.name);
+            assess(node, local.push().ok(), &census, caller, names).pop()
+        }
+        Err(_) => None,
+    };
+    let assessment = assessment.unwrap_or_default();
     let managed = view.managed.as_ref();
     let mut consumer = managed.and_then(|managed| consumer(&managed.annotations));
     if let Some(consumer) = &mut consumer
@@ -40,11 +49,6 @@ pub(crate) fn queue(
             .breaker_pause_remaining(&view.name)
             .map(|left| left.as_secs().max(1));
     }
-    let names = std::slice::from_ref(&view.name);
-    let status = local
-        .node()
-        .ok()
-        .and_then(|node| statuses(node, local.push().ok(), names).pop()?);
     let dead_letters = local.read_local(|replica| replica.machine.dead_letter_counts(&view.name));
     let dead_letters = dead_letters.unwrap_or_default();
     let workers_wanted = local.node().ok().and_then(|node| {
@@ -67,6 +71,8 @@ pub(crate) fn queue(
         in_flight: view.in_flight,
         buried: view.buried,
         waiting: view.waiting,
+        workers: assessment.workers,
+        workers_found: assessment.workers_found,
         workers_wanted: workers_wanted.unwrap_or_default(),
         bytes: view.bytes,
         oldest_age_s: view.oldest.map(|since| now.seconds_since(since)),
@@ -79,7 +85,7 @@ pub(crate) fn queue(
         last_failure: managed
             .and_then(|managed| managed.last_failure.as_ref())
             .and_then(|failure| Some(last_failure(failure, local.calendar(now).ok()?))),
-        status,
+        status: assessment.status,
     }
 }
 

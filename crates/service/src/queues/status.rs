@@ -1,5 +1,8 @@
 //! Explains whether a queue is delivering messages, and why not. The status is derived from the
-//! replicated state on each request.
+//! replicated state and a census of the workers on each request.
+
+mod backlog;
+mod workers;
 
 use trellis_api::{
     Problem,
@@ -7,7 +10,7 @@ use trellis_api::{
     queues::QueueSummary,
     status::{LastFailure, QueueCondition, QueueStatus, error_line},
 };
-use trellis_node::Node;
+use trellis_node::{Node, WorkerCensus};
 use trellis_push::{Annotations, DeliveryKind, OutgoingMode, Push};
 use trellis_queue::{
     Feature,
@@ -18,13 +21,14 @@ use trellis_queue::{
 };
 use trellis_types::{Timestamp, TubeName};
 
-use crate::{calendar::Calendar, failed_jobs::alarm::is_noticeable};
+use self::{backlog::backlog_status, workers::Workers};
+use crate::{
+    auth::access::Caller, calendar::Calendar, failed_jobs::alarm::is_noticeable,
+    visibility::Visibility,
+};
 
 /// The number of queues per read, which limits how long a read blocks `apply`.
 const QUEUES_PER_READ: usize = 200;
-/// Workers count as missing only after this many seconds without a delivery, because a worker may
-/// poll or be between two messages.
-const WORKER_GAP_S: u64 = 10;
 /// The least time without progress after which a queue is stalled, however short its timeout is.
 const STALL_S: u64 = 30;
 /// A queue is failing after this many consecutive failures, however well it worked before.
@@ -53,48 +57,95 @@ struct WebhookState {
     error: Option<String>,
 }
 
-/// Returns the status of each queue, as this node has applied it, or `None` for one that no longer
-/// exists. `push` supplies webhook errors below feature level 4, which does not replicate them.
-pub(crate) fn statuses(
+/// What a status depends on, apart from the queue's activity and webhook.
+#[derive(Default)]
+struct Observations {
+    workers: Workers,
+    /// The key with the most ready messages, and their number.
+    longest_key: Option<(String, u64)>,
+    has_refused_report: bool,
+}
+
+/// The status and the workers of a queue, as the API shows them.
+#[derive(Default)]
+pub(super) struct Assessment {
+    /// `None` if the queue no longer exists.
+    pub(super) status: Option<QueueStatus>,
+    pub(super) workers: Option<u64>,
+    pub(super) workers_found: u64,
+}
+
+/// Assesses each queue as this node has applied it. `push` supplies webhook errors below feature
+/// level 4, which does not replicate them. A status names only queues that `caller` may read.
+pub(super) fn assess(
     node: &Node,
     push: Option<&Push>,
+    census: &WorkerCensus,
+    caller: &Caller,
     names: &[TubeName],
-) -> Vec<Option<QueueStatus>> {
+) -> Vec<Assessment> {
     let clock = node.data_plane().cluster_time().unwrap_or_default();
     let outgoing = OutgoingMode::of(node);
-    let mut statuses = Vec::with_capacity(names.len());
+    let reported = node.data_plane().tubes_with_refused_reports();
+    let has_shards = node.groups().routing().is_some();
+    let visibility = Visibility::of(caller);
+    let mut assessments = Vec::with_capacity(names.len());
     for names in names.chunks(QUEUES_PER_READ) {
         let read = node.data_plane().with_machine(|machine| {
             let now = clock.max(machine.now());
-            let activities = names.iter().map(|name| machine.activity(name, now));
-            (activities.collect::<Vec<_>>(), now, machine.feature_level())
+            let states = names
+                .iter()
+                .map(|name| (machine.activity(name, now), machine.longest_key(name)));
+            (states.collect::<Vec<_>>(), now, machine.feature_level())
         });
+        let Some((states, now, level)) = read else {
+            break;
+        };
         // The annotations are parsed after the read, because the read blocks `apply`.
-        let (activities, now, level) = read.unwrap_or_default();
-        statuses.extend(activities.into_iter().map(|activity| {
-            let activity = activity?;
-            let queue = &activity.queue;
-            let error = if Feature::LastFailure.is_enabled_at(level) {
-                receiver_error(queue, now)
-            } else {
-                push.zip(queue.managed.as_ref())
-                    .and_then(|(push, view)| push.current_error(&queue.name, view.totals.done))
+        for (name, (activity, longest_key)) in names.iter().zip(states) {
+            let observed = Observations {
+                workers: Workers::of(name, census, has_shards, visibility.clone()),
+                longest_key,
+                has_refused_report: reported.contains(name),
             };
-            Some(status(&activity, &WebhookState { outgoing, error }, now))
-        }));
+            let found = activity.map(|activity| {
+                let queue = &activity.queue;
+                let error = if Feature::LastFailure.is_enabled_at(level) {
+                    receiver_error(queue, now)
+                } else {
+                    push.zip(queue.managed.as_ref())
+                        .and_then(|(push, view)| push.current_error(&queue.name, view.totals.done))
+                };
+                status(&activity, &WebhookState { outgoing, error }, &observed, now)
+            });
+            assessments.push(Assessment {
+                status: found.or_else(|| refused_report_status(name, &observed)),
+                workers: observed.workers.count(),
+                workers_found: observed.workers.found.count,
+            });
+        }
     }
-    statuses
+    assessments
 }
 
-/// Sets the status of the listed queues, which must belong to this group. Without `push`, a failing
-/// webhook is reported only from feature level 4.
-pub fn add_statuses(node: &Node, push: Option<&Push>, queues: &mut [QueueSummary]) {
+/// Sets the status and the workers of the listed queues, which must belong to this group. Without
+/// `push`, a failing webhook is reported only from feature level 4.
+pub fn add_statuses(
+    node: &Node,
+    push: Option<&Push>,
+    census: &WorkerCensus,
+    caller: &Caller,
+    queues: &mut [QueueSummary],
+) {
     let named = queues
         .iter_mut()
         .filter_map(|queue| Some((TubeName::parse(queue.name.as_bytes()).ok()?, queue)));
     let (names, queues): (Vec<_>, Vec<_>) = named.unzip();
-    for (queue, status) in queues.into_iter().zip(statuses(node, push, &names)) {
-        queue.status = status;
+    let assessments = assess(node, push, census, caller, &names);
+    for (queue, assessment) in queues.into_iter().zip(assessments) {
+        queue.status = assessment.status;
+        queue.workers = assessment.workers;
+        queue.workers_found = assessment.workers_found;
     }
 }
 
@@ -139,13 +190,29 @@ fn new_status(
         code,
         detail: detail.into(),
         needs_attention,
+        flooding_key: None,
+    }
+}
+
+/// Adds `next` to a status, which keeps its code.
+fn combine(first: QueueStatus, next: QueueStatus) -> QueueStatus {
+    QueueStatus {
+        code: first.code,
+        detail: format!("{} {}", first.detail, next.detail),
+        needs_attention: first.needs_attention || next.needs_attention,
+        flooding_key: first.flooding_key.or(next.flooding_key),
     }
 }
 
 /// Chooses the status of a queue. A reason that stops deliveries takes precedence over the expiry
 /// or refusal of messages, which are usually its result. The detail mentions every loss and
 /// refusal, whatever the code is.
-fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp) -> QueueStatus {
+fn status(
+    activity: &QueueActivity,
+    webhook_state: &WebhookState,
+    observed: &Observations,
+    now: Timestamp,
+) -> QueueStatus {
     let queue = &activity.queue;
     if queue
         .managed
@@ -161,10 +228,20 @@ fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp
     let stopped = pause_status(activity).or_else(|| webhook_status(activity, webhook_state));
     let dropping = dropping_status(activity, stopped.is_none());
     let failed_jobs = failed_jobs_status(activity);
+    let failed_jobs = failed_jobs.or_else(|| refused_report_status(&queue.name, observed));
+    let workers = &observed.workers;
+    let backlog = if stopped.is_none() {
+        let longest_key = observed.longest_key.as_ref();
+        backlog_status(activity, longest_key, workers.found.earlier_wait_s, now)
+    } else {
+        None
+    };
     let delivery = match (&stopped, &dropping) {
         (Some(_), _) => None,
-        (None, Some(_)) => obstacle_status(activity, now).filter(|status| status.needs_attention),
-        (None, None) => match obstacle_status(activity, now) {
+        (None, Some(_)) => {
+            obstacle_status(activity, workers, now).filter(|status| status.needs_attention)
+        }
+        (None, None) => match obstacle_status(activity, workers, now) {
             Some(obstacle) if obstacle.needs_attention => Some(obstacle),
             _ if failed_jobs.is_some() => None,
             obstacle => failing_status(activity, now).or(obstacle),
@@ -182,14 +259,24 @@ fn status(activity: &QueueActivity, webhook_state: &WebhookState, now: Timestamp
         missing_keys_status(queue),
         unread_key_status(activity, now),
     ];
-    let combined = all.into_iter().flatten().reduce(|first, next| {
-        new_status(
-            first.code,
-            first.needs_attention || next.needs_attention,
-            format!("{} {}", first.detail, next.detail),
-        )
-    });
-    combined.unwrap_or_else(|| normal_status(activity, now))
+    // Alerts select by code. A backlog must not hide its cause, such as failing deliveries, and a
+    // harmless condition, such as a concurrency limit, must not hide a backlog.
+    match (all.into_iter().flatten().reduce(combine), backlog) {
+        (Some(cause), Some(backlog)) if cause.needs_attention => combine(cause, backlog),
+        (Some(harmless), Some(backlog)) => combine(backlog, harmless),
+        (Some(only), None) | (None, Some(only)) => only,
+        (None, None) => normal_status(activity, now),
+    }
+}
+
+fn refused_report_status(tube: &TubeName, observed: &Observations) -> Option<QueueStatus> {
+    observed.has_refused_report.then(|| {
+        let detail = format!(
+            "Workers reported failures within the last hour, which a plain tube cannot record. \
+             Look for them in your framework, and run `trellis tubes convert '{tube}'`."
+        );
+        new_status(QueueCondition::UnrecordedFailures, true, detail)
+    })
 }
 
 /// A mistyped pointer, or a producer that cannot set keys, would otherwise disable the per-key
@@ -235,7 +322,11 @@ fn normal_status(activity: &QueueActivity, now: Timestamp) -> QueueStatus {
 }
 
 /// Returns why ready messages are not being delivered, if that is so.
-fn obstacle_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
+fn obstacle_status(
+    activity: &QueueActivity,
+    workers: &Workers,
+    now: Timestamp,
+) -> Option<QueueStatus> {
     let limit = activity
         .blocker
         .as_ref()
@@ -250,7 +341,7 @@ fn obstacle_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStat
                 .extend(limit.map(|limit| format!(" {}", limit.detail)));
             Some(stalled)
         }
-        None => limit.or_else(|| no_workers_status(activity, now)),
+        None => limit.or_else(|| workers.status(activity, now)),
     }
 }
 
@@ -523,26 +614,6 @@ fn describe_blocker(message: &MessageView, now: Timestamp) -> String {
         "" => format!("{id}, which is retried in {remaining}"),
         error => format!("{id}, which failed ({error}) and is retried in {remaining}"),
     }
-}
-
-fn no_workers_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
-    let queue = &activity.queue;
-    let was_active = activity.last_reserved != Timestamp(0)
-        && now.seconds_since(activity.last_reserved) < WORKER_GAP_S;
-    if queue.ready == 0 || queue.waiting > 0 || queue.in_flight > 0 || was_active {
-        return None;
-    }
-    if queue.ready <= activity.ready_dead_letters {
-        let detail = "The queue holds dead letters of other queues.";
-        return Some(new_status(QueueCondition::HoldsDeadLetters, false, detail));
-    }
-    let age = queue.oldest.map_or(0, |since| now.seconds_since(since));
-    let detail = "Messages are ready, but no worker is taking them.";
-    Some(new_status(
-        QueueCondition::NoWorkers,
-        age >= WORKER_GAP_S,
-        detail,
-    ))
 }
 
 fn send_error_status(refusal: QueueError) -> QueueStatus {

@@ -9,7 +9,11 @@ use trellis_queue::managed::{Resolution, TimeSeries, Totals};
 use trellis_types::{Timestamp, TubeName};
 
 use super::series;
-use crate::{context::Context, local::StateView, queues::render};
+use crate::{
+    context::Context,
+    local::StateView,
+    queues::{refused_reports::vanished_tube, render},
+};
 
 /// The number of one-minute buckets over which rates are averaged.
 const RATE_WINDOW_MINUTES: u64 = 5;
@@ -67,9 +71,16 @@ pub(crate) async fn stats(
     let result = cx.local.read_queue(&name, move |replica| {
         let view = replica.machine.queue(&queue, replica.now)?;
         let recent = queue_steps(replica, &queue, Resolution::Minute, RATE_WINDOW_MINUTES);
-        Some((view, replica.machine.tube_id(&queue)?, recent, replica.now))
+        Some((view, replica.machine.tube_id(&queue), recent, replica.now))
     });
-    let (view, tube, recent, now) = result.await?;
+    let (view, tube, recent, now) = match result.await {
+        Ok(found) => found,
+        Err(problem) => {
+            let (view, now) = vanished_tube(cx.local, &name, problem).await?;
+            (view, None, None, now)
+        }
+    };
+    let queue = render::queue(cx.local, cx.caller, &view, now).await;
     let sum = |counter: fn(&Totals) -> u64| {
         let sum: u64 = recent
             .iter()
@@ -79,7 +90,9 @@ pub(crate) async fn stats(
         (sum as f64 / rate_window_minutes(now) * 10.0).round() / 10.0
     };
     let data_plane = cx.local.node()?.data_plane();
-    let times = data_plane.queue_metrics(|metrics| metrics.recent(tube, now));
+    let times = tube
+        .map(|tube| data_plane.queue_metrics(|metrics| metrics.recent(tube, now)))
+        .unwrap_or_default();
     Ok(Stats {
         wait: percentiles(&times.wait),
         run: percentiles(&times.run),
@@ -97,7 +110,7 @@ pub(crate) async fn stats(
             retried_as_copy: sum(|totals| totals.retried_as_copy),
             postponed: sum(|totals| totals.postponed),
         }),
-        queue: render::queue(cx.local, cx.caller, &view, now),
+        queue,
     })
 }
 
@@ -128,7 +141,10 @@ pub(crate) async fn series(
         replica.machine.tube_id(&name)?;
         Some((queue_steps(replica, &name, resolution, count), replica.now))
     });
-    let (steps, now) = result.await?;
+    let (steps, now) = match result.await {
+        Ok(found) => found,
+        Err(problem) => (None, vanished_tube(cx.local, &queue, problem).await?.1),
+    };
     let steps = steps.unwrap_or_else(|| series::empty_steps(resolution, count, now));
     let mut series = series::render(steps, resolution, cx.local.calendar(now)?);
     series::add_samples(&mut series, cx.local.node()?, &[queue], resolution, now);

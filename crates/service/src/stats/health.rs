@@ -4,16 +4,18 @@
 use std::{cell::RefCell, cmp::Reverse, collections::BTreeMap};
 
 use trellis_api::{queues::QueueSummary, status::QueueCondition};
-use trellis_node::{Node, UnusedTubes};
+use trellis_node::{Node, UnusedTubes, WorkerCensus};
 
 use crate::{QueueFilter, QueueOrder, list_page};
 use trellis_push::{OutgoingMode, Push, Schedule};
 use trellis_queue::managed::DocumentKind;
 
-use crate::queues::status::add_statuses;
+use crate::{auth::access::Caller, queues::status::add_statuses};
 
 /// The most queues that are named for each condition, which bounds the number of time series.
 const NAMED_PER_CONDITION_MAX: usize = 100;
+/// The most queues whose workers are reported, for the same reason.
+const WORKER_COUNTS_MAX: usize = 1_000;
 
 /// The state of this group's queues and schedules, as one node has applied it.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +24,8 @@ pub struct QueueHealth {
     pub conditions: Vec<(QueueCondition, u64)>,
     /// The queues and plain tubes that need attention, up to a limit for each condition.
     pub needing_attention: Vec<(String, QueueCondition)>,
+    /// The number of workers of the oldest queues and plain tubes, where it is known.
+    pub workers_by_queue: Vec<(String, u64)>,
     /// The longest wait of a ready message in seconds, except in queues that are paused or have
     /// only dead letters.
     pub backlog_age_s: u64,
@@ -39,14 +43,14 @@ pub struct QueueHealth {
 
 impl QueueHealth {
     /// Visits every queue, which blocks for some milliseconds if there are many.
-    pub fn collect(node: &Node, push: &Push) -> Self {
+    pub fn collect(node: &Node, push: &Push, census: &WorkerCensus) -> Self {
         let health = RefCell::new(Self {
             conditions: QueueCondition::ALL.map(|condition| (condition, 0)).to_vec(),
             ..Self::default()
         });
         let named = RefCell::new(BTreeMap::<QueueCondition, usize>::new());
         let consume = |queues: &mut Vec<QueueSummary>| {
-            add_statuses(node, Some(push), queues);
+            add_statuses(node, Some(push), census, &Caller::node(), queues);
             let (mut health, mut named) = (health.borrow_mut(), named.borrow_mut());
             for queue in queues.drain(..) {
                 health.add(&queue);
@@ -110,6 +114,11 @@ impl QueueHealth {
         if queue.failed_jobs > 0 {
             self.failed_jobs_by_queue
                 .push((queue.name.clone(), queue.failed_jobs));
+        }
+        if let Some(workers) = queue.workers
+            && self.workers_by_queue.len() < WORKER_COUNTS_MAX
+        {
+            self.workers_by_queue.push((queue.name.clone(), workers));
         }
         if queue.pause_left_s == 0 && queue.ready > queue.ready_dead_letters {
             self.backlog_age_s = self

@@ -30,6 +30,7 @@ pub(super) fn render(
         Step {
             at: format_seconds(i64::try_from(start_ms / 1_000).unwrap_or_default()),
             counts: totals.into(),
+            done_in_plain_tubes: 0,
             ready: 0,
             oldest_age_s: 0,
         }
@@ -69,6 +70,7 @@ pub(super) fn add_samples(
             if let Some(step) = index.and_then(|index| series.steps.get_mut(index as usize)) {
                 step.counts.sent += u64::from(sample.puts);
                 step.counts.done += u64::from(sample.deletes);
+                step.done_in_plain_tubes += u64::from(sample.deletes);
                 step.ready += u64::from(sample.ready);
                 step.oldest_age_s = step.oldest_age_s.max(sample.oldest_age_s.into());
             }
@@ -115,6 +117,7 @@ pub(crate) fn of_all_queues(node: &Node, range: Range, visible: impl Fn(&str) ->
 pub(crate) fn add(series: &mut Series, other: &Series) {
     for (step, other) in series.steps.iter_mut().rev().zip(other.steps.iter().rev()) {
         step.counts = Totals::from(step.counts).plus(&other.counts.into()).into();
+        step.done_in_plain_tubes += other.done_in_plain_tubes;
         step.ready += other.ready;
         step.oldest_age_s = step.oldest_age_s.max(other.oldest_age_s);
     }

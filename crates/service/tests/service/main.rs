@@ -16,4 +16,5 @@ mod provisional;
 mod settings;
 mod shares;
 mod sqs_settings;
+mod statuses;
 mod webhooks;

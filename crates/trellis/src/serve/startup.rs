@@ -69,6 +69,7 @@ pub(super) async fn run(
         node: Arc::clone(&node_slot),
         push: Arc::clone(&push),
         quarantine: quarantine.clone(),
+        runtime: Handle::current(),
         errors: frontend.errors(),
         connections_max: settings.connections_max,
         backups: backups.clone(),

@@ -24,7 +24,7 @@ use trellis_testkit::{
 };
 
 /// Fields that depend on the time, on connections, or on what the running process has measured.
-const VOLATILE: [&str; 17] = [
+const VOLATILE: [&str; 19] = [
     "started_at",
     "complete_since",
     "summary",
@@ -39,6 +39,8 @@ const VOLATILE: [&str; 17] = [
     "per_minute",
     "operations_today",
     "waiting",
+    "workers",
+    "workers_found",
     "workers_wanted",
     "examined",
     // A restore resets this count, so `level_6` checks it separately.

@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use trellis_queue::managed::{Policy, Totals};
+use trellis_queue::managed::{Policy, Rate, Totals};
 use trellis_types::{JobId, Seconds};
 
 use super::*;
@@ -83,11 +83,15 @@ fn after(outcomes: &str) -> QueueActivity {
 }
 
 fn status_of(activity: &QueueActivity) -> QueueStatus {
+    status_with(activity, &Observations::default())
+}
+
+fn status_with(activity: &QueueActivity, observed: &Observations) -> QueueStatus {
     let webhook = WebhookState {
         outgoing: OutgoingMode::On,
         error: None,
     };
-    status(activity, &webhook, NOW)
+    status(activity, &webhook, observed, NOW)
 }
 
 #[test]
@@ -224,10 +228,6 @@ fn postponed_jobs_need_attention_only_after_minutes_without_a_result() {
 
 #[test]
 fn an_unread_key_is_reported_for_an_hour() {
-    let webhook = WebhookState {
-        outgoing: OutgoingMode::On,
-        error: None,
-    };
     for (age_s, code) in [
         (3_599, QueueCondition::MissingKeys),
         (3_600, QueueCondition::Idle),
@@ -236,6 +236,127 @@ fn an_unread_key_is_reported_for_an_hour() {
             key_unread_at: Some(ago(age_s)),
             ..empty_queue()
         };
-        assert_eq!(status(&activity, &webhook, NOW).code, code);
+        assert_eq!(status_of(&activity).code, code);
     }
+}
+
+fn with_backlog(ready: u64, wait_s: u64) -> QueueActivity {
+    let mut activity = empty_queue();
+    activity.queue.ready = ready;
+    activity.queue.oldest = Some(ago(wait_s));
+    activity
+}
+
+#[test]
+fn no_workers_means_that_every_node_has_found_none() {
+    use QueueCondition::{NoWorkers, WorkersBusy, WorkersInactive, WorkersUnknown};
+
+    let high = TubeName::parse(b"high").unwrap();
+    for (count, is_busy, is_complete, first_round_tubes, wait_s, expected) in [
+        (0, false, true, None, 10, (NoWorkers, true, Some(0))),
+        (0, false, true, Some(1), 9, (NoWorkers, false, Some(0))),
+        (0, false, true, Some(2), 10, (WorkersUnknown, true, None)),
+        (0, false, false, None, 10, (WorkersUnknown, true, None)),
+        (2, false, true, None, 10, (WorkersInactive, true, Some(2))),
+        (2, true, true, None, 59, (WorkersBusy, false, Some(2))),
+        (2, true, false, None, 60, (WorkersBusy, true, None)),
+    ] {
+        let mut activity = with_backlog(1, wait_s);
+        activity.last_reserved = ago(600);
+        let name = activity.queue.name.clone();
+        let mut census = WorkerCensus {
+            is_complete,
+            first_round: first_round_tubes.map(|tubes| (tubes, high.clone())),
+            ..WorkerCensus::default()
+        };
+        let found = census.tubes.entry(name.clone()).or_default();
+        found.count = count;
+        if is_busy {
+            found.busy_with.insert(high.clone());
+        }
+        let observed = Observations {
+            workers: Workers::of(&name, &census, false, Visibility::default()),
+            ..Observations::default()
+        };
+        let status = status_with(&activity, &observed);
+        assert_eq!(
+            (
+                status.code,
+                status.needs_attention,
+                observed.workers.count()
+            ),
+            expected
+        );
+        assert_eq!(
+            status.detail.contains("`high`"),
+            is_busy || first_round_tubes.is_some()
+        );
+
+        activity.queue.managed.as_mut().unwrap().dead_letter_sources = 1;
+        assert!(!status_with(&activity, &observed).needs_attention);
+    }
+}
+
+#[test]
+fn a_backlog_needs_attention_while_its_wait_grows_or_a_key_floods_it() {
+    for (ready, wait_s, earlier_wait_s, of_key, expected) in [
+        (500, 59, 0, 250, QueueCondition::Active),
+        (500, 60, 0, 250, QueueCondition::BacklogGrowing),
+        (500, 300, 300, 0, QueueCondition::Active),
+        (9, 300, 0, 9, QueueCondition::Active),
+        (99, 1, 0, 99, QueueCondition::Active),
+        (500, 1, 0, 251, QueueCondition::Flooded),
+    ] {
+        let mut observed = Observations {
+            longest_key: Some(("umbrella".to_owned(), of_key)),
+            ..Observations::default()
+        };
+        observed.workers.found.earlier_wait_s = earlier_wait_s;
+        let status = status_with(&with_backlog(ready, wait_s), &observed);
+        assert_eq!(status.code, expected, "{ready} for {wait_s} s");
+        assert_eq!(status.needs_attention, expected != QueueCondition::Active);
+    }
+}
+
+#[test]
+fn a_backlog_hides_no_cause_and_is_not_reported_if_it_is_intended() {
+    const RATE: Option<Rate> = Some(Rate {
+        deliveries: 1,
+        per: Seconds(1),
+        burst: 1,
+    });
+    let check = |change: fn(&mut QueueActivity), code: QueueCondition, is_reported: bool| {
+        let mut activity = with_backlog(500, 300);
+        change(&mut activity);
+        let status = status_of(&activity);
+        assert_eq!(
+            (status.code, status.detail.contains("growing")),
+            (code, is_reported)
+        );
+    };
+    check(
+        |queue| queue.recent.dropped = 1,
+        QueueCondition::Dropping,
+        true,
+    );
+    check(
+        |queue| queue.blocker = Some(DeliveryBlocker::Concurrency(1)),
+        QueueCondition::BacklogGrowing,
+        true,
+    );
+    check(
+        |queue| queue.queue.paused = Some(5),
+        QueueCondition::Paused,
+        false,
+    );
+    check(
+        |queue| queue.queue.managed.as_mut().unwrap().policy.rate = RATE,
+        QueueCondition::Active,
+        false,
+    );
+    check(
+        |queue| queue.queue.managed.as_mut().unwrap().dead_letter_sources = 1,
+        QueueCondition::Active,
+        false,
+    );
 }

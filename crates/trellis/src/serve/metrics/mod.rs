@@ -7,13 +7,14 @@ mod tubes;
 
 use std::{
     fs,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, mpsc},
+    time::Duration,
 };
 
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 use trellis_beanstalk::{Clients, ErrorReplies};
 use trellis_http::Metrics;
-use trellis_node::{Counters, Node, cluster::Status};
+use trellis_node::{Counters, Node, WorkerCensus, cluster::Status};
 use trellis_push::Push;
 use trellis_service::{AccessFile, QueueHealth, earliest_token_expiry};
 use trellis_tls::{PortMetrics, PortMonitor};
@@ -25,6 +26,8 @@ use super::{backups::BackupSource, security::SecurityInspector};
 /// The number of tubes that a scrape inspects, in order of creation. The state machine is locked
 /// meanwhile, which takes a fraction of a millisecond at this limit.
 const SCANNED_TUBES_MAX: usize = 1_000;
+/// How long a scrape waits for the count of workers. It must respond even if the node is stuck.
+const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Collects a node's metrics for each scrape. It exists before the node has started.
 pub(super) struct MetricsCollector {
@@ -34,6 +37,8 @@ pub(super) struct MetricsCollector {
     pub(super) push: Arc<OnceLock<Push>>,
     /// Why the data directory is quarantined, if that keeps the node from starting.
     pub(super) quarantine: watch::Receiver<Option<String>>,
+    /// The runtime of the peer connections.
+    pub(super) runtime: Handle,
     /// The error replies of the beanstalkd frontend.
     pub(super) errors: Arc<ErrorReplies>,
     /// The connection limit of the beanstalkd frontend.
@@ -128,7 +133,8 @@ impl MetricsCollector {
         queues.add_workers_wanted(metrics, data_plane, cluster_time);
         queues.add_to(metrics);
         if let Some(push) = self.push.get() {
-            queues::add_health(metrics, &QueueHealth::collect(node, push));
+            let census = self.count_workers(node);
+            queues::add_health(metrics, &QueueHealth::collect(node, push, &census));
         }
         if let Some(expiry) = earliest_token_expiry(data_plane, self.access_file.as_ref()) {
             metrics.gauge(
@@ -137,6 +143,17 @@ impl MetricsCollector {
                 expiry,
             );
         }
+    }
+
+    fn count_workers(&self, node: &Node) -> Arc<WorkerCensus> {
+        let (sender, receiver) = mpsc::channel();
+        let data_plane = node.data_plane().clone();
+        self.runtime.spawn(async move {
+            let census = data_plane.count_workers().await;
+            // Sending fails only if the scrape has stopped waiting.
+            let _ = sender.send(census);
+        });
+        receiver.recv_timeout(CENSUS_TIMEOUT).unwrap_or_default()
     }
 
     /// Returns the metrics of a process that has no node, because it is starting or quarantined.

@@ -89,6 +89,14 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
         health.is_outgoing_paused,
     );
 
+    metrics.gauge_family(
+        "queue_workers",
+        "Workers of a queue or plain tube on all nodes; omitted while that is unknown",
+        health
+            .workers_by_queue
+            .iter()
+            .map(|(queue, count)| ([("queue", queue.as_str())], *count)),
+    );
     let statuses: Vec<_> = health
         .conditions
         .iter()
