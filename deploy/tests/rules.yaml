@@ -332,6 +332,27 @@ tests:
           - {labels: '{alertname="TrellisQueueStalled", queue="video"}', value: 1}
           - {labels: '{alertname="TrellisJobsFailed", queue="payments"}', value: 1}
 
+  - name: busy workers are not reported as stopped, and a plain tube's failures alert
+    interval: 1m
+    input_series:
+      - {series: 'trellis_build_info{job="q", instance="a", version="1"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="default", status="backlog_growing"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="tenants", status="flooded"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="low", status="workers_busy"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="frozen", status="workers_inactive"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="unseen", status="workers_unknown"}', values: 1x30}
+      - {series: 'trellis_queue_status{job="q", instance="a", queue="exports", status="unrecorded_failures"}', values: 1x30}
+    promql_expr_test:
+      - expr: count by (alertname, queue) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TrellisBacklogGrowing", queue="default"}', value: 1}
+          - {labels: '{alertname="TrellisBacklogGrowing", queue="tenants"}', value: 1}
+          - {labels: '{alertname="TrellisBacklogGrowing", queue="low"}', value: 1}
+          - {labels: '{alertname="TrellisQueueStalled", queue="frozen"}', value: 1}
+          - {labels: '{alertname="TrellisQueueStalled", queue="unseen"}', value: 1}
+          - {labels: '{alertname="TrellisFailuresUnrecorded", queue="exports"}', value: 1}
+
   - name: the tolerance alerts if it is 0 or unknown; each job is one case
     interval: 1m
     input_series:

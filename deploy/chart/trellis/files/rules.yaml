@@ -208,12 +208,25 @@ groups:
           summary: A noticeable share of the jobs of queue {{ $labels.queue }} in {{ $labels.job }} has failed
           runbook_url: docs/runbooks/TrellisJobsFailed.md
       - alert: TrellisQueueStalled
-        expr: max by (namespace, job, queue) (trellis_queue_status{status=~"stalled|no_workers"}) == 1
+        expr: max by (namespace, job, queue) (trellis_queue_status{status=~"stalled|no_workers|workers_inactive|workers_unknown"}) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: Queue {{ $labels.queue }} in {{ $labels.job }} has ready messages, but delivers none
           runbook_url: docs/runbooks/TrellisQueueStalled.md
+      - alert: TrellisBacklogGrowing
+        expr: max by (namespace, job, queue) (trellis_queue_status{status=~"backlog_growing|flooded|workers_busy"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The workers of queue {{ $labels.queue }} in {{ $labels.job }} do not keep up
+          runbook_url: docs/runbooks/TrellisBacklogGrowing.md
+      - alert: TrellisFailuresUnrecorded
+        expr: max by (namespace, job, queue) (trellis_queue_status{status="unrecorded_failures"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: Workers report failures in the plain tube {{ $labels.queue }} in {{ $labels.job }}, which cannot record them
+          runbook_url: docs/runbooks/TrellisFailuresUnrecorded.md
       - alert: TrellisDeadLettersGrowing
         expr: max by (namespace, job) (trellis_dead_letters) > max by (namespace, job) (trellis_dead_letters offset 15m)
         labels: {severity: warning}
