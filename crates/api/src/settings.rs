@@ -68,6 +68,10 @@ pub struct Settings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = u64, required = false)]
     pub history_bytes: Option<u64>,
+    /// Seconds for which unresolved failed jobs are kept. Omitted if `history_s` applies to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u32, required = false)]
+    pub failed_history_s: Option<u32>,
     /// Where new messages have their key, labels and deduplication ID. Omitted if it is not set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = FromBody, required = false)]
@@ -163,8 +167,12 @@ patch! {
         /// Seconds for which finished messages and attempts are kept; null deletes the history.
         /// Requires feature level 3.
         history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
-        /// Maximum size of the message history; the oldest part is deleted first. Default: 1 GiB.
+        /// Maximum size of the message history; failed jobs are deleted last. Default: 1 GiB.
         history_bytes: Option<u64> = 65_536..=JSON_INTEGER_MAX,
+        /// Seconds for which unresolved failed jobs are kept; at least `history_s`. With null,
+        /// `history_s` applies to them. A change that has `history_s` but omits this resets it to
+        /// null. Requires feature level 7.
+        failed_history_s: Option<u32> = 1..=RETENTION_SECONDS_MAX,
         /// Where new messages have their key, labels and deduplication ID; null removes all three.
         /// Requires feature level 5.
         from_body: Option<FromBody>,
@@ -248,6 +256,7 @@ impl ChangedSettings {
             closed,
             history_s,
             history_bytes,
+            failed_history_s,
             from_body,
             // These are stored in the queue's annotations.
             sqs: _,
@@ -259,6 +268,18 @@ impl ChangedSettings {
             rate: key_rate,
             max_messages: key_max_messages,
         } = per_key.unwrap_or_default();
+        let history = history_s.map_or(base.history, |age| age.map(Seconds));
+        let failed_history = match failed_history_s {
+            Some(age) => age.map(Seconds),
+            // A user who sets one period expects that no record stays longer, even if a conversion
+            // has chosen a week for failed jobs.
+            None if history_s.is_some() => None,
+            None => base.failed_history,
+        };
+        if failed_history.is_some() && failed_history < history {
+            let detail = "failed_history_s must be at least history_s; shorten both";
+            return Err(Problem::contradiction("failed_history_s", detail));
+        }
         Ok(Policy {
             max_retries: max_retries.unwrap_or(base.max_retries),
             retry_delay: retry_delay_s.map_or(base.retry_delay, Seconds),
@@ -288,7 +309,8 @@ impl ChangedSettings {
                 messages_max: key_max_messages.unwrap_or(base.per_key.messages_max),
             },
             closed: closed.unwrap_or(base.closed),
-            history: history_s.map_or(base.history, |age| age.map(Seconds)),
+            history,
+            failed_history,
             history_bytes: history_bytes.unwrap_or(base.history_bytes),
             from_body: match from_body {
                 Some(Some(change)) => change.apply(base.from_body.as_deref())?,
@@ -355,6 +377,7 @@ impl From<&Policy> for Settings {
             closed,
             history,
             history_bytes,
+            failed_history,
             from_body,
         } = policy.clone();
 
@@ -383,6 +406,7 @@ impl From<&Policy> for Settings {
             },
             closed,
             history_s: history.map(|age| age.0),
+            failed_history_s: failed_history.map(|age| age.0),
             history_bytes,
             from_body: from_body.as_deref().map(FromBody::from),
         }
@@ -473,6 +497,26 @@ mod tests {
             let change = changes(&format!(r#"{{"from_body": {rule}}}"#));
             assert!(change.is_err(), "{rule}");
         }
+    }
+
+    #[test]
+    fn a_period_that_is_set_later_also_limits_failed_jobs() {
+        let apply = |json: &str, base: &Policy| changes(json).expect("settings").apply(base);
+        let converted = apply(
+            r#"{"history_s": 60, "failed_history_s": 600}"#,
+            &Policy::default(),
+        )
+        .expect("valid settings");
+        for (json, period) in [
+            (r#"{"history_bytes": 65536}"#, Some(600)),
+            (r#"{"history_s": 60}"#, Some(60)),
+            (r#"{"history_s": null}"#, None),
+            (r#"{"failed_history_s": 90}"#, Some(90)),
+        ] {
+            let policy = apply(json, &converted).expect(json);
+            assert_eq!(policy.failed_job_period(), period.map(Seconds), "{json}");
+        }
+        assert!(apply(r#"{"failed_history_s": 59}"#, &converted).is_err());
     }
 
     #[test]

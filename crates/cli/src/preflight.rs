@@ -171,6 +171,21 @@ pub fn preview(
     })
 }
 
+/// Returns whether the group of `queue` accepts `failed_history_s`. Asking never raises the level.
+pub fn supports_failed_history(client: &Client, queue: &str) -> Result<bool, ClientError> {
+    let change = parse_body(r#"{"settings": {"history_s": 1, "failed_history_s": 1}}"#)?;
+    let Err(error) = client.call(&PreviewQueue::request(queue_name(queue)?, change)) else {
+        return Ok(true);
+    };
+    match error.code() {
+        // An earlier release refuses the field as unknown, or lacks the route.
+        Some(Code::UpgradeUnfinished | Code::Malformed | Code::RouteNotFound) => Ok(false),
+        // The caller's own preview reports this, or tolerates it in a dry run.
+        Some(Code::NotAllowed) => Ok(false),
+        _ => Err(error),
+    }
+}
+
 /// Estimates how many messages a retention discards, for a node without the preview route. Such a
 /// node can only count messages by the time since they were sent.
 fn estimate_discards(client: &Client, queue: &str, retention: u64) -> Result<Preview, ClientError> {

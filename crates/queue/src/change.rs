@@ -5,7 +5,7 @@ use trellis_types::{JobId, NodeId, SessionId, SessionKey};
 
 use crate::{
     TubeId,
-    managed::{DocumentId, MessageGroupId, Resolution, SegmentRecord},
+    managed::{DocumentId, FailedJobMove, MessageGroupId, Resolution, SegmentRecord},
 };
 
 /// One effect of `apply` on the state. The store and other consumers follow the state through these
@@ -24,6 +24,9 @@ pub enum Change {
     /// A record of message history. It is deleted together with the row of its segment. If the
     /// record keeps a body, the store copies the job's body into it.
     HistoryRecord(Box<SegmentRecord>),
+    /// Failed jobs move between history segments. The store must first write the records of the
+    /// source, whose row the same outcome deletes.
+    FailedJobMove(FailedJobMove),
 }
 
 /// The key of one [`Row`](crate::Row) of the replicated state. Every put creates several keys, so a

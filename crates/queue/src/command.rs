@@ -172,6 +172,7 @@ impl Command {
                 (Feature::ProvisionalLeases, settle.is_confirmation()),
                 (Feature::FailureReports, settle.has_report()),
                 (Feature::FailedJobs, settle.tracks_failed_jobs()),
+                (Feature::RetainedFailedJobs, settle.retains_failed_jobs()),
             ]),
             Self::ReplaceDocument(replace) => {
                 managed_level([(Feature::Sqs, replace.kind == DocumentKind::Task)])

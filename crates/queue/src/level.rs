@@ -191,6 +191,10 @@ features! {
     ScopedReports = 6,
     /// Every node can check the rights of beanstalkd clients (ADR 0035). `apply` is unchanged.
     ClientRights = 6,
+
+    /// History keeps unresolved failed jobs when it deletes the records around them, and a queue
+    /// counts those that expire (ADR 0040).
+    RetainedFailedJobs = 7,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -63,7 +63,7 @@ impl AuditPolicy {
                     return None;
                 }
                 logged(
-                    Only(&["ids", "filter", "since", "until", "all", "force"]),
+                    Only(&["ids", "filter", "since", "until", "all", "force", "expired"]),
                     CountSource::FailedJobProgress,
                 )
             }

@@ -48,6 +48,25 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
 }
 
 #[test]
+fn expired_failed_jobs_need_attention_until_they_are_dismissed() {
+    let shell = with_failed_jobs(Shell::new(), 2);
+    assert_eq!(shell.get("mail")["settings"]["failed_history_s"], 604_800);
+    shell.prints("tubes convert mail --history 2h", "failed_history_s");
+    assert!(shell.get("mail")["settings"]["failed_history_s"].is_null());
+    shell.ok("queues set mail --history off --yes");
+    shell.prints("queues stats mail", "expired failed jobs: 2");
+    assert_eq!(shell.get("mail")["status"]["code"], "failed_jobs");
+
+    shell.ok("tubes convert mail");
+    shell.give_up_on("mail", &job(3));
+    shell.prints("queues dismiss mail --dry-run", "would dismiss 3 jobs");
+    shell.prints("queues dismiss mail --expired", "dismissed: 2 jobs");
+    let queue = shell.get("mail");
+    assert_eq!(queue["expired_failed_jobs"], 0);
+    assert_eq!(queue["failed_jobs"], 1);
+}
+
+#[test]
 fn no_form_of_retry_repeats_work() {
     check_retries(Shell::new());
 }

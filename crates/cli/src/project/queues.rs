@@ -22,6 +22,9 @@ use crate::{
     queues::retry_summary,
 };
 
+const HISTORY: &str = "history_s";
+const FAILED_HISTORY: &str = "failed_history_s";
+
 /// Validates the change of each queue, including dead-letter queues that the file only mentions.
 /// Returns the steps in the order in which to apply them, and warnings about messages that they
 /// discard.
@@ -65,12 +68,16 @@ fn plan_queue(
     name: &str,
     dry_run: bool,
 ) -> Result<(Step, Option<Impact>), ClientError> {
-    let desired = project
+    let mut desired = project
         .queues
         .get(name)
         .map(|entry| entry.fields.clone())
         .unwrap_or_default();
     let mut current = client.queue(name)?.map(to_file_form).unwrap_or_default();
+    // A file that declares only the period of history limits failed jobs to that period too.
+    if desired.contains_key(HISTORY) && !current[FAILED_HISTORY].is_null() {
+        desired.entry(FAILED_HISTORY).or_insert(Value::Null);
+    }
     let mut step = Step::diff(name, desired.clone(), &current);
     if step.change == Change::None {
         return Ok((step, None));
@@ -146,7 +153,14 @@ fn proposed_change(project: &Project, step: &Step) -> Result<ProposedChange, Cli
     // Converting a queue for SQS changes settings that the request omits, so then all the file's
     // settings are sent.
     let sends_all = step.settings.contains_key("sqs");
-    settings.retain(|key, _| step.settings.contains_key(key) || (sends_all && key != CONSUMER));
+    // The two periods are sent together, because the first resets the second.
+    let is_period = |key: &str| key == HISTORY || key == FAILED_HISTORY;
+    let sends_periods = step.settings.keys().any(|key| is_period(key));
+    settings.retain(|key, _| {
+        step.settings.contains_key(key)
+            || (sends_all && key != CONSUMER)
+            || (sends_periods && is_period(key))
+    });
     let mut consumer = settings.remove(CONSUMER);
     // The consumer repeats the file's concurrency limit, which adding or removing a webhook could
     // otherwise change.

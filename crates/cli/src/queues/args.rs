@@ -344,6 +344,10 @@ pub struct DismissArgs {
     state: Option<String>,
     #[command(flatten)]
     pub(super) subset: SubsetArgs,
+    /// Dismiss only the failed jobs that have expired from history, without asking for
+    /// confirmation.
+    #[arg(long, conflicts_with_all = ["ids", "limit", "key", "labels", "name", "text", "error", "cause", "since", "until"])]
+    pub(super) expired: bool,
     #[command(flatten)]
     pub(super) period: PeriodArgs,
     #[command(flatten)]

@@ -22,12 +22,14 @@ use crate::{
     confirm::{ConfirmArgs, accept_loss, confirmed},
     exit::{Exit, Failure},
     output::{notice, print, setting_change, setting_text, shell_word},
-    preflight::{Impact, all_settings, dead_letter_order, preview},
+    preflight::{Impact, all_settings, dead_letter_order, preview, supports_failed_history},
     sqs_attributes::SQS,
 };
 
 /// The default history retention that `trellis tubes convert` sets: one day.
 const HISTORY_DEFAULT_S: u32 = 86_400;
+/// Failed jobs then stay for a week, so that those of a weekend are still there afterwards.
+const FAILED_HISTORY_DEFAULT_S: u32 = 7 * 86_400;
 
 /// Runs `trellis queues create`.
 pub(crate) fn create(
@@ -84,15 +86,22 @@ pub(super) fn convert(
     confirm: &ConfirmArgs,
     common: &CommonArgs,
 ) -> Result<(), Failure> {
-    let (client, settings) = (
-        common.connect()?,
-        SettingsArgs::like_a_tube(history_s.unwrap_or(HISTORY_DEFAULT_S)),
-    );
+    let client = common.connect()?;
+    let like_a_tube = || SettingsArgs::like_a_tube(history_s.unwrap_or(HISTORY_DEFAULT_S));
+    // A period that the user has chosen applies to failed jobs too.
+    let failed_history = |name: &str| -> Result<Option<u32>, ClientError> {
+        let gets_default = history_s.is_none() && supports_failed_history(&client, name)?;
+        Ok(gets_default.then_some(FAILED_HISTORY_DEFAULT_S))
+    };
     let Some(prefix) = pattern.strip_suffix('*') else {
-        let settings = match client.settings(pattern)? {
-            Some(current) => repeated_conversion(pattern, &current, history_s)?,
-            None => settings,
+        let current = client.settings(pattern)?;
+        let mut settings = match &current {
+            Some(current) => repeated_conversion(pattern, current, history_s)?,
+            None => like_a_tube(),
         };
+        if current.is_none_or(|current| current.history_s.is_none()) {
+            settings = settings.with_failed_history(failed_history(pattern)?);
+        }
         return set(pattern, &settings, confirm, common);
     };
     let tubes = all_queues(&client, prefix)?;
@@ -111,11 +120,23 @@ pub(super) fn convert(
         ));
         return Ok(());
     }
-    let plan = Plan::check(&client, &names, &settings, Mode::Create)?;
+    // The tubes can be in shards with different feature levels.
+    let mut by_period = BTreeMap::<_, (SettingsArgs, Vec<String>)>::new();
+    for name in &names {
+        let period = failed_history(name)?;
+        let (_, names) = by_period
+            .entry(period)
+            .or_insert_with(|| (like_a_tube().with_failed_history(period), Vec::new()));
+        names.push(name.clone());
+    }
+    let mut plans = Vec::new();
+    for (settings, names) in by_period.values() {
+        plans.push(Plan::check(&client, names, settings, Mode::Create)?);
+    }
     if !confirm.dry_run {
         confirmed(&format!("convert {}", names.join(", ")), confirm)?;
     }
-    plan.run(confirm, common)
+    plans.iter().try_for_each(|plan| plan.run(confirm, common))
 }
 
 /// Returns the settings that `tubes convert` changes if the tube is already a queue. Fails if the
@@ -322,6 +343,11 @@ impl<'a> Plan<'a> {
                     .for_each(|part| compare(&format!("{name}.{part}"), &old[part], &new[part])),
                 None => compare(name, old, new),
             }
+        }
+        // Setting only the period of history resets that of failed jobs.
+        if !is_new && self.changes.history_s.is_some() && self.changes.failed_history_s.is_none() {
+            let name = "failed_history_s";
+            compare(name, &before[name], &Value::Null);
         }
         if self.changes.sqs.is_some() && before[SQS].is_null() {
             changes.insert(0, "for SQS clients".to_owned());

@@ -97,9 +97,13 @@ pub struct SettingsArgs {
     /// deletes the history.
     #[arg(long, value_name = "TIME", value_parser = history)]
     history: Option<Limit<u32>>,
-    /// Maximum size of the history; the oldest part is deleted first. Default: 1GiB.
+    /// Maximum size of the history; failed jobs are deleted last. Default: 1GiB.
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     history_bytes: Option<u64>,
+    /// Keep unresolved failed jobs for this long, such as 7d. Default: as long as --history, which
+    /// also resets this setting.
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    failed_history: Option<u32>,
     /// Make it a queue for SQS clients: unlimited retries without a delay, and FIFO order if its
     /// name ends with .fifo. A new queue also gets the retention of SQS, 4 days.
     #[arg(long)]
@@ -140,6 +144,14 @@ impl SettingsArgs {
         Self {
             history: history_s.map(Some),
             ..Self::default()
+        }
+    }
+
+    /// Sets how long failed jobs are kept. With `None`, the period of history applies to them.
+    pub(super) fn with_failed_history(self, failed_history: Option<u32>) -> Self {
+        Self {
+            failed_history,
+            ..self
         }
     }
 
@@ -187,6 +199,7 @@ impl SettingsArgs {
             closed,
             history,
             history_bytes,
+            failed_history,
             sqs,
             ref sqs_attribute,
         } = *self;
@@ -222,6 +235,7 @@ impl SettingsArgs {
             closed,
             history_s: history,
             history_bytes: history_bytes.map(Some),
+            failed_history_s: failed_history.map(Some),
             sqs: (sqs || !sqs_attribute.is_empty()).then(Default::default),
         })
     }
@@ -290,6 +304,7 @@ pub(crate) fn retry_summary(settings: &Settings) -> String {
         closed: _,
         history_s: _,
         history_bytes: _,
+        failed_history_s: _,
         from_body: _,
     } = settings;
     let final_action = match (dead_letter_queue, exhausted) {

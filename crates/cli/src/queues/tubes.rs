@@ -115,7 +115,8 @@ pub enum JobsCommand {
     Convert {
         /// Tube name, or a pattern such as 'mail.*' for all existing tubes with that prefix.
         tube: String,
-        /// How long finished jobs are kept: seconds, or 2h, 7d. Default: 24h, or the current value.
+        /// How long finished jobs are kept: seconds, or 2h, 7d. Default: the current value, or 24h
+        /// and 7d for unresolved failed jobs.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         history: Option<u32>,
         #[command(flatten)]

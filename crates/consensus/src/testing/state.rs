@@ -12,7 +12,7 @@ use futures::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::Notify;
-use trellis_queue::{Change, Key, Machine, Row};
+use trellis_queue::{Change, Key, Machine, Row, managed::FailedJobMove};
 use trellis_rpc::{
     codec::{decode_row, encode_row, history},
     pb,
@@ -85,11 +85,27 @@ struct Window {
     rows: Vec<(Key, Option<Row>)>,
     bodies: Vec<(JobId, Bytes)>,
     records: HistoryRecords,
+    moves: Vec<FailedJobMove>,
 }
 
 impl Window {
     fn write_records(&self, stored: &mut HistoryRecords) {
         stored.extend(self.records.clone());
+        for moved in &self.moves {
+            let mut copies = HistoryRecords::new();
+            history::move_failed_jobs(
+                *moved,
+                |keys, visit| HistorySource::scan(&*stored, keys, visit),
+                |record, body| {
+                    history::encode(record, body, |key, value| {
+                        copies.insert(key, value.into());
+                    });
+                    Ok(())
+                },
+            )
+            .expect("valid history records");
+            stored.extend(copies);
+        }
         for (key, row) in &self.rows {
             if let (Key::HistorySegment(number), None) = (key, row) {
                 let keys = history::segment_key_range(*number);
@@ -300,6 +316,7 @@ impl StateStore for MemoryState {
             rows: Vec::new(),
             bodies: Vec::new(),
             records: HistoryRecords::new(),
+            moves: Vec::new(),
         };
         for job in std::mem::take(&mut inner.deleted_jobs) {
             inner.bodies.remove(&job);
@@ -322,6 +339,7 @@ impl StateStore for MemoryState {
                         window.records.insert(key, value.into());
                     });
                 }
+                Change::FailedJobMove(moved) => window.moves.push(moved),
                 Change::Row(key) => {
                     let row = machine.row(key);
                     if let (Key::Job(job), None) = (key, &row) {

@@ -84,7 +84,8 @@ impl Machine {
             ),
             (
                 "the history segments differ from their rows",
-                self.history_segments == rebuilt.history_segments,
+                self.history_segments == rebuilt.history_segments
+                    && self.retained_segments == rebuilt.retained_segments,
             ),
             (
                 "work is pending between applies",

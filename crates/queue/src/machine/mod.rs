@@ -84,8 +84,10 @@ pub struct Machine {
     dead_letters: DeadLetterIndex,
     dedup_records: DedupTable,
     documents: DocumentTable,
-    /// The queue of each history segment, by segment number and thus oldest first.
+    /// The queue of each history segment that is not retained, by number and thus oldest first.
     history_segments: BTreeMap<u64, TubeId>,
+    /// The same for the retained segments.
+    retained_segments: BTreeMap<u64, TubeId>,
     report: EntryReport,
     /// The tubes that are managed queues.
     queue_ids: BTreeSet<TubeId>,
@@ -160,6 +162,7 @@ impl Machine {
             dedup_records: DedupTable::default(),
             documents: DocumentTable::default(),
             history_segments: BTreeMap::new(),
+            retained_segments: BTreeMap::new(),
             report: EntryReport::default(),
             queue_ids: BTreeSet::new(),
             reindexing: BTreeSet::new(),

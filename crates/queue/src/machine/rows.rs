@@ -174,13 +174,17 @@ impl Machine {
             .chain(
                 self.history_segments
                     .keys()
+                    .chain(self.retained_segments.keys())
                     .map(|number| Key::HistorySegment(*number)),
             )
             .filter_map(|key| self.managed_row(key))
     }
 
     fn segment_row(&self, number: u64) -> Option<HistorySegmentRow> {
-        let tube = *self.history_segments.get(&number)?;
+        let tube = *self
+            .history_segments
+            .get(&number)
+            .or_else(|| self.retained_segments.get(&number))?;
         let segment = *self.managed(tube)?.history.segments.get(&number)?;
         Some(HistorySegmentRow {
             tube,

@@ -316,6 +316,15 @@ impl SettleCommand {
         self.items.iter().any(is_report)
     }
 
+    pub(crate) fn retains_failed_jobs(&self) -> bool {
+        self.items.iter().any(|item| {
+            matches!(
+                item.disposition,
+                Disposition::Reviewed { .. } | Disposition::DismissExpired(_)
+            )
+        })
+    }
+
     pub(crate) fn tracks_failed_jobs(&self) -> bool {
         self.items.iter().any(|item| match &item.disposition {
             Disposition::Resolve(..) | Disposition::FailingName(_) => true,
@@ -395,9 +404,19 @@ pub enum Disposition {
     Report(FailureReport),
     /// Records that a failed job in the queue's history has been dealt with (level 6).
     Resolve(FailureResolution, CheckedExit),
-    /// Sets or clears the job name that the queue reports as failing often. Unlike the other
-    /// variants, this applies to the queue instead of one job. Requires feature level 6.
+    /// Sets or clears the job name that the queue reports as failing often. This and the following
+    /// variants apply to the queue instead of one job. Requires feature level 6.
     FailingName(Option<String>),
+    /// Records that the leader has resolved the queue's failed jobs whose later run finished before
+    /// `until`. It could not decide that for some jobs that failed before `unchecked_until` (level
+    /// 7).
+    Reviewed {
+        until: Timestamp,
+        unchecked_until: Timestamp,
+    },
+    /// Dismisses the queue's expired failed jobs, up to this value of
+    /// [`FailedJobCounters::expired`](super::FailedJobCounters::expired) (level 7).
+    DismissExpired(u64),
 }
 
 /// An error that a worker reports separately from the command that ends the delivery.

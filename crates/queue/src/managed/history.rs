@@ -7,6 +7,9 @@ use trellis_types::{JobId, Priority, Seconds, Timestamp, TubeName};
 
 use crate::{TubeId, WorkerInfo};
 
+/// The accounted size of an index entry, without its strings.
+const INDEX_BYTES: usize = 32;
+
 /// Records that a delivery has ended, that a message has left a queue, or both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryRecord {
@@ -105,6 +108,8 @@ pub struct CheckedExit {
     pub location: RecordLocation,
     /// The cluster time at which the node read the job's records.
     pub checked_at: Timestamp,
+    /// The record's [`MessageExit::stored_bytes`]. 0 below feature level 7.
+    pub bytes: u64,
 }
 
 /// Why a failed job needs no more attention.
@@ -213,6 +218,37 @@ pub struct MessageExit {
     pub keeps_body: bool,
 }
 
+impl MessageExit {
+    /// Estimates the bytes that the store writes for the body, the key and the labels. All replicas
+    /// must compute the same value, so the formula is part of feature level 3.
+    pub fn stored_bytes(&self) -> u64 {
+        let Self {
+            key,
+            labels,
+            body_bytes,
+            keeps_body,
+            // The error is counted separately, because a later report can replace it.
+            error: _,
+            // The trailer (metadata appended to the body) is counted in the body's size.
+            trailer_bytes: _,
+            // These fields are included in the fixed size of a record.
+            reason: _,
+            created: _,
+            priority: _,
+            ttr: _,
+            attempts: _,
+            failures: _,
+        } = self;
+        let labels = labels
+            .iter()
+            .flat_map(|(name, value)| [INDEX_BYTES, name.len(), value.len()]);
+        let key = key.iter().flat_map(|key| [INDEX_BYTES, key.len()]);
+        let body = usize::try_from(*body_bytes).ok().filter(|_| *keeps_body);
+        let bytes = labels.chain(key).chain(body).fold(0, usize::saturating_add);
+        u64::try_from(bytes).unwrap_or(u64::MAX)
+    }
+}
+
 /// How a message left a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExitReason {
@@ -251,7 +287,8 @@ pub struct HistorySegment {
     pub lowest_job: u64,
     /// The highest message ID among the records.
     pub highest_job: u64,
-    /// The number of records.
+    /// The position of the next record. This is the number of records, except that a retained
+    /// segment has unused positions.
     pub records: u64,
     /// The estimated size of the records, including the bodies that are kept.
     pub bytes: u64,
@@ -261,9 +298,98 @@ pub struct HistorySegment {
     /// retried, dismissed or superseded. `None` if the segment was started below feature level 6,
     /// and so neither counts nor indexes failed jobs.
     pub failed_jobs: Option<u64>,
+    pub kind: SegmentKind,
+}
+
+/// Determines what happens to a segment's failed jobs when it exceeds a limit (ADR 0040).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SegmentKind {
+    /// The segment was started below feature level 7. Its failed jobs expire with it.
+    #[default]
+    Legacy,
+    /// The segment has all records of its period. Its unresolved failed jobs will move to a
+    /// retained segment.
+    Recent(FailureSummary),
+    /// The segment has only failed jobs. A queue's retained segments precede its other ones.
+    Retained,
+}
+
+/// What `apply` must know to move the failed jobs of a segment without reading them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FailureSummary {
+    /// The number of records that have an exit, whether their job has failed or not.
+    pub exits: u64,
+    /// The sum of [`MessageExit::stored_bytes`] over the unresolved failed jobs.
+    pub exit_bytes: u64,
+    /// The size of the largest record with a failure report.
+    pub report_bytes_max: u64,
+    /// When a report last turned one of the segment's finished jobs into a failed job, or 0.
+    pub reported_at: Timestamp,
+}
+
+/// Tells the store to copy the unresolved failed jobs of a segment before it deletes that segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FailedJobMove {
+    /// The number of the recent segment that is deleted.
+    pub source: u64,
+    /// The number of the retained segment.
+    pub target: u64,
+    /// This is added to the position of each record.
+    pub offset: u64,
+}
+
+/// A queue's state for keeping failed jobs. It has the default value below feature level 7.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FailedJobCounters {
+    /// The number of failed jobs that have ever left history without a resolution.
+    pub expired: u64,
+    /// The part of `expired` that an operator has dismissed.
+    pub expired_dismissed: u64,
+    /// The leader has searched the records before this time for later runs of the failed jobs.
+    pub reviewed_until: Timestamp,
+    /// A job that failed before this time may have had a later run that the leader could not
+    /// recognize. `None` stands for the time since which history is complete.
+    pub unchecked_until: Option<Timestamp>,
+}
+
+impl FailedJobCounters {
+    /// Returns the number of expired failed jobs that have not been dismissed.
+    pub fn undismissed(&self) -> u64 {
+        self.expired.saturating_sub(self.expired_dismissed)
+    }
+}
+
+/// Whether the leader must search a queue's history for later runs of its failed jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReviewNeed {
+    /// The queue has no failed jobs, or no new records.
+    None,
+    /// There are new records.
+    Due,
+    /// New records are about to be deleted.
+    Urgent,
 }
 
 impl HistorySegment {
+    /// See [`SegmentKind::Retained`].
+    pub fn is_retained(&self) -> bool {
+        self.kind == SegmentKind::Retained
+    }
+
+    /// Returns the number of unresolved failed jobs that the segment counts.
+    pub fn unresolved(&self) -> u64 {
+        self.failed_jobs.unwrap_or(0)
+    }
+
+    /// Returns whether this is a recent segment that gained a record or a failed job at or after
+    /// `since`.
+    pub fn has_changed_since(&self, since: Timestamp) -> bool {
+        match self.kind {
+            SegmentKind::Recent(summary) => self.last_at.max(summary.reported_at) >= since,
+            SegmentKind::Legacy | SegmentKind::Retained => false,
+        }
+    }
+
     /// Returns whether the segment's ID range includes the message, so that it may contain records
     /// of it.
     pub fn covers(&self, job: JobId) -> bool {
@@ -286,6 +412,9 @@ pub struct HistorySegmentRow {
 pub struct HistoryView {
     /// All events after this time are recorded. Earlier ones may be missing.
     pub complete_since: Timestamp,
+    /// If an unresolved job failed at or after this time, no later run of it is missing from
+    /// history.
+    pub checked_since: Timestamp,
     /// The estimated size of the records.
     pub bytes: u64,
     /// Whether recording is suspended for lack of disk space.

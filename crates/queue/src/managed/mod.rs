@@ -21,8 +21,9 @@ pub use command::{
 };
 pub use dedup::{Dedup, DedupMode, hash};
 pub use history::{
-    Attempt, AttemptOutcome, CheckedExit, ExitReason, FailureResolution, HistoryRecord,
-    HistorySegment, HistorySegmentRow, HistoryView, MessageExit, RecordLocation, SegmentRecord,
+    Attempt, AttemptOutcome, CheckedExit, ExitReason, FailedJobCounters, FailedJobMove,
+    FailureResolution, FailureSummary, HistoryRecord, HistorySegment, HistorySegmentRow,
+    HistoryView, MessageExit, RecordLocation, ReviewNeed, SegmentKind, SegmentRecord,
 };
 pub use pointer::{JsonDialect, Pointer, find_values};
 pub use policy::{ExhaustedAction, PerKeyPolicy, Policy, Rate};

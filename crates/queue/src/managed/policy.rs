@@ -48,6 +48,8 @@ pub struct Policy {
     pub history: Option<Seconds>,
     /// The size limit of the queue's history (level 3). `None` uses the default.
     pub history_bytes: Option<u64>,
+    /// How long history keeps unresolved failed jobs, if that is longer than `history` (level 7).
+    pub failed_history: Option<Seconds>,
     /// Where new messages have their attributes in the body (level 5).
     pub from_body: Option<Arc<BodyRule>>,
 }
@@ -148,6 +150,11 @@ impl Policy {
             && self.exhausted == Some(ExhaustedAction::Drop)
     }
 
+    /// Returns how long history keeps an unresolved failed job, or `None` if history is off.
+    pub fn failed_job_period(&self) -> Option<Seconds> {
+        self.history.and(self.history.max(self.failed_history))
+    }
+
     /// Returns the feature level that these settings require.
     pub fn level(&self) -> u32 {
         let newest = self.clone().restrict_to(0);
@@ -184,6 +191,7 @@ impl Policy {
             closed: _,
             history,
             history_bytes,
+            failed_history,
             from_body,
         } = self;
         let mut newest = None;
@@ -199,6 +207,9 @@ impl Policy {
         }
         if !Feature::BodyRules.is_enabled_at(level) && from_body.take().is_some() {
             newest = Some((Feature::BodyRules, "from_body"));
+        }
+        if !Feature::RetainedFailedJobs.is_enabled_at(level) && failed_history.take().is_some() {
+            newest = Some((Feature::RetainedFailedJobs, "failed_history_s"));
         }
         newest
     }
@@ -224,6 +235,7 @@ impl Default for Policy {
             closed: false,
             history: None,
             history_bytes: None,
+            failed_history: None,
             from_body: None,
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use trellis_types::{JobId, Seconds, SessionId, Timestamp, TubeName};
 
-use super::{DedupMode, PerKeyPolicy, Policy};
+use super::{DedupMode, FailedJobCounters, PerKeyPolicy, Policy};
 use crate::{TubeId, WorkerInfo};
 
 /// The stored form of a queue's configuration.
@@ -96,6 +96,7 @@ pub struct Counters {
     /// happens if the body is too large, or the message is moved from another queue. 0 if it has
     /// never happened, and below feature level 6.
     pub key_unread_at: Timestamp,
+    pub failed_jobs: FailedJobCounters,
 }
 
 /// The work that remains before a queue's settings apply to all its messages (ADR 0028). It has the

@@ -59,6 +59,8 @@ pub struct QueueActivity {
     pub last_hour: Totals,
     /// The failed jobs of the last hour that are not known to be resolved.
     pub unresolved_last_hour: u64,
+    /// The failed jobs that have left history without a resolution, and are not dismissed.
+    pub expired_failed_jobs: u64,
     /// The number of minutes, up to now, during which workers have released jobs without an error
     /// but have finished none.
     pub postponing_minutes: u64,

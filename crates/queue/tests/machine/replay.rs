@@ -23,7 +23,7 @@ impl StoredState {
                 Change::Body { job, body } => {
                     self.bodies.insert(*job, body.len());
                 }
-                Change::HistoryRecord(_) => {}
+                Change::HistoryRecord(_) | Change::FailedJobMove(_) => {}
                 Change::Row(key) => match machine.row(*key) {
                     Some(row) => {
                         assert_eq!(row.key(), *key);

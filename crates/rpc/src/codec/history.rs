@@ -14,15 +14,15 @@
 //! Numbers are big-endian. Those marked `!` are inverted, so that a forward scan of a segment
 //! returns the highest message IDs first.
 
-use std::ops::Range;
+use std::{io, ops::Range};
 
 use bytes::Bytes;
 use prost::Message as _;
 use trellis_queue::{
     TubeId,
     managed::{
-        Attempt, AttemptOutcome, ExitReason, HistoryRecord, HistorySegment, HistorySegmentRow,
-        MessageExit, RecordLocation, SegmentRecord,
+        Attempt, AttemptOutcome, ExitReason, FailedJobMove, FailureSummary, HistoryRecord,
+        HistorySegment, HistorySegmentRow, MessageExit, RecordLocation, SegmentKind, SegmentRecord,
     },
 };
 use trellis_types::{JobId, Priority, Seconds, Timestamp};
@@ -140,6 +140,93 @@ pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, 
         let labels = labels.map(|(name, value)| IndexTerm::label(name, value));
         for term in labels.chain(exit.key.as_deref().map(IndexTerm::key)) {
             put(key(stored.segment, Some(term), id), Vec::new());
+        }
+    }
+}
+
+/// Receives the keys and values of a scan in key order, and returns false to end the scan.
+pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
+
+/// Reads the unresolved failed jobs of a move's source with `scan`. Calls `write` with the exit and
+/// the latest report of each, at their locations in the target (ADR 0040).
+pub fn move_failed_jobs(
+    moved: FailedJobMove,
+    scan: impl Fn(Range<Vec<u8>>, &mut Visitor<'_>) -> io::Result<()>,
+    mut write: impl FnMut(&SegmentRecord, Bytes) -> io::Result<()>,
+) -> io::Result<()> {
+    let first_key = |term, job| key(moved.source, term, RecordId::first_of(JobId(job)));
+    let term = Some(IndexTerm::FAILED);
+    let mut exits = Vec::new();
+    scan(
+        first_key(term, u64::MAX)..first_key(term, 0),
+        &mut |key: &[u8], _: &[u8]| {
+            exits.extend(RecordId::from_key(key));
+            true
+        },
+    )?;
+    for RecordId { job, position } in exits {
+        let mut found = FailedJobRecords::default();
+        let mut result = Ok(());
+        let keys = first_key(None, job.0)..first_key(None, job.0 - 1);
+        scan(keys, &mut |key: &[u8], value: &[u8]| {
+            if let Some(id) = RecordId::from_key(key) {
+                result = decode(job, value)
+                    .map(|(record, body)| found.add(position, id.position, record, body));
+            }
+            // The scan goes back in time, and older attempts are not kept.
+            result.is_ok() && (found.exit.is_none() || found.report.is_none())
+        })?;
+        result.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        if found.is_resolved || !found.has_failed {
+            continue;
+        }
+        let Some((exit, body)) = found.exit else {
+            continue;
+        };
+        let relocate = |position: u64, record| SegmentRecord {
+            segment: moved.target,
+            position: moved.offset + position,
+            record,
+        };
+        let exit = relocate(position, exit);
+        write(&exit, body)?;
+        if let Some((position, mut report)) = found.report {
+            if let Some(attempt) = &mut report.attempt {
+                // This makes `encode` index the exit as a failed job.
+                attempt.failed_exit = Some(RecordLocation {
+                    segment: exit.segment,
+                    position: exit.position,
+                });
+            }
+            write(&relocate(position, report), Bytes::new())?;
+        }
+    }
+    Ok(())
+}
+
+/// What one segment contains about a job that its index lists as failed.
+#[derive(Default)]
+struct FailedJobRecords {
+    exit: Option<(HistoryRecord, Bytes)>,
+    /// The latest report, with its position.
+    report: Option<(u64, HistoryRecord)>,
+    /// False if the index entry is a hash collision.
+    has_failed: bool,
+    is_resolved: bool,
+}
+
+impl FailedJobRecords {
+    /// Adds the job's next older record.
+    fn add(&mut self, exit_position: u64, position: u64, record: HistoryRecord, body: Bytes) {
+        self.is_resolved |= record.resolution().is_some();
+        if position == exit_position {
+            self.has_failed |= record.is_failed_job();
+            self.exit = Some((record, body));
+        } else if let Some(attempt) = &record.attempt
+            && attempt.outcome == AttemptOutcome::Reported
+        {
+            self.has_failed |= attempt.failed_exit.is_some();
+            self.report.get_or_insert((position, record));
         }
     }
 }
@@ -290,6 +377,16 @@ impl From<&HistorySegmentRow> for pb::HistorySegmentRow {
             bytes: segment.bytes,
             hash: segment.hash,
             failed_jobs: segment.failed_jobs,
+            recent: match segment.kind {
+                SegmentKind::Recent(summary) => Some(pb::history_segment_row::FailureSummary {
+                    exits: summary.exits,
+                    exit_bytes: summary.exit_bytes,
+                    report_bytes_max: summary.report_bytes_max,
+                    reported_at: summary.reported_at.0,
+                }),
+                SegmentKind::Legacy | SegmentKind::Retained => None,
+            },
+            retained: segment.is_retained(),
         }
     }
 }
@@ -307,6 +404,16 @@ pub(super) fn decode_segment_row(row: &pb::HistorySegmentRow) -> HistorySegmentR
             bytes: row.bytes,
             hash: row.hash,
             failed_jobs: row.failed_jobs,
+            kind: match &row.recent {
+                Some(summary) => SegmentKind::Recent(FailureSummary {
+                    exits: summary.exits,
+                    exit_bytes: summary.exit_bytes,
+                    report_bytes_max: summary.report_bytes_max,
+                    reported_at: Timestamp(summary.reported_at),
+                }),
+                None if row.retained => SegmentKind::Retained,
+                None => SegmentKind::Legacy,
+            },
         },
     }
 }

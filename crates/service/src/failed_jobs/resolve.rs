@@ -1,6 +1,6 @@
 //! Records that failed jobs need no more attention.
 
-use trellis_api::{Code, Problem};
+use trellis_api::{Code, Problem, fields::LeaseId};
 use trellis_queue::{
     Feature,
     managed::{Disposition, FailureResolution, SettleCommand, SettleOutcome, Settlement},
@@ -8,7 +8,7 @@ use trellis_queue::{
 use trellis_types::{JobId, TubeName, limits};
 
 use super::scan::{Conditions, FailedJob, read_queue_history};
-use crate::local::LocalQueues;
+use crate::{local::LocalQueues, messages::leases::settle};
 
 /// Marks each failed job as resolved (retried, dismissed or superseded). Returns the number of jobs
 /// that were not already resolved. Below feature level 6, this records nothing and returns 0.
@@ -58,4 +58,39 @@ pub(crate) async fn resolve_id(
         resolve(local, queue, &[(&job, resolution)]).await?;
     }
     Ok(())
+}
+
+/// Dismisses the failed jobs that have expired from the queue's history, and returns their number.
+pub(super) async fn dismiss_expired(
+    local: &LocalQueues,
+    queue: &TubeName,
+    dry_run: bool,
+) -> Result<u64, Problem> {
+    let (view, _) = local.queue(queue).await?;
+    if view.is_none() {
+        return Err(Problem::no_queue(queue.as_str()));
+    }
+    let counters = local.read_local(|replica| replica.machine.failed_job_counters(queue))?;
+    let count = counters.undismissed();
+    if count == 0 || dry_run {
+        return Ok(count);
+    }
+    let is_applied =
+        settle_queue(local, queue, Disposition::DismissExpired(counters.expired)).await?;
+    Ok(if is_applied { count } else { 0 })
+}
+
+/// Submits a disposition that applies to the queue instead of one job. Returns whether it took
+/// effect.
+pub(super) async fn settle_queue(
+    local: &LocalQueues,
+    queue: &TubeName,
+    disposition: Disposition,
+) -> Result<bool, Problem> {
+    let no_lease = LeaseId {
+        job: JobId(0),
+        attempt: 0,
+    };
+    let outcomes = settle(local, queue, vec![(no_lease, disposition)]).await?;
+    Ok(outcomes == [SettleOutcome::Applied])
 }

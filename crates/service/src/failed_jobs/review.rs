@@ -3,27 +3,25 @@
 //!
 //! A review marks a failed job as resolved once a later run of that job has finished. It also
 //! records which job name, if any, has a high failure rate. A request to retry failed jobs looks
-//! for later runs itself, so it does not depend on the review. It is safe for an old and a new
-//! leader to review at the same time.
+//! for later runs itself. It depends on the review only for the records that history has deleted,
+//! so the leader replicates how far it has got (ADR 0040). It is safe for an old and a new leader
+//! to review at the same time.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, sleep_until};
-use trellis_api::{Problem, fields::LeaseId};
+use trellis_api::Problem;
 use trellis_node::time;
-use trellis_queue::managed::Disposition;
-use trellis_types::{JobId, Timestamp, TubeName};
+use trellis_queue::managed::{Disposition, ReviewNeed};
+use trellis_types::{Timestamp, TubeName};
 
 use super::{
     alarm::failing_name,
-    resolve::resolve,
-    scan::{Conditions, QueueHistory, read_queue_history},
+    resolve::{resolve, settle_queue},
+    scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
     successors::{Finding, Successors},
 };
-use crate::{
-    local::{LocalQueues, StateView},
-    messages::leases::settle,
-};
+use crate::local::{LocalQueues, StateView};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -77,6 +75,7 @@ pub async fn review_failed_jobs(local: LocalQueues) {
                 .collect::<Vec<_>>()
         });
         let (mut earlier, mut busy) = (std::mem::take(&mut reviews), Duration::ZERO);
+        let mut was_urgent = false;
         for queue in queues.unwrap_or_default() {
             tokio::task::coop::consume_budget().await;
             let Ok(Some(next)) = local.read_local(|replica| begin_review(replica, &queue)) else {
@@ -84,9 +83,19 @@ pub async fn review_failed_jobs(local: LocalQueues) {
             };
             let mut last = earlier.remove(&queue).unwrap_or_default();
             let start = Instant::now();
-            if next.state != last.state && last.paused_until <= Some(start) {
-                match review(&local, &queue, &next.state, &last).await {
-                    Ok(()) => last = next,
+            let need = local
+                .read_local(|replica| replica.machine.review_need(&queue, replica.now))
+                .unwrap_or(ReviewNeed::None);
+            let is_urgent = need == ReviewNeed::Urgent;
+            let is_due = need == ReviewNeed::Due || next.state != last.state;
+            was_urgent |= is_urgent;
+            if is_urgent || (is_due && last.paused_until <= Some(start)) {
+                let mut progress = None;
+                match review(&local, &queue, &next, &last, need).await {
+                    Ok(reviewed) => {
+                        last = next;
+                        progress = reviewed;
+                    }
                     Err(problem) => {
                         tracing::debug!(%queue, "cannot review failed jobs: {}", problem.detail())
                     }
@@ -94,10 +103,15 @@ pub async fn review_failed_jobs(local: LocalQueues) {
                 busy += start.elapsed();
                 let pause = start.elapsed().saturating_sub(QUICK_REVIEW) * QUEUE_PAUSE_FACTOR;
                 last.paused_until = Some(Instant::now() + pause.min(QUEUE_PAUSE_MAX));
+                // This comes last, so that waiting for the commit does not lengthen the pause. If
+                // it fails, the review remains due.
+                if let Some(progress) = progress {
+                    drop(settle_queue(&local, &queue, progress).await);
+                }
             }
             reviews.insert(queue, last);
         }
-        if busy > QUICK_REVIEW {
+        if busy > QUICK_REVIEW && !was_urgent {
             sleep(ROUND_PAUSE_MAX.min((busy - QUICK_REVIEW) * ROUND_PAUSE_FACTOR)).await;
         }
     }
@@ -126,13 +140,35 @@ fn begin_review(replica: &StateView<'_>, queue: &TubeName) -> Option<Review> {
     })
 }
 
+/// Reviews one queue. Returns the progress to replicate, if there is any.
 async fn review(
+    local: &LocalQueues,
+    queue: &TubeName,
+    next: &Review,
+    last: &Review,
+    need: ReviewNeed,
+) -> Result<Option<Disposition>, Problem> {
+    let counters = local.read_local(|replica| replica.machine.failed_job_counters(queue))?;
+    let progress = if need == ReviewNeed::None {
+        resolve_superseded(local, queue, last.began_at).await?;
+        None
+    } else {
+        let result = resolve_superseded(local, queue, counters.reviewed_until).await?;
+        result.map(|unchecked_until| Disposition::Reviewed {
+            until: next.began_at,
+            unchecked_until,
+        })
+    };
+    update_failing_name(local, queue, &next.state, last).await?;
+    Ok(progress)
+}
+
+async fn update_failing_name(
     local: &LocalQueues,
     queue: &TubeName,
     state: &QueueState,
     last: &Review,
 ) -> Result<(), Problem> {
-    resolve_superseded(local, queue, last.began_at).await?;
     // Skip the search for a job name with a high failure rate if no name is currently flagged and
     // no job has failed since the last check.
     if state.given_up == last.state.given_up && state.failing_name.is_none() {
@@ -146,55 +182,96 @@ async fn review(
     })
     .await?;
     if name.as_deref() != state.failing_name.as_deref() {
-        let no_lease = LeaseId {
-            job: JobId(0),
-            attempt: 0,
-        };
-        settle(
-            local,
-            queue,
-            vec![(no_lease, Disposition::FailingName(name))],
-        )
-        .await?;
+        settle_queue(local, queue, Disposition::FailingName(name)).await?;
     }
     Ok(())
 }
 
 /// Resolves each failed job whose successor (a copy, or a later job with the same framework ID) has
 /// finished at or after `since`.
+///
+/// Returns a time that follows the failure of every job that could not be checked. Returns `None`
+/// if the scan may have missed jobs, because they moved to a segment that it had already passed.
 async fn resolve_superseded(
     local: &LocalQueues,
     queue: &TubeName,
     since: Timestamp,
-) -> Result<(), Problem> {
-    let mut cursor = None;
+) -> Result<Option<Timestamp>, Problem> {
+    let mut position: Option<(Cursor, Vec<u64>)> = None;
+    let mut unchecked_until = Timestamp(0);
+    let mut is_complete = true;
     loop {
         let read = move |history: &QueueHistory<'_>| {
-            let start = cursor.unwrap_or_else(|| history.start_of_counted());
+            let (start, ahead) =
+                position.unwrap_or_else(|| (history.start_of_counted(), Vec::new()));
+            let is_intact = ahead
+                .iter()
+                .all(|number| history.segments.iter().any(|(other, _)| other == number));
             let (jobs, next) = history.page(&Conditions::default(), start)?;
             let mut successors = Successors::of(&jobs);
             // A rerun of a job can finish before the original is reported as failed, and therefore
-            // before `since`. For recent failures, search back to the job's creation.
-            let new_jobs = jobs
-                .iter()
-                .filter(|job| job.at.after_ms(REPORT_DELAY_MS) >= since);
-            successors.add_finished(
-                history,
-                new_jobs.map(|job| job.created).fold(since, Ord::min),
-            )?;
-            Ok((jobs, successors, next))
+            // before `since`. For new failures, search back to the job's creation.
+            let mut search_since = since;
+            for job in &jobs {
+                if job.created < search_since && is_new_failure(history, job, since)? {
+                    search_since = job.created;
+                }
+            }
+            successors.add_finished(history, search_since)?;
+            let next = next.map(|next| (next, segments_ahead(history, next)));
+            Ok((jobs, successors, next, is_intact))
         };
-        let (jobs, successors, next) = read_queue_history(local, queue, read).await?;
+        let (jobs, successors, next, is_intact) = read_queue_history(local, queue, read).await?;
+        is_complete &= is_intact;
         let mut superseded = Vec::new();
         for job in &jobs {
-            if let Finding::Resolved(resolution) = successors.finding(job) {
+            let finding = successors.finding(job);
+            if let Finding::Resolved(resolution) = finding {
                 superseded.push((job, resolution));
+            } else if finding != Finding::NoSuccessor && job.framework_id.is_some() {
+                unchecked_until = unchecked_until.max(job.at.after_ms(1));
             }
         }
         resolve(local, queue, &superseded).await?;
-        cursor = next;
-        if cursor.is_none() {
-            return Ok(());
+        position = next;
+        if position.is_none() {
+            return Ok(is_complete.then_some(unchecked_until));
         }
     }
+}
+
+/// Returns the segments whose failed jobs would move behind `cursor` if they were evicted: those
+/// with failed jobs from the cursor on, unless a later retained segment would take the jobs.
+fn segments_ahead(history: &QueueHistory<'_>, cursor: Cursor) -> Vec<u64> {
+    let segments = history.segments.iter();
+    let ahead =
+        segments.filter(|(number, segment)| *number >= cursor.segment && segment.unresolved() > 0);
+    let has_later_target = ahead
+        .clone()
+        .any(|(number, segment)| *number > cursor.segment && segment.is_retained());
+    if has_later_target {
+        return Vec::new();
+    }
+    ahead.map(|(number, _)| *number).collect()
+}
+
+/// Returns whether a review that began at `since` may not have known that `job` has failed.
+fn is_new_failure(
+    history: &QueueHistory<'_>,
+    job: &FailedJob,
+    since: Timestamp,
+) -> io::Result<bool> {
+    let mut is_new = job.at.after_ms(REPORT_DELAY_MS) >= since;
+    let number = job.exit.location.segment;
+    let mut segments = history.segments.iter();
+    if !is_new
+        && segments.any(|(other, segment)| *other == number && segment.has_changed_since(since))
+    {
+        // The job's newest record in the segment of its exit is the late report, if it has one.
+        history.reader.scan_message(number, job.id, &mut |newest| {
+            is_new = newest.record.at >= since;
+            false
+        })?;
+    }
+    Ok(is_new)
 }

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, fmt, io, ops::Range, str::FromStr};
 
 use trellis_api::{Problem, job, search::Filter};
 use trellis_node::{IndexTerm, MessageHistory, RecordId, StoredRecord};
-use trellis_queue::managed::{CheckedExit, HistorySegment};
+use trellis_queue::managed::{CheckedExit, HistorySegment, SegmentKind};
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use crate::{
@@ -52,7 +52,7 @@ pub(super) struct Conditions {
 /// The position from which a scan continues. A scan proceeds by segment and then by job ID.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cursor {
-    segment: u64,
+    pub(super) segment: u64,
     after: u64,
     /// The segment and position at which history ended when the scan began. The scan ignores later
     /// records, so that a bulk retry does not retry its own copies if they fail too.
@@ -68,6 +68,8 @@ pub(crate) struct QueueHistory<'a> {
     pub(crate) segments: Vec<(u64, HistorySegment)>,
     /// The time since which history is complete, or `None` if the queue keeps no history.
     pub(crate) complete_since: Option<Timestamp>,
+    /// See [`trellis_queue::managed::HistoryView::checked_since`].
+    pub(super) checked_since: Option<Timestamp>,
     pub(crate) now: Timestamp,
 }
 
@@ -82,7 +84,7 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
     let read_state = move |replica: &StateView<'_>| {
         let machine = replica.machine;
         machine.tube_id(&name)?;
-        let since = machine.history(&name).map(|history| history.complete_since);
+        let coverage = machine.history(&name);
         let managed = machine
             .queue(&name, replica.now)
             .and_then(|queue| queue.managed);
@@ -98,13 +100,13 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
         Some((
             machine.history_segments(&name),
             counts,
-            since,
+            coverage,
             replica.calendar(),
             name,
         ))
     };
     let found = local.read_history(read_state, move |state, reader| {
-        let Some((segments, counts, complete_since, calendar, queue)) = state else {
+        let Some((segments, counts, coverage, calendar, queue)) = state else {
             return Ok(None);
         };
         read(&QueueHistory {
@@ -113,7 +115,8 @@ pub(crate) async fn read_queue_history<R: Send + 'static>(
             counts,
             reader,
             segments,
-            complete_since,
+            complete_since: coverage.map(|coverage| coverage.complete_since),
+            checked_since: coverage.map(|coverage| coverage.checked_since),
             now: calendar.now,
         })
         .map(Some)
@@ -149,12 +152,29 @@ impl QueueHistory<'_> {
         }
     }
 
+    /// If the cursor's segment has been evicted, returns a cursor in the retained segment that took
+    /// its failed jobs. That is the closest earlier one.
+    fn follow_move(&self, cursor: Cursor) -> Cursor {
+        let mut segments = self.segments.iter();
+        match segments.rfind(|(number, _)| *number <= cursor.segment) {
+            Some(&(segment, summary)) if summary.is_retained() => Cursor { segment, ..cursor },
+            _ => cursor,
+        }
+    }
+
+    /// Returns whether the segment counts the size of its failed jobs.
+    fn counts_sizes(&self, number: u64) -> bool {
+        let mut segments = self.segments.iter();
+        segments.any(|(other, segment)| *other == number && segment.kind != SegmentKind::Legacy)
+    }
+
     /// Returns the oldest matching jobs from `cursor` on, and the cursor of the rest.
     pub(super) fn page(
         &self,
         conditions: &Conditions,
         cursor: Cursor,
     ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
+        let cursor = self.follow_move(cursor);
         let (mut jobs, mut bytes) = (Vec::new(), 0);
         for &(segment, summary) in self
             .segments
@@ -319,7 +339,7 @@ impl QueueHistory<'_> {
             framework_id: job::framework_id_of(&stored.body),
             created: exit.created,
             attempts: exit.attempts,
-            exit: checked_exit(&stored, self.now),
+            exit: checked_exit(&stored, self.now, self.counts_sizes(stored.segment)),
             body_bytes: exit.keeps_body.then_some(exit.body_bytes),
         })
     }

@@ -55,7 +55,7 @@ pub(super) struct Successors {
     /// The latest job that might be a rerun of a failed job, but cannot be checked because its body
     /// was not kept. Jobs more than twice the size of the largest failed job are ignored.
     latest_unreadable: Option<JobId>,
-    complete_since: Timestamp,
+    checked_since: Timestamp,
     is_cut: bool,
 }
 
@@ -86,7 +86,7 @@ impl Successors {
             None => Finding::Unchecked(NO_ID),
             Some(_) if deleted > Some(&job.id) => Finding::Unchecked(DELETED),
             Some(_) if self.is_cut => Finding::Unchecked(TOO_MANY),
-            Some(_) if self.complete_since > job.at || self.latest_unreadable > Some(job.id) => {
+            Some(_) if self.checked_since > job.at || self.latest_unreadable > Some(job.id) => {
                 Finding::Unchecked(INCOMPLETE)
             }
             Some(_) => Finding::NoSuccessor,
@@ -139,7 +139,7 @@ impl Successors {
         history: &QueueHistory<'_>,
         since: Timestamp,
     ) -> io::Result<()> {
-        self.complete_since = history.complete_since.unwrap_or(Timestamp(u64::MAX));
+        self.checked_since = history.checked_since.unwrap_or(Timestamp(u64::MAX));
         let Some(oldest) = self.oldest() else {
             return Ok(());
         };

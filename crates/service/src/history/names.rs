@@ -157,6 +157,10 @@ impl Tally {
         };
         let (mut oldest, mut oldest_segment) = (Timestamp(u64::MAX), u64::MAX);
         for &(number, segment) in history.segments.iter().rev() {
+            // Counting failures without the successes of their period would distort the shares.
+            if segment.is_retained() {
+                break;
+            }
             let summary = summaries.entry(number).or_default();
             summary.update(history.reader, (number, segment), &mut allowance)?;
             for record in &summary.records {

@@ -106,7 +106,8 @@ pub(crate) async fn preview(
         (policy.history, bytes)
     };
     let (old, new) = (history_limits(&before), history_limits(&policy));
-    let has_less_history = new.0 < old.0 || new.1 < old.1;
+    let has_less_history =
+        new.0 < old.0 || new.1 < old.1 || policy.failed_job_period() < before.failed_job_period();
     let now = cx.local.catch_up().await?;
     let soon = now.after(EXPIRY_LOOKAHEAD);
     let mut preview = Preview {

@@ -178,6 +178,32 @@ fn concurrent_retries_send_one_copy_and_leave_later_failures_alone() {
 }
 
 #[test]
+fn a_retry_repeats_no_success_that_a_full_history_has_deleted() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.call("PATCH", "", json!({"history_bytes": 65_536}));
+    let [open, dismissed, _] =
+        ["open", "dismissed", "repaired"].map(|uuid| tube.fail(job("Charge", uuid)));
+    tube.call("POST", "/failed-jobs/dismiss", json!({"ids": [dismissed]}));
+    let success = tube.succeed(job("Charge", "repaired"));
+    for _ in 0..10 {
+        tube.succeed(json!("x".repeat(8_000)));
+    }
+    let review = review_failed_jobs(group.service.local().clone());
+    let task = group.run(async { tokio::spawn(review).abort_handle() });
+    group.wait("the deletion of the success", || {
+        tube.get(&format!("/v1/messages/{success}"))["status"] == "gap"
+    });
+    task.abort();
+    tube.assert_unresolved(1);
+    let timeline = tube.get(&format!("/v1/messages/{open}"));
+    assert_eq!(timeline["attempts"][0]["full_error"], "declined\n#0 pay");
+    assert_eq!(tube.retry(json!({"all": true})), json!([1, 0, 0]));
+    assert_eq!(tube.get("/messages")["messages"][0]["body"]["uuid"], "open");
+    tube.assert_unresolved(0);
+}
+
+#[test]
 fn a_full_queue_interrupts_a_retry_without_losing_a_job() {
     let group = Group::start();
     let tube = Tube::new(&group);

@@ -20,7 +20,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use trellis_consensus::{Membership, Position};
-use trellis_queue::{Change, Key, Machine, Row};
+use trellis_queue::{Change, Key, Machine, Row, managed::FailedJobMove};
 use trellis_types::{JobId, SessionId};
 
 use super::pin_counts::MEMORY_PIN_BYTES_MAX;
@@ -55,6 +55,7 @@ pub(super) struct DirtySet {
     orphans: BTreeSet<JobId>,
     persisted: PersistedIds,
     records: Vec<PendingRecord>,
+    moves: Vec<FailedJobMove>,
     /// See [`WriteWindow::may_defer_copies`].
     pub(super) may_defer_copies: bool,
 }
@@ -156,6 +157,7 @@ impl DirtySet {
                     self.rows.insert(*key);
                 }
                 Change::HistoryRecord(_) => {}
+                Change::FailedJobMove(moved) => self.moves.push(*moved),
             }
         }
         for change in changes.extract_if(.., |change| matches!(change, Change::HistoryRecord(_))) {
@@ -212,7 +214,7 @@ impl DirtySet {
     }
 
     pub(super) fn has_records(&self) -> bool {
-        !self.records.is_empty()
+        !self.records.is_empty() || !self.moves.is_empty()
     }
 
     /// Returns when the open window received its first change, or `None` if it has none.
@@ -285,6 +287,7 @@ impl DirtySet {
             new_orphans: Vec::new(),
             deleted_orphans: Vec::new(),
             records: std::mem::take(&mut self.records),
+            moves: std::mem::take(&mut self.moves),
             may_defer_copies: self.may_defer_copies,
             bytes: 0,
         };
@@ -296,9 +299,23 @@ impl DirtySet {
             }
             pinned
         });
+        window
+            .moves
+            .retain(|moved| machine.row(Key::HistorySegment(moved.target)).is_some());
+        // A move reads its source from RocksDB. The source is therefore written and then deleted,
+        // even if it began in this window.
+        let sources: BTreeSet<_> = window
+            .moves
+            .iter()
+            .map(|moved| Key::HistorySegment(moved.source))
+            .collect();
         let mut deleted_segments = BTreeSet::new();
         for key in std::mem::take(&mut self.rows) {
             let row = encode_row_into(machine, key, &mut window.encoded_rows);
+            if sources.contains(&key) {
+                window.rows.push((key, row));
+                continue;
+            }
             if let (Key::HistorySegment(number), None) = (key, &row) {
                 deleted_segments.insert(number);
             }

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,12 +62,19 @@ pub(crate) struct Generation {
     /// families of a flush before it stops writes, so it could otherwise make a window durable
     /// without its history.
     pub(super) family_list_lock: RwLock<()>,
+    pub(super) history_readers: Mutex<Vec<Weak<dyn WindowObserver>>>,
     background_error: BackgroundError,
     number: u64,
     /// The value of `blob_garbage_collection_age_cutoff` that each family currently uses.
     gc_age_cutoffs: Mutex<BTreeMap<&'static str, String>>,
     // This field must follow `db`, so that the database is closed before its directory is deleted.
     dir_guard: DirGuard,
+}
+
+/// A reader that must act before later windows change the database.
+pub(super) trait WindowObserver: Send + Sync {
+    /// The writer calls this before it writes any part of the window that ends at `index`.
+    fn before_window(&self, index: u64);
 }
 
 /// Deletes a generation's directory on drop, if the generation was retired.
@@ -126,6 +133,7 @@ impl Generation {
             db,
             history_options,
             family_list_lock: RwLock::default(),
+            history_readers: Mutex::default(),
             background_error,
             number,
             gc_age_cutoffs: Mutex::default(),
@@ -203,7 +211,11 @@ impl Generation {
     /// Writes a window's history records, and then the rest of the window as one atomic batch. It
     /// becomes durable with the next flush.
     pub(crate) fn write(&self, window: &WriteWindow) -> io::Result<()> {
+        for reader in self.history_readers.lock().iter().filter_map(Weak::upgrade) {
+            reader.before_window(window.applied.index);
+        }
         let incomplete = self.write_records(window)?;
+        self.move_failed_jobs(window)?;
         let meta = &rocks::family(&self.db, META_CF)?;
         let bodies = &rocks::family(&self.db, BODIES_CF)?;
         let mut batch = WriteBatch::with_capacity_bytes(window.bytes);

@@ -12,7 +12,7 @@ use std::sync::{Arc, atomic::Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rocksdb::{ReadOptions, WriteBatch};
+use rocksdb::{ReadOptions, Snapshot, WriteBatch};
 use trellis_consensus::HistorySource;
 use trellis_queue::Machine;
 use trellis_rpc::codec::history::{self, RecordId};
@@ -22,6 +22,7 @@ use trellis_types::JobId;
 use super::context::StateContext;
 use super::deferred_copies::{INCOMPLETE, required_body, with_stored_body};
 use super::generation::Generation;
+use super::history_view::HistoryView;
 use super::loading::body_error;
 use super::schema::{BODIES_CF, HISTORY_CF};
 use super::window::WriteWindow;
@@ -94,6 +95,33 @@ impl Generation {
         Ok(incomplete)
     }
 
+    /// Copies failed jobs out of the segments that `window` deletes. Like records, the copies are
+    /// written ahead of the window, and replaying the log writes the same ones again.
+    pub(super) fn move_failed_jobs(&self, window: &WriteWindow) -> io::Result<()> {
+        if window.moves.is_empty() {
+            return Ok(());
+        }
+        let family = &rocks::family(&self.db, HISTORY_CF)?;
+        let snapshot = self.db.snapshot();
+        let mut batch = WriteBatch::default();
+        for moved in &window.moves {
+            history::move_failed_jobs(
+                *moved,
+                |keys, visit| self.scan_history(&snapshot, keys, visit),
+                |record, body| {
+                    self.copied_bytes
+                        .fetch_add(body.len() as u64, Ordering::Relaxed);
+                    history::encode(record, body, |key, value| batch.put_cf(family, key, value));
+                    if batch.size_in_bytes() >= BATCH_BYTES {
+                        rocks::write_without_wal(&self.db, std::mem::take(&mut batch))?;
+                    }
+                    Ok(())
+                },
+            )?;
+        }
+        rocks::write_without_wal(&self.db, batch)
+    }
+
     pub(super) fn delete_history_segment(&self, number: u64, batch: &mut WriteBatch) {
         if let Some(family) = self.db.cf_handle(HISTORY_CF) {
             let keys = history::segment_key_range(number);
@@ -115,6 +143,7 @@ impl Generation {
 
     fn scan_history(
         &self,
+        snapshot: &Snapshot<'_>,
         keys: Range<Vec<u8>>,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> io::Result<()> {
@@ -126,7 +155,6 @@ impl Generation {
         // Some history records lack their job's body, which is then read from `BODIES_CF`. A
         // RocksDB snapshot keeps that body readable even if a background thread deletes it during
         // the scan.
-        let snapshot = self.db.snapshot();
         let complete = |key: &[u8], value: &[u8]| -> io::Result<Vec<u8>> {
             let id = RecordId::from_key(key)
                 .ok_or_else(|| codec::invalid_data("invalid history key"))?;
@@ -154,7 +182,7 @@ impl Generation {
 /// Reads the message history of one generation.
 pub(super) struct StoredHistory {
     context: Arc<StateContext>,
-    generation: Arc<Generation>,
+    view: Arc<HistoryView>,
     /// The applied index of the last queued window that has records, and the install count. A scan
     /// first waits until that window is written.
     pending_window: Option<(u64, u64)>,
@@ -177,10 +205,11 @@ impl StoredHistory {
         let last = queue
             .windows
             .iter()
-            .rfind(|(_, queued)| !queued.records.is_empty());
+            .rfind(|(_, queued)| !queued.records.is_empty() || !queued.moves.is_empty());
+        let index = last.map_or(0, |(_, window)| window.applied.index);
         Self {
             context: context.clone(),
-            generation: context.generation(),
+            view: HistoryView::new(context.generation(), index),
             pending_window: last.map(|(_, window)| (window.applied.index, queue.install_count)),
             is_incomplete: dirty.has_records(),
         }
@@ -203,7 +232,10 @@ impl HistorySource for StoredHistory {
                 "this node has just received its state from the leader",
             ));
         }
-        let result = self.generation.scan_history(keys, visit);
+        let result = self
+            .view
+            .generation()
+            .scan_history(self.view.snapshot(), keys, visit);
         result.map_err(|error| {
             self.context
                 .failure

@@ -48,6 +48,7 @@ mod deferred_copies;
 mod dirty_set;
 mod generation;
 mod history;
+mod history_view;
 mod install;
 mod loading;
 mod pin_counts;

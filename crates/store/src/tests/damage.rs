@@ -297,6 +297,7 @@ fn a_state_with_a_wrong_digest_is_rejected() {
 fn empty_window(node: &Replica) -> crate::state::WriteWindow {
     crate::state::WriteWindow {
         may_defer_copies: false,
+        moves: Vec::new(),
         applied: at(node.next_index - 1),
         membership: Default::default(),
         digest: node.machine.digest(),

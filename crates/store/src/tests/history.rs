@@ -1,9 +1,12 @@
 //! Message history on disk: bodies, restarts, snapshots, deletion and backups.
 
-use trellis_consensus::StateStore as _;
+use trellis_consensus::{HistorySource, StateStore as _};
 use trellis_queue::{
     Command, EntryContent, LeaderCommand, Setting,
-    managed::{BulkCommand, BulkOperation, Policy, SetQueue},
+    managed::{
+        BulkCommand, BulkOperation, Disposition, FailureReport, Policy, SetQueue, SettleCommand,
+        Settlement,
+    },
 };
 use trellis_rpc::codec::history::{RecordId, decode};
 use trellis_types::{JobId, Seconds};
@@ -274,4 +277,67 @@ fn large_records_are_in_blob_files_that_are_deleted_with_their_segments() {
     node.write_all();
     node.store.state.compact().unwrap();
     wait_until("the blob file is deleted", || blob_files() == 0);
+}
+
+/// Returns the non-empty bodies that a reader finds.
+fn kept_bodies(history: &dyn HistorySource) -> Vec<Bytes> {
+    let mut bodies = Vec::new();
+    let mut visit = |_: &[u8], value: &[u8]| {
+        bodies.push(decode(JobId(1), value).unwrap().1);
+        true
+    };
+    history.scan(vec![0]..vec![255], &mut visit).unwrap();
+    bodies.retain(|body| !body.is_empty());
+    bodies.sort();
+    bodies
+}
+
+#[test]
+fn a_failed_job_outlasts_its_segment_and_an_earlier_reader_sees_no_move() {
+    // Without a reader, the segment begins and ends within one window.
+    for has_reader in [false, true] {
+        let dir = uncached_dir();
+        let mut node = replica_with_stored_jobs(&dir, trellis_queue::FEATURE_LEVEL);
+        let report = Settlement {
+            job: JobId(1),
+            attempt: 0,
+            disposition: Disposition::Report(FailureReport {
+                error: "why".to_owned(),
+                ..FailureReport::default()
+            }),
+            response: None,
+        };
+        let settle = SettleCommand {
+            tube: tube("mail"),
+            items: vec![report],
+            receipt_handles: false,
+        };
+        node.apply_commands(vec![reserve()]);
+        node.apply_commands(vec![Command::Settle(Box::new(settle))]);
+        node.apply_commands(vec![delete(JobId(1)), delete(JobId(2))]);
+        let reader = has_reader.then(|| node.store.state.bodies().history(&node.machine));
+        let budget = Setting::HistoryBytesMax(node.machine.history_bytes().0 - 1);
+        node.apply(&trellis_queue::Entry {
+            timestamp: node.machine.now(),
+            content: EntryContent::Leader(vec![LeaderCommand::Set(budget)]),
+        });
+        node.write_all();
+        if let Some(reader) = reader {
+            assert_eq!(kept_bodies(&*reader), ["one", "two"]);
+        }
+        drop(node);
+        let node = Replica::load(dir.open());
+        assert_eq!(bodies_after_copying(&node), [false; 2]);
+        assert_eq!(
+            kept_bodies(&*node.store.state.bodies().history(&node.machine)),
+            ["one"]
+        );
+
+        let target = uncached_dir();
+        backup::restore_backup(&target, &backup::write_backup(&node)).unwrap();
+        assert_eq!(
+            Replica::load(target.open()).machine.expired_failed_jobs(),
+            1
+        );
+    }
 }

@@ -19,7 +19,7 @@ use trellis_cli::{
     client::Client,
     exit::{Exit, Failure},
     output::{message_count, setting_text},
-    preflight::{dead_letter_order, parse_change, preview},
+    preflight::{dead_letter_order, parse_change, preview, supports_failed_history},
     queues::backlog,
 };
 use trellis_push::{Annotations as QueueAnnotations, DeliveryKind};
@@ -181,7 +181,13 @@ impl RestorePlan {
                 }
                 break;
             }
-            let change = parse_change(&saved, None)?;
+            let mut change = parse_change(&saved, None)?;
+            if policy.failed_history.is_some()
+                && !supports_failed_history(&self.api, current.as_str())?
+            {
+                change.settings.failed_history_s = None;
+                self.warnings.push(format!("{current}: failed_history_s is lost, because the target's feature level is too low"));
+            }
             let effect = preview(&self.api, current.as_str(), &change, false)?;
             self.warnings.extend(effect.warnings(current.as_str()));
             if QueueAnnotations::read(annotations).sqs.is_some() {
@@ -389,6 +395,7 @@ fn take_limits(settings: &mut ChangedSettings) -> ChangedSettings {
         per_key: _,
         history_s: _,
         history_bytes: _,
+        failed_history_s: _,
         sqs: _,
     } = settings;
     ChangedSettings {

@@ -3,7 +3,10 @@
 
 use crate::{
     machine::hash::RowHasher,
-    managed::{Attempt, ExitReason, HistoryRecord, HistorySegment, HistorySegmentRow, MessageExit},
+    managed::{
+        Attempt, ExitReason, FailureSummary, HistoryRecord, HistorySegment, HistorySegmentRow,
+        MessageExit, SegmentKind,
+    },
 };
 
 pub(super) fn segment(row: &HistorySegmentRow) -> u64 {
@@ -21,6 +24,7 @@ pub(super) fn segment(row: &HistorySegmentRow) -> u64 {
         bytes,
         hash: records_hash,
         failed_jobs,
+        kind,
     } = segment;
     let mut hash = RowHasher::new(14);
     hash.write_u64(tube.0);
@@ -33,6 +37,21 @@ pub(super) fn segment(row: &HistorySegmentRow) -> u64 {
     hash.write_u64(bytes);
     hash.write_u64(records_hash);
     hash.write_tagged_option(1, failed_jobs);
+    match kind {
+        SegmentKind::Legacy => {}
+        SegmentKind::Recent(FailureSummary {
+            exits,
+            exit_bytes,
+            report_bytes_max,
+            reported_at,
+        }) => {
+            hash.write_tagged_option(2, Some(exits));
+            hash.write_u64(exit_bytes);
+            hash.write_u64(report_bytes_max);
+            hash.write_u64(reported_at.0);
+        }
+        SegmentKind::Retained => hash.write_u64(3),
+    }
     hash.finish()
 }
 

@@ -6,9 +6,9 @@ use super::messages::mode_number;
 use crate::{
     machine::hash::RowHasher,
     managed::{
-        BodyRule, Counters, CountersRow, DedupRule, ExhaustedAction, FailureRecord, KeyChange,
-        PerKeyPolicy, Policy, QueueConfig, QueueRow, Rate, Reindexing, Resolution, TimeBucket,
-        TimeSeries, TimeSeriesRow, TokenBucket, Totals,
+        BodyRule, Counters, CountersRow, DedupRule, ExhaustedAction, FailedJobCounters,
+        FailureRecord, KeyChange, PerKeyPolicy, Policy, QueueConfig, QueueRow, Rate, Reindexing,
+        Resolution, TimeBucket, TimeSeries, TimeSeriesRow, TokenBucket, Totals,
     },
 };
 
@@ -49,6 +49,7 @@ fn hash_policy(policy: &Policy, hash: &mut RowHasher) {
         closed,
         history,
         history_bytes,
+        failed_history,
         from_body,
     } = policy;
     hash.write_option(max_retries.map(u64::from));
@@ -79,6 +80,7 @@ fn hash_policy(policy: &Policy, hash: &mut RowHasher) {
     hash.write_u64(u64::from(*closed));
     hash.write_tagged_option(1, history.map(|age| age.0.into()));
     hash.write_tagged_option(2, *history_bytes);
+    hash.write_tagged_option(4, failed_history.map(|age| age.0.into()));
     if let Some(rule) = from_body {
         hash_body_rule(rule, hash);
     }
@@ -144,6 +146,13 @@ pub(super) fn counters(row: &CountersRow) -> u64 {
         ref failing_name,
         run_time_us,
         key_unread_at,
+        failed_jobs:
+            FailedJobCounters {
+                expired,
+                expired_dismissed,
+                reviewed_until,
+                unchecked_until,
+            },
     } = *counters;
     let TokenBucket {
         full_at_us,
@@ -173,6 +182,10 @@ pub(super) fn counters(row: &CountersRow) -> u64 {
     }
     hash.write_tagged(13, run_time_us);
     hash.write_tagged(14, key_unread_at.0);
+    hash.write_tagged(15, expired);
+    hash.write_tagged(16, expired_dismissed);
+    hash.write_tagged(17, reviewed_until.0);
+    hash.write_tagged_option(18, unchecked_until.map(|until| until.0));
     hash.finish()
 }
 

@@ -189,23 +189,12 @@ impl Machine {
     fn load_segment(&mut self, row: &HistorySegmentRow) -> Result<(), LoadError> {
         let (tube, number, segment) = (row.tube, row.number, row.segment);
         let invalid = || format!("history segment {number} does not belong to a queue");
-        let (age_max, _) = self
-            .history_limits(tube)
-            .ok_or_else(|| LoadError(invalid()))?;
+        ensure(self.keeps_history(tube), invalid)?;
         ensure(number < self.meta.next_sequence, || {
             format!("history segment {number} has a number that was never assigned")
         })?;
-        self.history_segments.insert(number, tube);
-        self.counts.history_bytes = self.counts.history_bytes.saturating_add(segment.bytes);
-        let history = &mut self
-            .managed_mut(tube)
-            .ok_or_else(|| LoadError(invalid()))?
-            .history;
-        history.segments.insert(number, segment);
-        history.bytes = history.bytes.saturating_add(segment.bytes);
-        if history.expires_at.is_none() {
-            self.set_history_timer(tube, Some(segment.last_at.after_ms(age_max)));
-        }
+        self.insert_segment(tube, number, segment);
+        self.update_history_timer(tube);
         Ok(())
     }
 }

@@ -50,6 +50,7 @@ impl Machine {
             last_hour,
             counts_failed_jobs: self.has(Feature::FailedJobs),
             unresolved_last_hour: unresolved.min(last_hour.given_up),
+            expired_failed_jobs: self.failed_job_counters(name).undismissed(),
             postponing_minutes: self.postponing_minutes(name, now).unwrap_or_default(),
             queue: self.queue(name, now)?,
             blocker,

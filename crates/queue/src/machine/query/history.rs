@@ -5,7 +5,7 @@ use trellis_types::{JobId, Timestamp, TubeName, limits};
 
 use crate::{
     machine::Machine,
-    managed::{HistorySegment, HistoryView, Policy},
+    managed::{FailedJobCounters, HistorySegment, HistoryView, Policy, ReviewNeed},
 };
 
 impl Machine {
@@ -15,8 +15,15 @@ impl Machine {
             .queue_named(name)
             .filter(|id| self.keeps_history(*id))?;
         let managed = self.managed(tube)?;
+        let complete_since = managed.counters.history_complete_since;
+        let checked_since = match managed.counters.failed_jobs.unchecked_until {
+            // A retry does not need the leader's review if it can read all later records itself.
+            Some(until) => until.min(complete_since.after_ms(1)),
+            None => complete_since,
+        };
         Some(HistoryView {
-            complete_since: managed.counters.history_complete_since,
+            complete_since,
+            checked_since,
             bytes: managed.history.bytes,
             is_suspended: self.meta.history_bytes_max == Some(0),
         })
@@ -32,6 +39,45 @@ impl Machine {
             .filter(|segment| segment.last_at >= since)
             .filter_map(|segment| segment.failed_jobs)
             .fold(0, u64::saturating_add)
+    }
+
+    /// Returns a queue's counters of expired and reviewed failed jobs. They are 0 for a plain tube.
+    pub fn failed_job_counters(&self, name: &TubeName) -> FailedJobCounters {
+        let managed = self.queue_named(name).and_then(|tube| self.managed(tube));
+        managed
+            .map(|managed| managed.counters.failed_jobs)
+            .unwrap_or_default()
+    }
+
+    /// Counts the expired failed jobs of all queues that have not been dismissed.
+    pub fn expired_failed_jobs(&self) -> u64 {
+        let queues = self.queue_ids.iter().filter_map(|tube| self.managed(*tube));
+        queues
+            .map(|managed| managed.counters.failed_jobs.undismissed())
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Returns whether the queue has records that the leader must review before they are deleted.
+    pub fn review_need(&self, name: &TubeName, now: Timestamp) -> ReviewNeed {
+        let queue = self
+            .queue_named(name)
+            .and_then(|tube| self.managed(tube).zip(self.history_limits(tube)));
+        let Some((managed, (age_ms, bytes_max))) = queue else {
+            return ReviewNeed::None;
+        };
+        if self.failed_jobs(name, Timestamp(0)) == 0 {
+            return ReviewNeed::None;
+        }
+        if managed.history.bytes > bytes_max {
+            return ReviewNeed::Urgent;
+        }
+        let reviewed_until = managed.counters.failed_jobs.reviewed_until;
+        let mut segments = managed.history.segments.values();
+        match segments.find(|segment| segment.has_changed_since(reviewed_until)) {
+            Some(oldest) if now.ms_since(oldest.last_at) >= age_ms / 2 => ReviewNeed::Urgent,
+            Some(_) => ReviewNeed::Due,
+            None => ReviewNeed::None,
+        }
     }
 
     /// Returns the queues that have history records, and have ever had a failed job.
@@ -62,12 +108,22 @@ impl Machine {
         let newest_first = self.history_segments(name).into_iter().rev();
         let over_limits = newest_first.filter(|(_, segment)| {
             bytes = bytes.saturating_add(segment.bytes);
-            bytes > bytes_max
-                || policy
-                    .history
-                    .is_none_or(|age| segment.first_at.after(age) <= at)
+            let age = if segment.is_retained() {
+                policy.failed_job_period()
+            } else {
+                policy.history
+            };
+            bytes > bytes_max || age.is_none_or(|age| segment.first_at.after(age) <= at)
         });
-        over_limits.fold(0, |sum, (_, segment)| sum.saturating_add(segment.records))
+        let records = over_limits.map(|(_, segment)| {
+            if segment.is_retained() {
+                // A retained job has an exit and a report.
+                segment.unresolved().saturating_mul(2)
+            } else {
+                segment.records
+            }
+        });
+        records.fold(0, u64::saturating_add)
     }
 
     /// Returns a queue's segments with their numbers, oldest first.

@@ -21,6 +21,8 @@ pub(crate) struct Counts {
     pub(crate) managed_bytes: u64,
     /// The total size of all history segments.
     pub(crate) history_bytes: u64,
+    /// The part of `history_bytes` that is in retained segments.
+    pub(crate) retained_bytes: u64,
 }
 
 /// Subtracts what was added to `count` earlier. Every replica would miscount alike, so digests

@@ -142,7 +142,7 @@ impl QueueStats {
 pub(crate) struct QueueHistory {
     pub(crate) segments: BTreeMap<u64, HistorySegment>,
     pub(crate) bytes: u64,
-    /// When the oldest segment expires.
+    /// When the next segment expires.
     pub(crate) expires_at: Option<Timestamp>,
 }
 

@@ -1,7 +1,7 @@
 //! The history records and metrics that accumulate while one entry is applied.
 
 use crate::{
-    Timing, TubeId, TubeRow,
+    Change, Timing, TubeId, TubeRow,
     managed::{HistoryRecord, Totals},
 };
 
@@ -9,6 +9,8 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct EntryReport {
     pub(crate) records: Vec<(TubeId, HistoryRecord)>,
+    /// The records that have been assigned to a segment, and the moves between segments.
+    pub(crate) history_changes: Vec<Change>,
     pub(crate) timings: Vec<Timing>,
     pub(crate) removed_tubes: Vec<TubeRow>,
     /// What the entry has added to the totals of all queues.

@@ -20,7 +20,8 @@ const TIME_BUCKET_BYTES: u64 = 128;
 const QUEUE_BYTES: u64 = 2_048;
 /// The size of the task and the session that wait for a webhook's messages.
 pub(crate) const CONSUMER_BYTES: u64 = 16 * 1_024;
-/// Reserved for the segments of a queue that keeps history.
+/// Reserved for the segments of a queue that keeps history. It is reserved twice if failed jobs
+/// have their own period, which has as many segments again.
 const HISTORY_BYTES: u64 = 16 * 1_024;
 /// The size of the worker details that are stored for a pulled message.
 pub(crate) const PULL_WORKER_BYTES: u64 = 320;
@@ -98,6 +99,7 @@ pub(crate) fn stored_document_bytes(document: &Document) -> u64 {
 pub(crate) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
     let Policy {
         history,
+        failed_history,
         from_body,
         // The size of these fields is included in the constant `QUEUE_BYTES`.
         max_retries: _,
@@ -116,7 +118,11 @@ pub(crate) fn queue_bytes(policy: &Policy, annotations: &[u8]) -> u64 {
         closed: _,
         history_bytes: _,
     } = policy;
-    let history_bytes = history.map_or(0, |_| HISTORY_BYTES);
+    let history_bytes = [history, failed_history]
+        .into_iter()
+        .flatten()
+        .map(|_| HISTORY_BYTES)
+        .fold(0, u64::saturating_add);
     // A pointer is stored as text and as tokens.
     let pointers = from_body.iter().flat_map(|rule| rule.pointers());
     let bytes = pointers

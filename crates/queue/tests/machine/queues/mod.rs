@@ -20,6 +20,7 @@ mod random;
 mod receipt_handles;
 mod reindexing;
 mod reports;
+mod retained;
 mod retention;
 mod retrying;
 mod sending;

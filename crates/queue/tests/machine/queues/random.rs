@@ -49,7 +49,11 @@ fn policy() -> impl Strategy<Value = Policy> {
         option::of(any::<bool>()),
         prop::bool::weighted(0.1),
     );
-    let history = (option::weighted(0.7, 1..20_u32), option::of(100..2_000_u64));
+    let history = (
+        option::weighted(0.7, 1..20_u32),
+        option::of(100..2_000_u64),
+        option::of(1..60_u32),
+    );
     let pointers = || vec![Pointer::parse("/0").unwrap()];
     let rule =
         option::weighted(0.3, option::of((1..3_u32).prop_map(Seconds))).prop_map(move |wait| {
@@ -72,6 +76,7 @@ fn policy() -> impl Strategy<Value = Policy> {
             from_body,
             history: history.0.map(Seconds),
             history_bytes: history.1,
+            failed_history: history.2.map(Seconds),
             max_retries: exhaustion.0,
             retry_delay: Seconds(1),
             dead_letter_queue: exhaustion.1,
@@ -205,6 +210,7 @@ fn checked_exit() -> impl Strategy<Value = CheckedExit> {
             position: 0,
         },
         checked_at: trellis_types::Timestamp(u64::MAX),
+        bytes: 10,
     })
 }
 
@@ -221,7 +227,14 @@ fn disposition() -> impl Strategy<Value = Disposition> {
             })
         }),
         checked_exit().prop_map(|exit| Disposition::Resolve(FailureResolution::Dismissed, exit)),
-        option::of(Just("Charge".to_owned())).prop_map(Disposition::FailingName),
+        prop_oneof![
+            option::of(Just("Charge".to_owned())).prop_map(Disposition::FailingName),
+            (0..3_u64).prop_map(Disposition::DismissExpired),
+            Just(Disposition::Reviewed {
+                until: Timestamp(u64::MAX),
+                unchecked_until: Timestamp(0),
+            }),
+        ],
         (0..2_000_u64).prop_map(move |delay_ms| Disposition::Fail {
             delay_ms,
             error: error()

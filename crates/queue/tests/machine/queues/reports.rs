@@ -34,11 +34,11 @@ impl Fixture {
         )
     }
 
-    fn report(&mut self, session: SessionId, job: JobId, attempt: u32) -> ManagedReply {
+    pub(super) fn report(&mut self, session: SessionId, job: JobId, attempt: u32) -> ManagedReply {
         self.settle_as(session, job, attempt, report(None))
     }
 
-    fn settle_as(
+    pub(super) fn settle_as(
         &mut self,
         session: SessionId,
         job: JobId,
@@ -133,6 +133,7 @@ fn a_failed_job_counts_once_however_often_nodes_report_and_resolve_it() {
             position: 0,
         },
         checked_at: fixture.machine.now(),
+        bytes: 0,
     };
     for second in [1, 2, 119, 121, 200] {
         fixture

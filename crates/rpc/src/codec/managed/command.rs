@@ -251,7 +251,7 @@ impl From<&SettleCommand> for pb::SettleCommand {
 
 fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settlement::Disposition {
     use pb::settle_command::{
-        Ack, Confirm, Extend, Fail, FailingName, Reject, Release, Report, Resolve,
+        Ack, Confirm, Extend, Fail, FailingName, Reject, Release, Report, Resolve, Reviewed,
         settlement::Disposition as Proto,
     };
     match disposition {
@@ -267,6 +267,14 @@ fn encode_disposition(disposition: &Disposition) -> pb::settle_command::settleme
             exit: Some(encode_checked_exit(*exit)),
         }),
         Disposition::FailingName(name) => Proto::FailingName(FailingName { name: name.clone() }),
+        Disposition::Reviewed {
+            until,
+            unchecked_until,
+        } => Proto::Reviewed(Reviewed {
+            until: until.0,
+            unchecked_until: unchecked_until.0,
+        }),
+        Disposition::DismissExpired(total) => Proto::DismissExpired(*total),
         Disposition::Fail { delay_ms, error } => Proto::Fail(Fail {
             delay_ms: *delay_ms,
             error: error.clone(),
@@ -291,6 +299,7 @@ fn encode_checked_exit(exit: CheckedExit) -> pb::settle_command::CheckedExit {
     pb::settle_command::CheckedExit {
         location: Some(exit.location.into()),
         checked_at: exit.checked_at.0,
+        bytes: exit.bytes,
     }
 }
 
@@ -298,6 +307,7 @@ fn decode_checked_exit(exit: pb::settle_command::CheckedExit) -> CheckedExit {
     CheckedExit {
         location: exit.location.unwrap_or_default().into(),
         checked_at: Timestamp(exit.checked_at),
+        bytes: exit.bytes,
     }
 }
 
@@ -318,6 +328,11 @@ pub(in super::super) fn decode_settle(settle: pb::SettleCommand) -> Option<Settl
                 Disposition::Resolve(resolution, decode_checked_exit(resolve.exit?))
             }
             Proto::FailingName(failing) => Disposition::FailingName(failing.name),
+            Proto::Reviewed(review) => Disposition::Reviewed {
+                until: Timestamp(review.until),
+                unchecked_until: Timestamp(review.unchecked_until),
+            },
+            Proto::DismissExpired(total) => Disposition::DismissExpired(total),
             Proto::Fail(fail) => Disposition::Fail {
                 delay_ms: fail.delay_ms,
                 error: fail.error,

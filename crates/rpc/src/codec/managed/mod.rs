@@ -186,6 +186,7 @@ impl From<&Policy> for pb::Policy {
             key_fair: policy.per_key.fair,
             closed: policy.closed,
             history: policy.history.map(|age| age.0),
+            failed_history: policy.failed_history.map(|age| age.0),
             history_bytes: policy.history_bytes,
         }
     }
@@ -226,6 +227,7 @@ fn decode_policy(policy: pb::Policy) -> Option<Policy> {
         },
         closed: policy.closed,
         history: policy.history.map(Seconds),
+        failed_history: policy.failed_history.map(Seconds),
         history_bytes: policy.history_bytes,
     })
 }

@@ -7,9 +7,9 @@ use trellis_queue::{
     managed::{
         Arrival, Attributes, AttributesRow, Chain, Counters, CountersRow, DeadLetterInfo,
         DeadLetterReason, DedupItem, DedupRecord, DedupRow, Document, DocumentId, DocumentRow,
-        FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PerKeyPolicy, PullOptions,
-        QueueConfig, QueueRow, Reindexing, Resolution, SqsRedeliveries, TimeBucket, TimeSeries,
-        TimeSeriesRow, TokenBucket, Totals,
+        FailedJobCounters, FailureRecord, KeyChange, MessageGroupId, MessageGroupRow, PerKeyPolicy,
+        PullOptions, QueueConfig, QueueRow, Reindexing, Resolution, SqsRedeliveries, TimeBucket,
+        TimeSeries, TimeSeriesRow, TokenBucket, Totals,
     },
 };
 use trellis_types::{
@@ -123,6 +123,10 @@ impl From<&CountersRow> for pb::CountersRow {
             keyless_streak: row.counters.keyless_streak,
             run_time_us: row.counters.run_time_us,
             key_unread_at: row.counters.key_unread_at.0,
+            expired_failed_jobs: row.counters.failed_jobs.expired,
+            expired_dismissed: row.counters.failed_jobs.expired_dismissed,
+            reviewed_until: row.counters.failed_jobs.reviewed_until.0,
+            unchecked_until: row.counters.failed_jobs.unchecked_until.map(|at| at.0),
             failing_name: row.counters.failing_name.as_deref().map(Into::into),
             reindexing_steps: row.counters.reindexing.steps,
             reindexing_messages: row.counters.reindexing.messages,
@@ -193,6 +197,12 @@ pub(in super::super) fn decode_counters_row(row: &pb::CountersRow) -> CountersRo
             keyless_streak: row.keyless_streak,
             run_time_us: row.run_time_us,
             key_unread_at: Timestamp(row.key_unread_at),
+            failed_jobs: FailedJobCounters {
+                expired: row.expired_failed_jobs,
+                expired_dismissed: row.expired_dismissed,
+                reviewed_until: Timestamp(row.reviewed_until),
+                unchecked_until: row.unchecked_until.map(Timestamp),
+            },
             failing_name: row.failing_name.as_deref().map(Into::into),
             reindexing: Reindexing {
                 steps: row.reindexing_steps,

@@ -23,6 +23,7 @@ const EXIT: CheckedExit = CheckedExit {
         position: 5,
     },
     checked_at: trellis_types::Timestamp(6),
+    bytes: 7,
 };
 
 fn name(text: &str) -> TubeName {
@@ -140,6 +141,11 @@ fn commands() -> Vec<Command> {
         }),
         Disposition::Resolve(FailureResolution::Dismissed, EXIT),
         Disposition::FailingName(Some("Charge".to_owned())),
+        Disposition::Reviewed {
+            until: Timestamp(8),
+            unchecked_until: Timestamp(9),
+        },
+        Disposition::DismissExpired(10),
         Disposition::Reject {
             error: "no".to_owned(),
         },

@@ -3,6 +3,9 @@
 //! A retry puts a copy of the failed job. Only jobs that still need a retry may be copied, and each
 //! only once. Failed jobs are stored in the queue's history, so a missing copy is recorded as a gap
 //! in that history.
+//!
+//! From feature level 7, successes overfill that history before the retry (ADR 0040). They must
+//! neither push out a failed job, nor hide that one has been repaired.
 
 use std::time::Duration;
 
@@ -22,6 +25,10 @@ const FAILING: [&str; 6] = ["dismissed", "repaired", "waiting", "twice", "twice"
 const EXPECTED: [&str; 3] = ["once", "twice", "waiting"];
 /// Spreads the steps over time, so that faults fall between them.
 const STEP_PAUSE: Duration = Duration::from_millis(300);
+const HISTORY_BYTES: u64 = 65_536;
+/// One success follows each failing job, and these fit into the history. `FLOOD_JOBS` do not.
+const SUCCESS_BYTES: usize = 6_000;
+const FLOOD_JOBS: usize = 12;
 
 struct Tube<'a, P> {
     context: &'a ScenarioContext<P>,
@@ -40,7 +47,12 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
         context,
         name: context.name("failed").replace('.', "-"),
     };
-    let settings = json!({"history_s": 3_600, "max_retries": null, "retry_delay_s": 0});
+    let mut settings = json!({"history_s": 3_600, "max_retries": null, "retry_delay_s": 0});
+    let overfills = context.level >= 7;
+    if overfills {
+        settings["history_bytes"] = HISTORY_BYTES.into();
+        settings["failed_history_s"] = 604_800.into();
+    }
     context
         .expect_ok(Request::queue("PUT", &tube.name, "").json(&settings), &[])
         .await?;
@@ -51,6 +63,9 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
     let mut ids = Vec::new();
     for (step, uuid) in FAILING.iter().enumerate() {
         ids.push(tube.send(step, uuid).await?);
+        if overfills {
+            tube.send_success(step).await?;
+        }
     }
     tube.work().await?;
     for id in ids.iter().chain(&ids[..2]) {
@@ -62,11 +77,24 @@ pub(super) async fn run<P: Environment>(context: &ScenarioContext<P>) -> Result<
     }
     tube.send(ids.len(), "repaired").await?;
     tube.work().await?;
+    if overfills {
+        for number in 0..FLOOD_JOBS {
+            tube.send_success(ids.len() + number).await?;
+        }
+        tube.work().await?;
+        // In the other scenarios, the failed jobs may move while they are resolved.
+        if context.number % 8 == 2 {
+            tube.wait_for_eviction().await?;
+        }
+    }
     tube.send(ids.len() + 1, "waiting").await?;
     tube.post("/failed-jobs/dismiss", json!({"ids": [ids[0]]}))
         .await?;
     let (first, second) = tokio::join!(biased; tube.retry(), tube.retry());
     first.and(second)?;
+    if overfills {
+        tube.wait_for_eviction().await?;
+    }
     tube.audit().await?;
     context
         .send_retrying(&Request::sqs("DeleteQueue").json(&json!({"QueueUrl": tube.name})))
@@ -92,11 +120,31 @@ impl<P: Environment> Tube<'_, P> {
             .to_owned())
     }
 
+    async fn send_success(&self, number: usize) -> Result<(), String> {
+        self.context.record(Event::UnplannedSends { messages: 1 });
+        let request = Request::queue("POST", &self.name, "/messages")
+            .header("idempotency-key", &format!("success-{number}"))
+            .json(&json!({"body": "x".repeat(SUCCESS_BYTES)}));
+        self.context.expect_ok(request, &[]).await.map(drop)
+    }
+
+    /// Waits until the history is within its limit.
+    async fn wait_for_eviction(&self) -> Result<(), String> {
+        loop {
+            let found = self.context.get(&self.name, "/search?state=dead").await?;
+            match found["history"]["bytes"].as_u64() {
+                Some(..=HISTORY_BYTES) => return Ok(()),
+                Some(_) => sleep(STEP_PAUSE).await,
+                None => return Err(format!("a search lacks the size of history: {found}")),
+            }
+        }
+    }
+
     /// Acknowledges jobs until none is left.
     async fn work(&self) -> Result<(), String> {
         while self.context.get(&self.name, "/stats").await?["backlog"] != 0 {
             let pulled = self
-                .post("/pull", json!({"max": FAILING.len(), "timeout_s": 2}))
+                .post("/pull", json!({"max": FLOOD_JOBS, "timeout_s": 2}))
                 .await?;
             let leases: Vec<_> = messages(&pulled)
                 .iter()
@@ -125,14 +173,16 @@ impl<P: Environment> Tube<'_, P> {
         queued.sort_unstable();
         let stats = self.context.get(&self.name, "/stats").await?;
         let (given_up, unresolved) = (&stats["totals"]["given_up"], &stats["queue"]["failed_jobs"]);
+        let expired = stats["queue"]["expired_failed_jobs"].as_u64().unwrap_or(0);
         let description = format!(
-            "after a retry, {} has {queued:?}, and {unresolved} of {given_up} failed jobs are unresolved",
+            "after a retry, {} has {queued:?}, and {unresolved} of {given_up} failed jobs are unresolved; {expired} have expired",
             self.name
         );
         let has_surplus = queued.windows(2).any(|pair| pair[0] == pair[1])
             || queued.iter().any(|uuid| !EXPECTED.contains(uuid))
             || given_up.as_u64() > Some(FAILING.len() as u64);
-        let is_complete = queued == EXPECTED && *given_up == FAILING.len() && *unresolved == 0;
+        let is_complete =
+            queued == EXPECTED && *given_up == FAILING.len() && *unresolved == 0 && expired == 0;
         self.context.record(Event::HistoryRead {
             attempts: 0,
             gaps: (!is_complete)

@@ -5,15 +5,15 @@
 //! resolution. Two nodes may do that at once. To apply a change only once, `apply` stores a
 //! deduplication record for it, and keeps the record until all earlier checks have expired.
 
-use trellis_types::{JobId, limits::JOB_MEMORY_BYTES};
+use trellis_types::{JobId, Timestamp, limits::JOB_MEMORY_BYTES};
 
 use super::memory::MemoryPurpose;
 use crate::{
     Feature, Key, TubeId,
     machine::Machine,
     managed::{
-        Attempt, AttemptOutcome, CheckedExit, DedupRecord, FailureResolution, SettleOutcome,
-        Settlement, hash,
+        Attempt, AttemptOutcome, CheckedExit, DedupRecord, FailedJobCounters, FailureResolution,
+        HistoryRecord, SegmentKind, SettleOutcome, Settlement, hash,
     },
 };
 
@@ -64,12 +64,27 @@ impl Machine {
         will_retry: bool,
     ) -> Result<(), SettleOutcome> {
         let key = self.check_first_change(tube, job, exit, "report")?;
+        let number = exit.location.segment;
+        let has_exit = self.history_segments.get(&number) == Some(&tube);
+        if !has_exit && !self.has(Feature::RetainedFailedJobs) {
+            return Err(SettleOutcome::Late);
+        }
         // This stores a record to detect duplicate reports, and fails if memory is full. Continue
         // anyway: counting a report twice is better than losing it.
         self.remember_change(key);
         self.count_deletion_with_error(tube, will_retry);
-        if !will_retry {
-            self.add_unresolved(tube, exit, 1);
+        if !has_exit {
+            // The job was evicted as a success after the node had read it.
+            self.count_expired_failed_jobs(tube, (!will_retry).into());
+            return Err(SettleOutcome::Late);
+        }
+        let now = self.meta.now;
+        if !will_retry && let Some(segment) = self.segment_mut(tube, number) {
+            segment.failed_jobs = segment.failed_jobs.map(|count| count.saturating_add(1));
+            if let SegmentKind::Recent(summary) = &mut segment.kind {
+                summary.exit_bytes = summary.exit_bytes.saturating_add(exit.bytes);
+                summary.reported_at = now;
+            }
         }
         Ok(())
     }
@@ -86,13 +101,21 @@ impl Machine {
             Ok(key) => key,
             Err(outcome) => return outcome,
         };
+        let Some(number) = self.segment_of_failed_job(tube, item.job, exit) else {
+            return SettleOutcome::Late;
+        };
         if !self.remember_change(key) {
             return SettleOutcome::Unknown;
         }
-        self.add_unresolved(tube, exit, -1);
+        if let Some(segment) = self.segment_mut(tube, number) {
+            segment.failed_jobs = segment.failed_jobs.map(|count| count.saturating_sub(1));
+            if let SegmentKind::Recent(summary) = &mut segment.kind {
+                summary.exit_bytes = summary.exit_bytes.saturating_sub(exit.bytes);
+            }
+        }
         self.reset_failure_streak(tube);
         let event = Attempt::new(item.attempt, self.meta.now, resolution.event());
-        self.push_record(tube, item.job, event);
+        self.record_with_exit(tube, number, item.job, event);
         SettleOutcome::Applied
     }
 
@@ -110,8 +133,7 @@ impl Machine {
 
     /// Checks that `change` ("report" or "resolution") has not been applied to the deleted `job`
     /// yet, and returns the deduplication key under which to record it. Fails with `Late` if it has
-    /// been applied or the history record `exit` has expired, and with `Unknown` if the submitting
-    /// node read that record too long ago.
+    /// been applied, and with `Unknown` if the submitting node read `exit` too long ago.
     fn check_first_change(
         &self,
         tube: TubeId,
@@ -125,8 +147,7 @@ impl Machine {
             return Err(SettleOutcome::Unknown);
         }
         let key = self.dedup_key(tube, hash(change, &job.0.to_be_bytes()));
-        let has_exit = self.history_segments.get(&exit.location.segment) == Some(&tube);
-        if has_exit && self.dedup_record(key).is_none() {
+        if self.dedup_record(key).is_none() {
             Ok(key)
         } else {
             Err(SettleOutcome::Late)
@@ -151,14 +172,97 @@ impl Machine {
         has_memory
     }
 
-    fn add_unresolved(&mut self, tube: TubeId, exit: CheckedExit, difference: i64) {
-        let number = exit.location.segment;
-        self.mark_dirty(Key::HistorySegment(number));
+    /// Returns the segment that has the failed job's exit. Since the check, the job may have moved
+    /// to the closest earlier segment.
+    fn segment_of_failed_job(&self, tube: TubeId, job: JobId, exit: CheckedExit) -> Option<u64> {
+        let checked = exit.location.segment;
+        let segments = &self.managed(tube)?.history.segments;
+        let (&number, segment) = segments.range(..=checked).next_back()?;
+        let has_job = number == checked || (segment.is_retained() && segment.covers(job));
+        has_job.then_some(number)
+    }
+
+    /// Records a late report or a resolution of a job whose exit is in the segment `number`.
+    ///
+    /// From feature level 7, the event goes into that segment, so that it cannot be deleted before
+    /// the exit. It is added at once, because this entry may still evict the segment.
+    pub(super) fn record_with_exit(
+        &mut self,
+        tube: TubeId,
+        number: u64,
+        job: JobId,
+        event: Attempt,
+    ) {
         let segment = self
-            .managed_mut(tube)
-            .and_then(|managed| managed.history.segments.get_mut(&number));
-        if let Some(count) = segment.and_then(|segment| segment.failed_jobs.as_mut()) {
-            *count = count.saturating_add_signed(difference);
+            .managed(tube)
+            .and_then(|managed| managed.history.segments.get(&number));
+        match segment.copied() {
+            Some(segment) if segment.kind != SegmentKind::Legacy => {
+                let record = HistoryRecord {
+                    job,
+                    at: self.meta.now,
+                    attempt: Some(event),
+                    exit: None,
+                };
+                self.append_history_record(tube, number, segment.last_at, record);
+            }
+            _ => self.push_record(tube, job, event),
         }
+    }
+
+    /// See [`Disposition::Reviewed`](crate::managed::Disposition::Reviewed).
+    pub(super) fn record_review(
+        &mut self,
+        tube: TubeId,
+        until: Timestamp,
+        unchecked_until: Timestamp,
+    ) -> SettleOutcome {
+        let now = self.meta.now;
+        let Some(counters) = self.failed_job_counters_mut(tube) else {
+            return SettleOutcome::Unknown;
+        };
+        counters.reviewed_until = counters.reviewed_until.max(until.min(now));
+        self.mark_unchecked(tube, unchecked_until);
+        self.trim_history(tube);
+        SettleOutcome::Applied
+    }
+
+    /// Raises [`FailedJobCounters::unchecked_until`].
+    pub(super) fn mark_unchecked(&mut self, tube: TubeId, until: Timestamp) {
+        let complete_since = self
+            .managed(tube)
+            .map(|managed| managed.counters.history_complete_since);
+        if let Some(counters) = self.failed_job_counters_mut(tube) {
+            counters.unchecked_until = counters.unchecked_until.or(complete_since).max(Some(until));
+        }
+    }
+
+    pub(super) fn count_expired_failed_jobs(&mut self, tube: TubeId, count: u64) {
+        if let Some(counters) = self.failed_job_counters_mut(tube) {
+            counters.expired = counters.expired.saturating_add(count);
+        }
+    }
+
+    /// See [`Disposition::DismissExpired`](crate::managed::Disposition::DismissExpired).
+    pub(super) fn dismiss_expired(&mut self, tube: TubeId, total: u64) -> SettleOutcome {
+        let Some(counters) = self.failed_job_counters_mut(tube) else {
+            return SettleOutcome::Unknown;
+        };
+        let total = total.min(counters.expired);
+        if total <= counters.expired_dismissed {
+            return SettleOutcome::Late;
+        }
+        counters.expired_dismissed = total;
+        self.reset_failure_streak(tube);
+        SettleOutcome::Applied
+    }
+
+    /// Returns `None` below feature level 7, where these counters must not change.
+    fn failed_job_counters_mut(&mut self, tube: TubeId) -> Option<&mut FailedJobCounters> {
+        if !self.has(Feature::RetainedFailedJobs) {
+            return None;
+        }
+        self.mark_dirty(Key::Counters(tube));
+        Some(&mut self.managed_mut(tube)?.counters.failed_jobs)
     }
 }

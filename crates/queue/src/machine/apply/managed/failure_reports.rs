@@ -70,7 +70,10 @@ impl Machine {
             failed_exit,
             ..Attempt::new(attempt, self.meta.now, AttemptOutcome::Reported)
         };
-        self.push_record(queue, id, event);
+        match failed_exit {
+            Some(exit) => self.record_with_exit(queue, exit.segment, id, event),
+            None => self.push_record(queue, id, event),
+        }
         SettleOutcome::Applied
     }
 

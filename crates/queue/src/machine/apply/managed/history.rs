@@ -4,17 +4,19 @@
 //! records to the store and never reads them back. It keeps only a summary of each *segment*: a
 //! sequence of one queue's records that are deleted together.
 //!
-//! A new record goes into the queue's newest segment, or starts a new one. The oldest segment is
-//! deleted when the queue exceeds its age or size limit, or when all history together exceeds the
-//! disk budget that the leader has set. One timestamp per queue, `history_complete_since`, marks
-//! the time up to which records may be missing.
+//! A new record goes into the queue's newest segment, or starts a new one. `history_eviction.rs`
+//! deletes segments. One timestamp per queue, `history_complete_since`, marks the time up to which
+//! records may be missing.
 
 use trellis_types::{Timestamp, limits};
 
 use crate::{
     Change, Feature, Key, Outcome, TubeId, WorkerInfo,
-    machine::{Machine, digest::history::record_fingerprint, state::reduce},
-    managed::{Attempt, HistoryRecord, HistorySegment, MessageExit, SegmentRecord},
+    machine::{Machine, digest::history::record_fingerprint},
+    managed::{
+        Attempt, AttemptOutcome, FailureSummary, HistoryRecord, HistorySegment, SegmentKind,
+        SegmentRecord,
+    },
 };
 
 /// A new segment starts when the newest one has reached 1/32 of the queue's age limit or size
@@ -25,17 +27,12 @@ const SEGMENTS_PER_LIMIT: u64 = 32;
 /// the store a range deletion.
 const SEGMENT_MS_MIN: u64 = 1_000;
 
-/// When a queue has this many segments, the newest one keeps growing. Changes to the limits could
-/// otherwise leave many small segments.
+/// When a queue has this many segments besides the retained ones, the newest one keeps growing.
+/// Changes to the limits could otherwise leave many small segments.
 const SEGMENTS_MAX: usize = 80;
 
-/// The maximum number of segments that one call deletes to meet the disk budget. The leader repeats
-/// its command if more must go.
-const SEGMENTS_PER_TRIM_MAX: usize = 1_000;
-
-/// The accounted sizes of a record and of an index entry, without their strings.
-const RECORD_BYTES: usize = 96;
-const INDEX_BYTES: usize = 32;
+/// The accounted size of a record, without its strings.
+pub(super) const RECORD_BYTES: u64 = 96;
 
 impl Machine {
     pub(crate) fn keeps_history(&self, tube: TubeId) -> bool {
@@ -66,6 +63,7 @@ impl Machine {
                 .is_some_and(|managed| managed.config.deleting);
             if is_deleting || self.meta.history_bytes_max == Some(0) {
                 self.record_history_gap(tube, record.at);
+                self.count_expired_failed_jobs(tube, record.is_failed_job().into());
                 continue;
             }
             if let Some(exit) = &mut record.exit {
@@ -77,52 +75,74 @@ impl Machine {
                     body_bytes_kept = total;
                 }
             }
-            let appended = self.append_history_record(tube, record);
-            out.changes
-                .extend(appended.map(Box::new).map(Change::HistoryRecord));
-            self.trim_history(tube);
-            self.trim_history_to_budget();
+            if let Some(number) = self.open_segment(tube, record.at) {
+                self.append_history_record(tube, number, record.at, record);
+            }
         }
+        out.changes.append(&mut self.report.history_changes);
     }
 
-    fn append_history_record(
-        &mut self,
-        tube: TubeId,
-        record: HistoryRecord,
-    ) -> Option<SegmentRecord> {
-        let (age_max, bytes_max) = self.history_limits(tube)?;
-        let bytes_max = bytes_max.min(self.meta.history_bytes_max.unwrap_or(u64::MAX));
+    /// Returns the size at which a segment of the queue is full.
+    pub(super) fn segment_bytes_max(&self, tube: TubeId) -> u64 {
+        let bytes_max = self.history_limits(tube).map_or(0, |(_, bytes)| bytes);
+        bytes_max.min(self.meta.history_bytes_max.unwrap_or(u64::MAX)) / SEGMENTS_PER_LIMIT
+    }
+
+    /// Returns the segment for a record of the time `at`, and starts one if necessary.
+    fn open_segment(&mut self, tube: TubeId, at: Timestamp) -> Option<u64> {
+        let (age_max, _) = self.history_limits(tube)?;
         let segments = &self.managed(tube)?.history.segments;
         let failed_jobs = self.has(Feature::FailedJobs).then_some(0);
-        let last = segments.last_key_value();
-        let last = last.filter(|(_, last)| last.failed_jobs.is_some() == failed_jobs.is_some());
-        let open_segment = last.filter(|(_, last)| {
-            let duration_max = (age_max / SEGMENTS_PER_LIMIT).max(SEGMENT_MS_MIN);
-            segments.len() >= SEGMENTS_MAX
-                || (record.at.ms_since(last.first_at) < duration_max
-                    && last.bytes < bytes_max / SEGMENTS_PER_LIMIT)
-        });
-        let number = match open_segment {
-            Some((number, _)) => *number,
-            None => {
-                let number = self.allocate_sequence();
-                self.history_segments.insert(number, tube);
-                number
+        let retains = self.has(Feature::RetainedFailedJobs);
+        if let Some((number, last)) = segments.last_key_value() {
+            let is_current_kind = match last.kind {
+                SegmentKind::Legacy => {
+                    !retains && last.failed_jobs.is_some() == failed_jobs.is_some()
+                }
+                SegmentKind::Recent(_) => true,
+                SegmentKind::Retained => false,
+            };
+            let has_room = at.ms_since(last.first_at) < segment_ms_max(age_max)
+                && last.bytes < self.segment_bytes_max(tube);
+            let counted = segments.values().filter(|segment| !segment.is_retained());
+            if is_current_kind && (has_room || counted.count() >= SEGMENTS_MAX) {
+                return Some(*number);
             }
+        }
+        let kind = if retains {
+            // Reserve the preceding number for the retained segment that may replace this one.
+            self.allocate_sequence();
+            SegmentKind::Recent(FailureSummary::default())
+        } else {
+            SegmentKind::Legacy
         };
-        self.mark_dirty(Key::HistorySegment(number));
-        let bytes = record_bytes(&record);
-        self.counts.history_bytes = self.counts.history_bytes.saturating_add(bytes);
-        let history = &mut self.managed_mut(tube)?.history;
-        history.bytes = history.bytes.saturating_add(bytes);
-        let segment = history.segments.entry(number).or_insert(HistorySegment {
-            first_at: record.at,
+        let segment = HistorySegment {
+            first_at: at,
             lowest_job: u64::MAX,
             failed_jobs,
+            kind,
             ..HistorySegment::default()
-        });
+        };
+        let number = self.allocate_sequence();
+        self.mark_dirty(Key::HistorySegment(number));
+        self.insert_segment(tube, number, segment);
+        Some(number)
+    }
+
+    /// Adds a record to a segment, whose period then ends at `last_at`, and enforces the limits.
+    pub(super) fn append_history_record(
+        &mut self,
+        tube: TubeId,
+        number: u64,
+        last_at: Timestamp,
+        record: HistoryRecord,
+    ) {
+        let Some(segment) = self.segment_mut(tube, number) else {
+            return;
+        };
+        let bytes = record_bytes(&record);
         let position = segment.records;
-        segment.last_at = record.at;
+        segment.last_at = last_at;
         segment.lowest_job = segment.lowest_job.min(record.job.0);
         segment.highest_job = segment.highest_job.max(record.job.0);
         segment.records = position.saturating_add(1);
@@ -131,97 +151,68 @@ impl Machine {
         if let Some(count) = &mut segment.failed_jobs {
             *count = count.saturating_add(record.is_failed_job().into());
         }
-        Some(SegmentRecord {
+        if let SegmentKind::Recent(summary) = &mut segment.kind {
+            summarize(summary, &record);
+        }
+        let is_retained = segment.is_retained();
+        self.add_history_bytes(tube, bytes, is_retained);
+        let stored = SegmentRecord {
             segment: number,
             position,
             record,
-        })
-    }
-
-    /// Deletes the segments that exceed the queue's limits, or all segments if it keeps no history.
-    /// Then updates the expiry timer.
-    pub(crate) fn trim_history(&mut self, tube: TubeId) {
-        let limits = self.history_limits(tube);
-        let expires_at = loop {
-            let Some(history) = self.managed(tube).map(|managed| &managed.history) else {
-                return;
-            };
-            let Some((&number, oldest)) = history.segments.first_key_value() else {
-                break None;
-            };
-            let expires_at = limits
-                .filter(|(_, bytes_max)| history.bytes <= *bytes_max)
-                .map(|(age_max, _)| oldest.last_at.after_ms(age_max));
-            match expires_at {
-                Some(at) if at > self.meta.now => break expires_at,
-                _ => self.drop_segment(tube, number),
-            }
         };
-        self.set_history_timer(tube, expires_at);
+        self.report
+            .history_changes
+            .push(Change::HistoryRecord(Box::new(stored)));
+        self.trim_history(tube);
+        self.trim_history_to_budget();
     }
 
-    /// Deletes the oldest segments, of any queue, while the total size of history exceeds the disk
-    /// budget.
-    pub(crate) fn trim_history_to_budget(&mut self) {
-        let budget = self.meta.history_bytes_max.unwrap_or(u64::MAX);
-        for _ in 0..SEGMENTS_PER_TRIM_MAX {
-            match self.history_segments.first_key_value() {
-                Some((&number, &tube)) if self.counts.history_bytes > budget => {
-                    self.drop_segment(tube, number);
-                    self.trim_history(tube);
-                }
-                _ => return,
-            }
-        }
-    }
-
-    fn drop_segment(&mut self, tube: TubeId, number: u64) {
+    pub(super) fn segment_mut(&mut self, tube: TubeId, number: u64) -> Option<&mut HistorySegment> {
         self.mark_dirty(Key::HistorySegment(number));
-        self.history_segments.remove(&number);
-        let Some(history) = self.managed_mut(tube).map(|managed| &mut managed.history) else {
-            return;
-        };
-        let segment = history.segments.remove(&number).unwrap_or_default();
-        reduce(&mut history.bytes, segment.bytes);
-        reduce(&mut self.counts.history_bytes, segment.bytes);
-        self.record_history_gap(tube, segment.last_at);
-        // The leader updates `failing_name` only for queues that have history records, so the name
-        // must be cleared here when the last segment is removed.
-        if self
-            .managed(tube)
-            .is_some_and(|managed| managed.history.segments.is_empty())
-        {
-            self.set_failing_name(tube, None);
-        }
+        self.managed_mut(tube)?.history.segments.get_mut(&number)
     }
 
-    pub(super) fn clear_history(&mut self, tube: TubeId) {
-        while let Some(managed) = self.managed(tube)
-            && let Some((&number, _)) = managed.history.segments.first_key_value()
-        {
-            self.drop_segment(tube, number);
+    /// Adds a segment to the indexes and totals. It does not mark the row as changed.
+    pub(crate) fn insert_segment(&mut self, tube: TubeId, number: u64, segment: HistorySegment) {
+        if segment.is_retained() {
+            self.retained_segments.insert(number, tube);
+        } else {
+            self.history_segments.insert(number, tube);
         }
-        self.set_history_timer(tube, None);
+        if let Some(managed) = self.managed_mut(tube) {
+            managed.history.segments.insert(number, segment);
+        }
+        self.add_history_bytes(tube, segment.bytes, segment.is_retained());
+    }
+
+    fn add_history_bytes(&mut self, tube: TubeId, bytes: u64, is_retained: bool) {
+        self.counts.history_bytes = self.counts.history_bytes.saturating_add(bytes);
+        if is_retained {
+            self.counts.retained_bytes = self.counts.retained_bytes.saturating_add(bytes);
+        }
+        if let Some(managed) = self.managed_mut(tube) {
+            managed.history.bytes = managed.history.bytes.saturating_add(bytes);
+        }
     }
 
     /// Records that the queue's history may be incomplete up to `until`.
     pub(super) fn record_history_gap(&mut self, tube: TubeId, until: Timestamp) {
-        self.mark_dirty(Key::Counters(tube));
-        if let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) {
-            counters.history_complete_since = counters.history_complete_since.max(until);
-        }
+        self.record_missing_records(tube, until, until);
     }
 
-    pub(crate) fn set_history_timer(&mut self, tube: TubeId, at: Option<Timestamp>) {
-        let Some(managed) = self.managed_mut(tube) else {
-            return;
-        };
-        let previous = std::mem::replace(&mut managed.history.expires_at, at);
-        if previous != at {
-            if let Some(previous) = previous {
-                self.timers.history_expiries.remove(&(previous, tube));
-            }
-            self.timers.history_expiries.extend(at.map(|at| (at, tube)));
+    /// Like [`Self::record_history_gap`], if the missing records can be later runs only of jobs
+    /// that failed before `unchecked_until`.
+    pub(super) fn record_missing_records(
+        &mut self,
+        tube: TubeId,
+        until: Timestamp,
+        unchecked_until: Timestamp,
+    ) {
+        self.mark_dirty(Key::Counters(tube));
+        self.mark_unchecked(tube, unchecked_until);
+        if let Some(counters) = self.managed_mut(tube).map(|managed| &mut managed.counters) {
+            counters.history_complete_since = counters.history_complete_since.max(until);
         }
     }
 
@@ -262,6 +253,23 @@ impl Machine {
     }
 }
 
+/// Returns the longest period that a segment covers if its records are kept for `age_ms`.
+pub(super) fn segment_ms_max(age_ms: u64) -> u64 {
+    (age_ms / SEGMENTS_PER_LIMIT).max(SEGMENT_MS_MIN)
+}
+
+fn summarize(summary: &mut FailureSummary, record: &HistoryRecord) {
+    let outcome = record.attempt.as_ref().map(|attempt| attempt.outcome);
+    if let Some(exit) = &record.exit {
+        summary.exits = summary.exits.saturating_add(1);
+        if record.is_failed_job() {
+            summary.exit_bytes = summary.exit_bytes.saturating_add(exit.stored_bytes());
+        }
+    } else if outcome == Some(AttemptOutcome::Reported) {
+        summary.report_bytes_max = summary.report_bytes_max.max(record_bytes(record));
+    }
+}
+
 /// Estimates the bytes that the store writes for a record. All replicas must compute the same
 /// value, so the formula is part of feature level 3.
 fn record_bytes(record: &HistoryRecord) -> u64 {
@@ -271,10 +279,13 @@ fn record_bytes(record: &HistoryRecord) -> u64 {
         job: _,
         at: _,
     } = record;
-    let bytes = RECORD_BYTES
-        .saturating_add(attempt.as_ref().map_or(0, attempt_bytes))
-        .saturating_add(exit.as_ref().map_or(0, exit_bytes));
-    u64::try_from(bytes).unwrap_or(u64::MAX)
+    let text_bytes = attempt
+        .as_ref()
+        .map_or(0, attempt_bytes)
+        .saturating_add(exit.as_ref().map_or(0, |exit| exit.error.len()));
+    RECORD_BYTES
+        .saturating_add(u64::try_from(text_bytes).unwrap_or(u64::MAX))
+        .saturating_add(exit.as_ref().map_or(0, |exit| exit.stored_bytes()))
 }
 
 fn attempt_bytes(attempt: &Attempt) -> usize {
@@ -302,33 +313,5 @@ fn attempt_bytes(attempt: &Attempt) -> usize {
     worker_texts
         .chain([full_error])
         .map(String::len)
-        .fold(error.len(), usize::saturating_add)
-}
-
-fn exit_bytes(exit: &MessageExit) -> usize {
-    let MessageExit {
-        error,
-        key,
-        labels,
-        body_bytes,
-        keeps_body,
-        // The trailer (metadata appended to the body) is counted in the body's size.
-        trailer_bytes: _,
-        // The size of these fields is included in the constant `RECORD_BYTES`.
-        reason: _,
-        created: _,
-        priority: _,
-        ttr: _,
-        attempts: _,
-        failures: _,
-    } = exit;
-    let labels = labels
-        .iter()
-        .flat_map(|(name, value)| [INDEX_BYTES, name.len(), value.len()]);
-    let key = key.iter().flat_map(|key| [INDEX_BYTES, key.len()]);
-    let body = usize::try_from(*body_bytes).ok().filter(|_| *keeps_body);
-    labels
-        .chain(key)
-        .chain(body)
         .fold(error.len(), usize::saturating_add)
 }

@@ -31,6 +31,7 @@ mod failure_memory;
 mod failure_reports;
 pub(super) mod faults;
 mod history;
+mod history_eviction;
 mod insert;
 mod key_rate;
 mod last_failure;

@@ -65,6 +65,11 @@ impl Machine {
                 return self.resolve_failed_job(queue, item, *resolution, *exit);
             }
             Disposition::FailingName(name) => return self.set_failing_name(queue, name.as_deref()),
+            Disposition::Reviewed {
+                until,
+                unchecked_until,
+            } => return self.record_review(queue, *until, *unchecked_until),
+            Disposition::DismissExpired(total) => return self.dismiss_expired(queue, *total),
             _ => {}
         }
         let Some(tube) = self.locate_message(queue, id) else {
@@ -140,7 +145,9 @@ impl Machine {
             Disposition::Confirm
             | Disposition::Report(_)
             | Disposition::Resolve(..)
-            | Disposition::FailingName(_) => return SettleOutcome::Unknown,
+            | Disposition::FailingName(_)
+            | Disposition::Reviewed { .. }
+            | Disposition::DismissExpired(_) => return SettleOutcome::Unknown,
             Disposition::Extend(timeout) => {
                 let timeout = timeout.0.min(limits::LEASE_SECONDS_MAX);
                 let timeout = match timeout {
@@ -178,7 +185,9 @@ impl Machine {
             | Disposition::Confirm
             | Disposition::Report(_)
             | Disposition::Resolve(..)
-            | Disposition::FailingName(_) => return,
+            | Disposition::FailingName(_)
+            | Disposition::Reviewed { .. }
+            | Disposition::DismissExpired(_) => return,
             Disposition::Ack => (AttemptOutcome::Done, None),
             Disposition::Fail { error, .. } => (AttemptOutcome::Failed, Some(error)),
             Disposition::Reject { error } => (AttemptOutcome::Rejected, Some(error)),
