@@ -53,6 +53,10 @@ pub struct FailedJobSelection {
     /// Confirms that a selection without conditions is meant to select all unresolved failed jobs.
     #[serde(default)]
     pub all: bool,
+    /// Dismiss only the jobs that `expired_failed_jobs` counts. It cannot be combined with
+    /// conditions. A dismissal of all jobs without conditions includes them too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expired: bool,
     /// Only count the jobs.
     #[serde(default)]
     pub dry_run: bool,

@@ -85,6 +85,10 @@ pub struct Queue {
     /// The failed jobs in history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,
+    /// The failed jobs that have left history without a resolution, until they are dismissed. They
+    /// are counted from feature level 7.
+    #[serde(default)]
+    pub expired_failed_jobs: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = LastFailure, required = false)]
@@ -203,6 +207,10 @@ pub struct QueueTotals {
     /// The failed jobs in history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,
+    /// The failed jobs that have left history without a resolution, until they are dismissed. They
+    /// are counted from feature level 7.
+    #[serde(default)]
+    pub expired_failed_jobs: u64,
 }
 
 /// A summary of a queue or plain tube.
@@ -254,6 +262,10 @@ pub struct QueueSummary {
     /// The failed jobs in history that have not been retried, dismissed or superseded.
     #[serde(default)]
     pub failed_jobs: u64,
+    /// The failed jobs that have left history without a resolution, until they are dismissed. They
+    /// are counted from feature level 7.
+    #[serde(default)]
+    pub expired_failed_jobs: u64,
     /// Its latest failed delivery. Omitted if none is recorded, as in a plain tube.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = LastFailure, required = false)]

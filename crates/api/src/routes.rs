@@ -314,7 +314,7 @@ routes! {
     ///
     /// Sends a new message with the body, key, labels and priority recorded in the queue's history.
     /// It adds the label `resent_from` with the original's ID, unless that would exceed the limits
-    /// on labels.
+    /// on labels. A Laravel job whose `retryUntil` has passed is refused with `not_kept`.
     ResendMessage((TubeName, String), (), ()) -> SentMessages {
         post "/v1/queues/{queue}/messages/{id}/resend", Admin on Queue at QueueOwner as Command;
         resend_message(tag = "messages", params(QueuePath, MessagePath, IdempotencyKey))
@@ -324,7 +324,8 @@ routes! {
     /// Retry failed jobs
     ///
     /// Sends one copy of each selected job, unless a later job of the queue has the same framework
-    /// ID. One request handles up to 2,000 jobs, oldest first, and is safe to repeat.
+    /// ID. One request handles up to 2,000 jobs, oldest first, and is safe to repeat. It skips the
+    /// jobs of full keys, and fails with `queue_full` if the whole selection is one page of those.
     RetryFailedJobs(TubeName, (), FailedJobSelection) -> FailedJobProgress {
         post "/v1/queues/{queue}/failed-jobs/retry", Admin on Queue at QueueOwner as BulkChange;
         retry_failed_jobs(tag = "messages", params(QueuePath), request_body = FailedJobSelection)

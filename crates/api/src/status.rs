@@ -53,7 +53,7 @@ pub enum QueueCondition {
     /// than its timeout.
     Stalled,
     /// A noticeable share of the queue's recent jobs, or of its recent jobs with one name, has
-    /// failed and is unresolved.
+    /// failed and is unresolved. This also applies while it has `expired_failed_jobs`.
     FailedJobs,
     /// It is a plain tube, which cannot record failures, and a worker has reported one within the
     /// last hour.

@@ -127,3 +127,38 @@ fn release_7a32837_retries_failed_jobs_without_the_check() {
     let shell = with_failed_jobs(Shell::with_server(&Release::V0_4.binary(), 1), 1);
     check_unchecked_retry(&shell, "older release");
 }
+
+#[test]
+fn no_form_of_retry_sends_a_job_that_is_past_its_deadline() {
+    let shell = with_failed_jobs(Shell::new(), 0);
+    shell.give_up_on("mail", r#"{"displayName":"A","uuid":"a","retryUntil":1}"#);
+    for (line, exit) in [
+        ("queues retry mail 1", 0),
+        ("queues retry mail --state failed --yes", 0),
+        ("queues resend mail --state failed --yes", 0),
+        ("queues resend mail 1", 1),
+    ] {
+        for line in [line, &format!("{line} --dry-run")] {
+            shell.run(line, "").expect_exit(exit, "queue:retry");
+        }
+    }
+    assert_eq!(shell.get("mail")["ready"], 0);
+    shell.give_up_on("mail", &job(2));
+    shell.prints(
+        "queues retry mail --state failed --limit 1",
+        "retried: 1 job; 1 skipped (retryUntil has passed)",
+    );
+}
+
+#[test]
+fn a_retry_names_a_full_key_and_continues_with_other_queues() {
+    let shell = with_failed_jobs(Shell::new(), 0);
+    shell.ok("queues set mail --key-from /data/tenant --per-key-max-messages 1");
+    (1..=2).for_each(|order| shell.give_up_on("mail", &job(order)));
+    let retry = "queues retry * --state failed --yes";
+    shell.run(retry, "").expect_exit(1, &uuid(0));
+    shell.ok("tubes convert news");
+    shell.give_up_on("news", &job(3));
+    shell.run(retry, "").expect_exit(1, &uuid(0));
+    assert_eq!(shell.get("news")["ready"], 1);
+}

@@ -23,7 +23,9 @@ use crate::{
 pub enum QueuesCommand {
     /// Create a queue.
     ///
-    /// Fails if the queue already exists.
+    /// Fails if the queue already exists. By default, the queue drops a job at its fourth failure,
+    /// and each beanstalkd `release` is a failure. If your workers decide when to retry, as in
+    /// Laravel, use `trellis tubes convert` instead.
     Create {
         /// Queue name. An existing tube with this name is converted and keeps its jobs and workers.
         queue: String,
@@ -47,7 +49,9 @@ pub enum QueuesCommand {
     },
     /// Change the settings of a queue.
     ///
-    /// Omitted settings keep their values. A plain tube is converted to a managed queue.
+    /// Omitted settings keep their values. A new name or a plain tube becomes a managed queue with
+    /// the defaults of `queues create`, which can drop a job at its fourth failure or beanstalkd
+    /// `release`. To prevent that, run `trellis tubes convert` first.
     Set {
         /// Queue name, or a pattern such as 'mail.*' for all existing tubes and queues with that
         /// prefix.
@@ -239,8 +243,8 @@ pub enum QueuesCommand {
     },
     /// Count the dead letters or failed jobs of a queue by cause.
     ///
-    /// A cause is an error text with each number and ID, except status codes, replaced by `#`. Pass
-    /// it to --cause of `retry`, `dismiss`, `move` or `purge`.
+    /// A cause is an error text with each number and ID, except status codes, replaced by `#`, and
+    /// other varying values by `<*>`. Pass it to --cause of `retry`, `dismiss`, `move` or `purge`.
     Causes {
         /// Queue in which the messages failed, or a pattern such as 'mail.*'.
         #[arg(default_value = "*")]
@@ -440,6 +444,7 @@ pub struct ContentArgs {
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
     /// Match only messages whose body contains this text. Escapes in a JSON body are decoded.
+    /// Lists, and commands for finished jobs, also match arguments as shown, such as User#3.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub text: Option<String>,
     /// Match only messages whose last error contains this text.

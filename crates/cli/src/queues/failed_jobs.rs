@@ -109,6 +109,33 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
+    /// Builds a plan that dismisses the failed jobs that have expired from history.
+    pub(super) fn of_expired(client: &'a Client, pattern: &'a str) -> Result<Self, Failure> {
+        let mut plan = Self {
+            client,
+            verb: Verb::Dismiss,
+            pattern,
+            parts: Vec::new(),
+            needs_confirmation: false,
+        };
+        read_each(client, pattern, |queue| {
+            let selection = FailedJobSelection {
+                expired: true,
+                dry_run: true,
+                ..FailedJobSelection::default()
+            };
+            let mut expected = Progress::default();
+            plan.follow_pages(queue, selection.clone(), &mut expected)?;
+            plan.parts.push(Part {
+                queue: queue.clone(),
+                jobs: Jobs::Selected(selection),
+                expected,
+            });
+            Ok(())
+        })?;
+        Ok(plan)
+    }
+
     pub(super) fn of_ids(
         client: &'a Client,
         verb: Verb,

@@ -71,7 +71,7 @@ fn format_names(found: &JobNames) -> String {
             format_duration(seconds)
         ),
         None => {
-            "outcomes and run times need history: see `trellis tubes convert`, or --history of \
+            "outcomes and run times need history: see `trellis tubes convert`, or for a managed queue --history of \
                  `trellis queues set`\n"
                 .to_owned()
         }

@@ -123,6 +123,9 @@ fn format_stats(stats: Stats) -> String {
             queue.failed_jobs
         );
     }
+    if queue.expired_failed_jobs > 0 {
+        text += &format!("expired failed jobs: {}\n", queue.expired_failed_jobs);
+    }
     text.extend(queue.consumer.as_ref().map(describe_consumer));
     if let Some(rates) = stats.per_minute {
         let deleted_with_error = rates.given_up + rates.retried_as_copy;

@@ -56,6 +56,16 @@ pub(super) fn retry(args: &RetryArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
+    if args.expired {
+        let client = args.common.connect()?;
+        let plan = Plan::of_expired(&client, &args.queue)?;
+        let (tally, _) = plan.run(&args.confirm)?;
+        plan.report(tally, &args.confirm, &args.common);
+        if !args.confirm.dry_run {
+            client.require_all_shards()?;
+        }
+        return Ok(());
+    }
     act(
         Verb::Dismiss,
         &args.queue,

@@ -4,7 +4,7 @@ use std::iter::once;
 
 use serde_json::json;
 use trellis_api::{
-    Operation as _, Problem,
+    Operation as _,
     routes::ListWorkers,
     workers::{ActiveWorker, Protocol, Worker, WorkerQuery, Workers},
 };
@@ -13,7 +13,6 @@ use trellis_types::TubeName;
 use super::patterns::print_each;
 use crate::{
     args::CommonArgs,
-    client::ClientError,
     exit::Failure,
     output::{format_milliseconds, one_line, table::align_columns, value_text},
 };
@@ -35,7 +34,7 @@ pub(super) fn list(queue: Option<String>, limit: u32, common: &CommonArgs) -> Re
     let read_queue = |queue: &TubeName| {
         let response = read(Some(queue.to_string()))?;
         if response.parse()?.workers.is_empty() && client.queue(queue.as_str())?.is_none() {
-            return Err(ClientError::from(Problem::no_queue(queue.as_str())));
+            return Err(client.no_queue(queue.as_str()));
         }
         Ok(response)
     };

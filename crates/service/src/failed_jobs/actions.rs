@@ -25,7 +25,7 @@ use trellis_queue::{
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
-    resolve::{resolve, resolve_id},
+    resolve::{dismiss_expired, resolve, resolve_id},
     scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
     successors::{Finding, Successors},
 };
@@ -145,8 +145,19 @@ pub(crate) async fn dismiss(
     cx.local
         .require(Feature::FailedJobs, "dismissing a failed job")
         .await?;
-    let (jobs, progress) = select(cx.local, &request.path, &request.body).await?;
-    let done = if request.body.dry_run {
+    let selection = &request.body;
+    let has_ids = selection.ids.as_ref().is_some_and(|ids| !ids.is_empty());
+    let has_period = selection.since.is_some() || selection.until.is_some();
+    let has_condition = has_ids || has_period || !selection.filter.clone().check()?.is_empty();
+    if selection.expired && !has_condition {
+        return Ok(FailedJobProgress {
+            done: dismiss_expired(cx.local, &request.path, selection.dry_run).await?,
+            start: Cursor::default().to_string(),
+            ..FailedJobProgress::default()
+        });
+    }
+    let (jobs, progress) = select(cx.local, &request.path, selection).await?;
+    let mut done = if request.body.dry_run {
         jobs.len() as u64
     } else {
         let jobs: Vec<_> = jobs
@@ -155,6 +166,9 @@ pub(crate) async fn dismiss(
             .collect();
         resolve(cx.local, &request.path, &jobs).await?
     };
+    if selection.all && !has_condition && progress.next.is_none() {
+        done += dismiss_expired(cx.local, &request.path, selection.dry_run).await?;
+    }
     Ok(FailedJobProgress { done, ..progress })
 }
 
@@ -176,6 +190,12 @@ async fn select(
     queue: &TubeName,
     selection: &FailedJobSelection,
 ) -> Result<(Vec<FailedJob>, FailedJobProgress), Problem> {
+    if selection.expired {
+        return Err(Problem::contradiction(
+            "expired",
+            "only the number of expired failed jobs is kept, so they cannot be retried or filtered",
+        ));
+    }
     let (since, until) = (selection.since.as_deref(), selection.until.as_deref());
     let conditions = Conditions {
         filter: selection.filter.clone().check()?,

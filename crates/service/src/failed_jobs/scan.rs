@@ -34,6 +34,8 @@ pub(crate) struct FailedJob {
     pub(crate) name: Option<String>,
     pub(crate) error: String,
     pub(super) framework_id: Option<String>,
+    /// Whether its framework would fail a copy without running it.
+    pub(super) is_past_deadline: bool,
     pub(super) created: Timestamp,
     pub(super) attempts: u32,
     pub(super) exit: CheckedExit,
@@ -62,7 +64,7 @@ pub(super) struct Cursor {
 /// A queue's history at one point in time. Its methods read from disk.
 pub(crate) struct QueueHistory<'a> {
     queue: &'a TubeName,
-    calendar: Calendar,
+    pub(super) calendar: Calendar,
     counts: FailureCounts,
     pub(crate) reader: &'a MessageHistory,
     pub(crate) segments: Vec<(u64, HistorySegment)>,
@@ -337,6 +339,7 @@ impl QueueHistory<'_> {
             name: job::name_of(&stored.body),
             error: exit.error.clone(),
             framework_id: job::framework_id_of(&stored.body),
+            is_past_deadline: job::is_past_deadline(&stored.body, self.calendar.unix_ms(self.now)),
             created: exit.created,
             attempts: exit.attempts,
             exit: checked_exit(&stored, self.now, self.counts_sizes(stored.segment)),

@@ -14,7 +14,7 @@ use super::scan::{FailedJob, QueueHistory};
 use crate::{
     local::{LocalQueues, StateView},
     messages::{
-        scan::{BODIES_PER_READ, examine_bodies},
+        scan::{BODIES_PER_READ, READ_BYTES_MAX, examine_bodies},
         search::EXAMINED_MAX,
     },
 };
@@ -109,9 +109,14 @@ impl Successors {
                     Vec::new(),
                     replica.machine.jobs_after(after, &queue).enumerate(),
                 );
+                let mut bytes = 0;
                 let last = jobs.find_map(|(examined, (id, is_own))| {
-                    views.extend(is_own.then(|| replica.machine.message(id)).flatten());
-                    (views.len() >= BODIES_PER_READ || examined >= EXAMINED_MAX).then_some(id)
+                    if is_own && let Some(view) = replica.machine.message(id) {
+                        bytes += view.body_bytes as usize;
+                        views.push(view);
+                    }
+                    let is_full = views.len() >= BODIES_PER_READ || bytes >= READ_BYTES_MAX;
+                    (is_full || examined >= EXAMINED_MAX).then_some(id)
                 });
                 (replica.with_bodies(views), last)
             };
@@ -121,7 +126,7 @@ impl Successors {
                 self.add_labels(&view.labels);
             }
             if !self.latest.is_empty() {
-                let ids = examine_bodies(local, messages, job::BODY_BYTES_MAX, |view, content| {
+                let ids = examine_bodies(local, messages, usize::MAX, |view, content| {
                     Some((view.job, job::framework_id_of(content?.body)?))
                 });
                 for (job, id) in ids.await? {

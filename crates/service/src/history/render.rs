@@ -4,6 +4,7 @@ use trellis_api::{
     exit::{self, ExitOutcome},
     fields::message_id,
     history::{self, Coverage},
+    job::is_past_deadline,
     messages::Message,
 };
 use trellis_node::StoredRecord;
@@ -82,6 +83,7 @@ pub(super) fn message(
     let (record, stored_exit) = (&stored.record, stored.record.exit.as_ref()?);
     let mut message = Message {
         state: None,
+        past_deadline: is_past_deadline(&stored.body, calendar.unix_ms(calendar.now)),
         finished: exit(queue, record, resolution, calendar),
         ..render::message(&message_view(queue, record, stored_exit), None, calendar)
     };

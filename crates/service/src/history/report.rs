@@ -118,9 +118,10 @@ async fn submit_report(
             ..Attempt::new(attempt, now, AttemptOutcome::Reported)
         };
         amend(&mut stored.record, &event);
+        let with_size = cx.local.has(Feature::RetainedFailedJobs);
         let is_first = earlier.is_none() && stored.record.deleted_with_error().is_some();
-        let exit =
-            (is_first && cx.local.has(Feature::FailedJobs)).then(|| checked_exit(&stored, now));
+        let exit = (is_first && cx.local.has(Feature::FailedJobs))
+            .then(|| checked_exit(&stored, now, with_size));
         if submit(attempt, earlier.unwrap_or(body.will_retry), exit).await? {
             return Ok(());
         }
@@ -192,11 +193,21 @@ pub(crate) fn amended_exit(
     Ok(Some((stored, resolution)))
 }
 
-pub(crate) fn checked_exit(stored: &StoredRecord, checked_at: Timestamp) -> CheckedExit {
+/// `with_size` requires feature level 7.
+pub(crate) fn checked_exit(
+    stored: &StoredRecord,
+    checked_at: Timestamp,
+    with_size: bool,
+) -> CheckedExit {
+    let bytes = match &stored.record.exit {
+        Some(exit) if with_size => exit.stored_bytes(),
+        _ => 0,
+    };
     let (segment, position) = stored.sort_key();
     CheckedExit {
         location: RecordLocation { segment, position },
         checked_at,
+        bytes,
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
     messages::{
         self,
         render::summarize,
-        scan::{READ_BYTES_MAX, SEEK_COST_BYTES, bodies_per_read, read_cost},
+        scan::{READ_BYTES_MAX, SEEK_COST_BYTES, read_cost, within_read_limit},
         search::{EXAMINED_MAX, SearchPosition, search as search_state},
     },
 };
@@ -222,8 +222,7 @@ impl Search {
         position: SearchPosition,
     ) -> Result<(), Problem> {
         let (search, list) = (self.clone(), &self.query.list);
-        let limit =
-            bodies_per_read(&self.local, &list.filter)?.min(page.limit - page.messages.len());
+        let limit = page.limit - page.messages.len();
         let read =
             move |replica: &StateView<'_>| search.candidates(replica, state, position, limit);
         let found = match self.query.id {
@@ -272,7 +271,9 @@ impl Search {
             for (index, state) in states.filter(|(_, state)| self.query.includes(*state)) {
                 let bounds = (limit - views.len(), EXAMINED_MAX - examined);
                 let start = std::mem::take(&mut position);
-                let found = search_state(replica, queue, state, start, bounds, matches)?;
+                let found = within_read_limit(bounds, |bounds| {
+                    search_state(replica, queue, state, start, bounds, matches)
+                })?;
                 views.extend(found.messages);
                 examined += found.examined;
                 if let Some(position) = found.next {

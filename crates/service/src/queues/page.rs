@@ -65,6 +65,7 @@ fn add_totals(totals: &mut QueueTotals, other: &QueueTotals) {
     totals.buried += other.buried;
     totals.waiting += other.waiting;
     totals.failed_jobs += other.failed_jobs;
+    totals.expired_failed_jobs += other.expired_failed_jobs;
     totals.sent += other.sent;
     totals.ready_dead_letters += other.ready_dead_letters;
 }
@@ -79,6 +80,7 @@ fn totals_of(machine: &Machine, view: &TubeView) -> QueueTotals {
         waiting: view.waiting,
         sent: view.total_jobs,
         failed_jobs: machine.failed_jobs(&view.name, Timestamp(0)),
+        expired_failed_jobs: machine.failed_job_counters(&view.name).undismissed(),
         ready_dead_letters: machine.dead_letter_counts(&view.name).ready,
     }
 }
@@ -294,6 +296,7 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
         failures_last_hour: None,
         failed_attempts_last_hour: None,
         failed_jobs: machine.failed_jobs(tube, Timestamp(0)),
+        expired_failed_jobs: machine.failed_job_counters(tube).undismissed(),
         dropped_last_hour: None,
         last_failure: None,
         dead: view.buried + dead_letters.elsewhere,
@@ -332,6 +335,7 @@ fn totals(machine: &Machine) -> QueueTotals {
             .queues_with_failures()
             .map(|queue| machine.failed_jobs(queue, Timestamp(0)))
             .sum(),
+        expired_failed_jobs: machine.expired_failed_jobs(),
         ready_dead_letters: machine.ready_dead_letters(),
     }
 }

@@ -80,6 +80,9 @@ pub(crate) async fn queue(
         failed_jobs: local
             .read_local(|replica| replica.machine.failed_jobs(&view.name, Timestamp(0)))
             .unwrap_or_default(),
+        expired_failed_jobs: local
+            .read_local(|replica| replica.machine.failed_job_counters(&view.name))
+            .map_or(0, |counters| counters.undismissed()),
         dead: view.buried + dead_letters.elsewhere,
         ready_dead_letters: dead_letters.ready,
         last_failure: managed

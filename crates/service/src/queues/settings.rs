@@ -14,6 +14,7 @@ use trellis_types::{Seconds, Timestamp, TubeName, limits};
 
 use super::{
     change::{self, Omitted},
+    refused_reports::vanished_tube,
     render,
     share::claim_queue,
 };
@@ -39,16 +40,20 @@ pub(crate) async fn show(
         &request.path,
         cx.local.queue(&request.path).await?,
     )
+    .await
 }
 
-fn respond(
+async fn respond(
     local: &LocalQueues,
     caller: &Caller,
     name: &TubeName,
     (view, now): (Option<QueueView>, Timestamp),
 ) -> Result<Reply<Queue>, Problem> {
-    let view = view.ok_or_else(|| Problem::no_queue(name.as_str()))?;
-    let queue = render::queue(local, caller, &view, now);
+    let (view, now) = match view {
+        Some(view) => (view, now),
+        None => vanished_tube(local, name, Problem::no_queue(name.as_str())).await?,
+    };
+    let queue = render::queue(local, caller, &view, now).await;
     let version = queue.version;
     Ok(Reply::from(queue).with_version(version))
 }
@@ -168,6 +173,7 @@ async fn change(
         name,
         local.read_local(|replica| (replica.machine.queue(name, replica.now), replica.now))?,
     )
+    .await
 }
 
 /// Waits until the queue's settings apply to all its messages, for at most [`SETTINGS_WAIT_MAX`].

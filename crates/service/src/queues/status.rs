@@ -213,6 +213,32 @@ fn status(
     observed: &Observations,
     now: Timestamp,
 ) -> QueueStatus {
+    let current = current_status(activity, webhook_state, observed, now);
+    let count = activity.expired_failed_jobs;
+    if count == 0 || current.code == QueueCondition::Deleting {
+        return current;
+    }
+    let detail = format!(
+        "Failed jobs that expired from history without a resolution: {count}. Look for them in \
+         your framework, and then run `trellis queues dismiss '{}' --expired`.",
+        activity.queue.name
+    );
+    let expired = new_status(QueueCondition::FailedJobs, true, detail);
+    // This lasts until it is dismissed, so it must not hide a new problem from the alerts.
+    if current.needs_attention {
+        combine(current, expired)
+    } else {
+        combine(expired, current)
+    }
+}
+
+/// Returns the status that the queue would have without its expired failed jobs.
+fn current_status(
+    activity: &QueueActivity,
+    webhook_state: &WebhookState,
+    observed: &Observations,
+    now: Timestamp,
+) -> QueueStatus {
     let queue = &activity.queue;
     if queue
         .managed

@@ -35,6 +35,8 @@ pub struct QueueHealth {
     pub failed_jobs: u64,
     /// The queues with the most unresolved failed jobs, each with its count.
     pub failed_jobs_by_queue: Vec<(String, u64)>,
+    /// The oldest queues that have expired failed jobs, each with its count.
+    pub expired_failed_jobs_by_queue: Vec<(String, u64)>,
     /// See [`Schedule::has_missed_run`].
     pub missed_schedules: u64,
     /// Whether webhooks and schedules are paused while at least one of them exists.
@@ -110,6 +112,10 @@ impl QueueHealth {
             .find(|(condition, _)| Some(*condition) == code)
         {
             *count += 1;
+        }
+        let expired = &mut self.expired_failed_jobs_by_queue;
+        if queue.expired_failed_jobs > 0 && expired.len() < NAMED_PER_CONDITION_MAX {
+            expired.push((queue.name.clone(), queue.expired_failed_jobs));
         }
         if queue.failed_jobs > 0 {
             self.failed_jobs_by_queue

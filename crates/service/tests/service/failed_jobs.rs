@@ -329,7 +329,38 @@ fn a_full_key_does_not_keep_other_keys_from_their_retry() {
     for uuid in 0..=30 {
         tube.fail(job(if uuid < 30 { "Flood" } else { "Charge" }, uuid));
     }
-    assert_eq!(tube.retry(json!({"all": true})), json!([2, 0, 0]));
+    let all = json!({"all": true});
+    let progress = tube.call("POST", "/failed-jobs/retry", all.clone());
+    let full = &progress["full_keys"][0];
+    assert_eq!(
+        json!([progress["done"], full["key"], full["jobs"]]),
+        json!([2, "Flood", 29])
+    );
+    assert!(progress["next"].is_null(), "the page must not be repeated");
+    let again = request("POST", "/failed-jobs/retry", &all);
+    assert_eq!(group.call_raw(&Caller::node(), &again).status(), 429);
+}
+
+#[test]
+fn a_cause_with_varying_values_selects_its_jobs_and_has_the_latest_time() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    for user in ["ann", "bob", "eve", "cara"] {
+        tube.send(job("Charge", user));
+        tube.work(Some(json!({"error": format!("user {user} has no card")})));
+    }
+    let latest = &tube.get("/search?state=failed")["messages"][0];
+    let cause = &tube.get("/failed-jobs/causes")["causes"][0];
+    assert_eq!(cause["names"], json!({"Charge": 4}));
+    // The offset between cluster time and the calendar can change, but only by whole seconds.
+    let fraction = |time: &Value| time.as_str().expect("a time")[19..].to_owned();
+    assert_eq!(
+        fraction(&cause["last_seen_at"]),
+        fraction(&latest["finished"]["at"])
+    );
+    tube.fail(job("Charge", "another cause"));
+    let selection = json!({"filter": {"cause": cause["cause"]}});
+    assert_eq!(tube.retry(selection), json!([4, 0, 0]));
 }
 
 #[test]

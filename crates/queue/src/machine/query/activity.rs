@@ -72,6 +72,23 @@ impl Machine {
         })
     }
 
+    /// Returns when a delivery from the tube last started, or 0 if that is unknown.
+    pub fn last_reserved(&self, name: &TubeName) -> Option<Timestamp> {
+        Some(self.tube_by_name(name)?.progress.reserved)
+    }
+
+    /// Returns the key with the most ready messages, and their number. Only the keys with the most
+    /// messages in all states are examined.
+    pub fn longest_key(&self, name: &TubeName) -> Option<(String, u64)> {
+        let managed = self.tube_by_name(name)?.managed.as_deref()?;
+        let largest = managed.key_index.by_size.iter().rev().take(EXAMINED_MAX);
+        let group = largest
+            .filter_map(|(_, id)| self.message_groups.get(id))
+            .filter(|group| !group.key.is_empty())
+            .max_by_key(|group| group.ready)?;
+        Some((group.key.clone(), group.ready.into()))
+    }
+
     /// Returns the key with the most messages, if that key has reached the limit on messages per
     /// key.
     fn full_key(&self, managed: &ManagedQueue) -> Option<String> {

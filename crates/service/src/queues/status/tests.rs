@@ -53,6 +53,7 @@ fn empty_queue() -> QueueActivity {
         unresolved_last_hour: 0,
         postponing_minutes: 0,
         counts_failed_jobs: true,
+        expired_failed_jobs: 0,
         ready_dead_letters: 0,
     }
 }

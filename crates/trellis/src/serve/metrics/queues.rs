@@ -78,6 +78,14 @@ pub(super) fn add_health(metrics: &mut Metrics, health: &QueueHealth) {
             .iter()
             .map(|(queue, count)| ([("queue", queue.as_str())], *count)),
     );
+    metrics.gauge_family(
+        "queue_expired_failed_jobs",
+        "Failed jobs that left a queue's history unresolved, until they are dismissed; reported for up to 100 queues that have any",
+        health
+            .expired_failed_jobs_by_queue
+            .iter()
+            .map(|(queue, count)| ([("queue", queue.as_str())], *count)),
+    );
     metrics.gauge(
         "schedules_missed",
         "Schedules with a run that is overdue, or was late or skipped within the last hour",
