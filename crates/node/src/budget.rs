@@ -252,6 +252,10 @@ impl State {
 }
 
 impl Permit {
+    pub(crate) fn units(&self) -> usize {
+        self.units
+    }
+
     /// Holds the permit until the last reference to the bytes is dropped.
     pub fn attach(self, bytes: Bytes) -> Bytes {
         struct Budgeted(
@@ -267,7 +271,7 @@ impl Permit {
     }
 
     /// Resolves once `deadline` has passed and another request waits for the budget.
-    pub async fn overdue(&self, deadline: Instant) {
+    pub(crate) async fn overdue(&self, deadline: Instant) {
         sleep_until(deadline).await;
         while !self.budget.as_ref().is_some_and(Budget::has_waiters) {
             sleep(OVERDUE_CHECK_INTERVAL).await;

@@ -6,19 +6,13 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-use trellis_node::{BodyPool, BodyRefusal, Permit, PutTarget};
+use trellis_node::{BodyPool, BodyRefusal, Pace, Permit, PutTarget};
 use trellis_types::{Seconds, limits::UNBUDGETED_BYTES};
 use trellis_wire::beanstalk::{DecodeStep, Decoder, Request};
 
 /// A put asks for its permit once this much of the body has arrived, so that a client cannot hold
 /// memory just by announcing a body. It is less than the smallest read.
 const FIRST_BYTES: usize = 1024;
-
-/// While others wait, a body must arrive at a pace that completes it within this time, plus a
-/// second for each [`BYTES_PER_SECOND_MIN`].
-const TRANSFER_SECONDS: usize = 30;
-const BYTES_PER_SECOND_MIN: usize = 256 * 1024;
 
 /// The commands that a connection has sent since it last had no unanswered ones.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,9 +35,7 @@ pub(super) struct PutAdmission {
     unbudgeted_bytes: usize,
     /// The permit for the body that is being received.
     permit: Option<Permit>,
-    /// When the sender of that body counts as stalled, and how much had arrived when that time was
-    /// set. A body that arrives without a wait needs no clock.
-    progress: Option<(Instant, usize)>,
+    pace: Pace,
 }
 
 impl PutAdmission {
@@ -112,7 +104,7 @@ impl PutAdmission {
                 self.permit = None
             }
         }
-        self.progress = None;
+        self.pace = Pace::default();
         Some(step)
     }
 
@@ -139,22 +131,13 @@ impl PutAdmission {
         self.permit = permit;
     }
 
-    /// Resolves if the client holds a permit that others wait for, and is `stall_timeout` behind
-    /// the minimum pace. For example, each 2,000 bytes of a body of 60,000 earn a second. Earned
-    /// time cannot be saved up, so a client that stops is also noticed after `stall_timeout`.
+    /// See [`Pace::stalled`].
     pub(super) async fn stalled(&mut self, decoder: &Decoder, stall_timeout: Duration) {
-        let (Some(permit), Some(bytes @ 1..)) = (&self.permit, decoder.announced_body_bytes())
-        else {
+        let (Some(permit), Some(1..)) = (&self.permit, decoder.announced_body_bytes()) else {
             return std::future::pending().await;
         };
-        let now = Instant::now();
-        let latest = now + stall_timeout;
-        let (deadline, received) = self.progress.unwrap_or((latest, 0));
-        let seconds = TRANSFER_SECONDS + bytes as usize / BYTES_PER_SECOND_MIN;
-        let new_bytes = decoder.buffered() - received;
-        let earned = Duration::from_secs(seconds as u64 * new_bytes as u64) / bytes;
-        let deadline = latest.min(deadline.max(now) + earned);
-        self.progress = Some((deadline, decoder.buffered()));
-        permit.overdue(deadline).await;
+        self.pace
+            .stalled(permit, decoder.buffered(), stall_timeout)
+            .await;
     }
 }

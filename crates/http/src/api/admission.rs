@@ -13,14 +13,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 use trellis_api::{Code, Problem, RawResponse};
+use trellis_node::Pace;
 use trellis_service::{Authenticator, Caller, LocalQueues, Overload, Permit, UNBUDGETED_BYTES};
 
 use super::{read_budget::ReadBudget, settings::ApiSettings};
 use crate::{browser, listener::Connection, websocket::BudgetAccount};
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may send nothing while other requests wait for its memory.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a large request waits for memory before it is refused.
 const MEMORY_WAIT: Duration = Duration::from_secs(10);
 /// The values of `Content-Encoding` that are refused. Others are ignored, because a value such as a
@@ -145,7 +144,19 @@ impl Admission {
         let (mut chunks, mut buffer, mut permit) =
             (body.into_data_stream(), Vec::new(), None::<Permit>);
         let mut deadline = Instant::now() + BODY_TIMEOUT;
-        while let Some(chunk) = next_chunk(&mut chunks, deadline, permit.as_ref()).await? {
+        let mut pace = Pace::default();
+        loop {
+            let stalled = async {
+                pace.stalled(permit.as_ref()?, buffer.len(), Pace::HTTP_LAG_MAX)
+                    .await;
+                Some("the client sent the request too slowly while the node needed its memory")
+            };
+            let chunk = tokio::select! {
+                biased;
+                chunk = next_chunk(&mut chunks, deadline) => chunk?,
+                Some(detail) = stalled => return Err(Problem::new(Code::Malformed, detail)),
+            };
+            let Some(chunk) = chunk else { break };
             let size = buffer.len() + chunk.len();
             if size > max {
                 return Err(Problem::request_exceeds(max));
@@ -161,7 +172,7 @@ impl Admission {
                 deadline = Instant::now() + BODY_TIMEOUT;
                 if permit.is_none() {
                     // Discarding the body empties the socket, and keeps the connection usable.
-                    while next_chunk(&mut chunks, deadline, None).await?.is_some() {}
+                    while next_chunk(&mut chunks, deadline).await?.is_some() {}
                     return Err(Overload::Requests.refuse(&caller.address()));
                 }
                 buffer.reserve_exact(length.unwrap_or(0).saturating_sub(buffer.len()));
@@ -181,17 +192,10 @@ impl Admission {
 async fn next_chunk(
     chunks: &mut BodyDataStream,
     deadline: Instant,
-    permit: Option<&Permit>,
 ) -> Result<Option<Bytes>, Problem> {
-    let stalled = async {
-        permit?.overdue(Instant::now() + STALL_TIMEOUT).await;
-        Some("the client stopped sending the request while the node needed its memory")
-    };
-    let chunk = tokio::select! {
-        biased;
-        chunk = timeout_at(deadline, chunks.next()) => chunk.map_err(|_| body_timeout_problem())?,
-        Some(detail) = stalled => return Err(Problem::new(Code::Malformed, detail)),
-    };
+    let chunk = timeout_at(deadline, chunks.next())
+        .await
+        .map_err(|_| body_timeout_problem())?;
     chunk.transpose().map_err(|error| {
         let detail = format!("the request body is incomplete or invalid: {error}");
         Problem::new(Code::Malformed, detail)

@@ -12,6 +12,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, timeout, timeout_at},
 };
+use trellis_node::Pace;
 use trellis_service::{Budget, Overload, Permit, SEND_TIMEOUT};
 use tungstenite::protocol::frame::{
     FrameHeader,
@@ -24,7 +25,7 @@ const INPUT_BYTES: usize = 8 * 1024;
 /// How long a client may take to finish a message once memory is reserved for it.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a large message waits for memory. A refusal ends the connection, so this is longer than
-/// [`MESSAGE_TIMEOUT`], after which a stalled client's memory is freed.
+/// [`MESSAGE_TIMEOUT`], after which a slow client's memory is freed.
 const MEMORY_WAIT: Duration = Duration::from_secs(60);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -59,6 +60,7 @@ pub(crate) struct WebSocket<S = TokioIo<Upgraded>> {
     /// When the current message must be complete. It is set while an unfinished message holds
     /// memory.
     deadline: Option<Instant>,
+    pace: Pace,
     /// The unsent part of the reply to a ping or close frame.
     reply: Option<Bytes>,
     read_state: ReadState,
@@ -82,6 +84,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
             decoder: Decoder::default(),
             pending_permit: None,
             deadline: None,
+            pace: Pace::default(),
             reply: None,
             read_state: ReadState::Open,
             may_send: true,
@@ -149,16 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         loop {
             match self.decoder.step(&mut self.input)? {
                 DecodeResult::Message(message) => return Ok(message),
-                DecodeResult::NeedInput => {
-                    // The buffer holds at most an incomplete frame header or control frame, so this
-                    // reuses its allocation.
-                    self.input.reserve(INPUT_BYTES / 2);
-                    if with_deadline(self.deadline, self.stream.read_buf(&mut self.input)).await?
-                        == 0
-                    {
-                        return Err(ReadError::Disconnected);
-                    }
-                }
+                DecodeResult::NeedInput => self.read_input().await?,
                 DecodeResult::NeedMemory(bytes) => {
                     let account = &self.account;
                     let reserving = self
@@ -168,9 +162,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
                     self.pending_permit = None;
                     self.decoder.grant(permit.ok_or(ReadError::Overloaded)?);
                     self.deadline = Some(Instant::now() + MESSAGE_TIMEOUT);
+                    self.pace = Pace::default();
                 }
             }
         }
+    }
+
+    async fn read_input(&mut self) -> Result<(), ReadError> {
+        // The buffer holds at most an incomplete frame header or control frame, so this reuses its
+        // allocation.
+        self.input.reserve(INPUT_BYTES / 2);
+        let reading = with_deadline(self.deadline, self.stream.read_buf(&mut self.input));
+        let count = match self.decoder.progress() {
+            None => reading.await?,
+            Some((permit, received)) => tokio::select! {
+                biased;
+                count = reading => count?,
+                () = self.pace.stalled(permit, received, Pace::HTTP_LAG_MAX) => {
+                    return Err(ReadError::TooSlow);
+                }
+            },
+        };
+        if count == 0 {
+            return Err(ReadError::Disconnected);
+        }
+        Ok(())
     }
 
     /// Queues the reply to a ping or close frame. It overwrites nothing, because `read_message`
@@ -277,6 +293,21 @@ mod tests {
         server.deadline = server.deadline.map(|_| Instant::now());
         assert_eq!(server.recv().await, Some(Err(ReadError::TooSlow)));
         assert!(budget.try_reserve("client", SHARE).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_message_returns_its_memory_when_another_waits() {
+        let budget = Budget::new(SHARE);
+        let (mut server, _client) = socket(&budget, &frame(0x82, &[7; SHARE])[..10_000]).await;
+        assert!(
+            timeout(2 * Pace::HTTP_LAG_MAX, server.recv())
+                .await
+                .is_err()
+        );
+        let waiting = budget.reserve("client", SHARE, Duration::from_secs(1));
+        let (received, permit) = tokio::join!(server.recv(), waiting);
+        assert_eq!(received, Some(Err(ReadError::TooSlow)));
+        assert!(permit.is_some());
     }
 
     #[tokio::test]

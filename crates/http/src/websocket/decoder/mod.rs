@@ -107,6 +107,12 @@ impl Decoder {
         }
     }
 
+    /// Returns the permit of the unfinished message, and how many of its bytes have arrived.
+    pub(super) fn progress(&self) -> Option<(&Permit, usize)> {
+        let message = self.message.as_ref()?;
+        Some((message.permit.as_ref()?, message.bytes.len()))
+    }
+
     /// Reads the next frame header. Returns `None` if a data frame has started. A control frame is
     /// consumed only when it is complete.
     fn start_frame(&mut self, input: &mut BytesMut) -> Result<Option<DecodeResult>, ReadError> {
