@@ -51,6 +51,12 @@ pub(crate) fn forward_problem(group: GroupId, error: ForwardError) -> Problem {
                 format!("the request belongs to shard {group}, whose nodes run an older version");
             Problem::new(Code::UpgradeUnfinished, detail)
         }
+        ForwardError::NoMemory => {
+            let detail = format!(
+                "the request belongs to shard {group}, which is short of memory: retry later"
+            );
+            Problem::new(Code::NotServing, detail)
+        }
         ForwardError::OutcomeUnknown => command_problem(SubmitError::OutcomeUnknown),
     }
 }

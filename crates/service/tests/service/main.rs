@@ -10,6 +10,7 @@ mod json;
 mod keys;
 mod leases;
 mod names;
+mod overload;
 mod pipeline;
 mod privacy;
 mod provisional;

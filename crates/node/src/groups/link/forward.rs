@@ -64,6 +64,9 @@ pub enum ForwardError {
     /// executed.
     #[error("the nodes of that shard run an older version")]
     Unsupported,
+    /// The nodes that responded had no memory for the body. The request was not executed.
+    #[error("the nodes of that shard are short of memory")]
+    NoMemory,
     /// The request may or may not have been executed.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
@@ -98,6 +101,7 @@ impl Groups {
                 Ok(response) if !response.head.not_serving => return Ok(response),
                 Ok(_) => {}
                 Err(status) if is_unsupported(&status) => last_error = ForwardError::Unsupported,
+                Err(status) if is_memory_refusal(&status) => last_error = ForwardError::NoMemory,
                 Err(status) if is_read_only || was_not_executed(&status) => {}
                 Err(_) => {
                     self.avoid(group.number, address);
@@ -173,6 +177,11 @@ pub(super) fn is_unsupported(status: &Status) -> bool {
     status.code() == Code::Unimplemented || responder_cluster(status).is_some()
 }
 
+/// Whether the peer had no memory for the body. A transport error can have the same code.
+fn is_memory_refusal(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && was_not_executed(status)
+}
+
 /// Whether the request was never sent, or was refused before it had any effect.
 fn was_not_executed(status: &Status) -> bool {
     let Some(source) = status.source() else {
@@ -221,7 +230,7 @@ pub(super) async fn serve_request(
     if request.body.len() > limits::UNBUDGETED_BYTES {
         let pool = groups.data_plane.body_pool();
         pool.admit_forwarded(&mut request.body)
-            .map_err(|refusal| Status::unavailable(refusal.to_string()))?;
+            .map_err(|refusal| Status::resource_exhausted(refusal.to_string()))?;
     }
     let response = api(groups)?.serve_request(request).await;
     let routing = groups.routing();
