@@ -1,6 +1,10 @@
 //! The verified certificate of a connected client, and the waits for its expiry.
 
-use std::{fmt, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use rustls::pki_types::CertificateDer;
 use tokio::time::sleep;
@@ -22,6 +26,8 @@ pub struct ClientCertificate {
     names: Vec<String>,
     /// The lifetime of the chain's first certificate to expire.
     pub(crate) lifetime: Lifetime,
+    /// Shows the record of renewals that this connection is open.
+    pub(crate) open_guard: OnceLock<Arc<()>>,
 }
 
 impl ClientCertificate {
@@ -38,6 +44,7 @@ impl ClientCertificate {
         Some(Self {
             names: describe::client_names(leaf),
             lifetime,
+            open_guard: OnceLock::new(),
         })
     }
 

@@ -82,7 +82,7 @@ impl Inspector for SecurityInspector {
         });
         for cause in overdue_clients.take(CLIENT_WARNINGS_MAX) {
             let link = manual_link("docs/operations/tls.md#renew-certificates");
-            let next_step = format!("renew it on the client or its proxy ({link})");
+            let next_step = format!("renew it, and reconnect a client that has no proxy ({link})");
             add(WarningKind::CertificateRenewalOverdue, cause, next_step);
         }
         let tls_errors = self
