@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use tokio::{runtime::Handle, sync::Semaphore};
-use trellis_node::Budget;
+use trellis_node::{Budget, ClientLog};
 use trellis_tls::{HandshakePool, RateLimitedLog};
 use trellis_types::limits;
 
@@ -64,8 +64,10 @@ pub(crate) struct FrontendContext {
     pub errors: Arc<ErrorReplies>,
     /// Logs refused connections.
     pub refusal_log: RateLimitedLog,
-    /// Logs connections that were closed to free memory, or because their certificate expired.
+    /// Logs connections that were closed to free memory.
     pub eviction_log: RateLimitedLog,
+    /// Lists every expired certificate, because those that were issued together expire together.
+    pub expiry_log: ClientLog,
 }
 
 impl FrontendContext {
@@ -89,6 +91,7 @@ impl FrontendContext {
             errors: Arc::default(),
             refusal_log: RateLimitedLog::new("refusing connections"),
             eviction_log: RateLimitedLog::new("closing connections"),
+            expiry_log: ClientLog::new("closing connections"),
         }
     }
 }

@@ -24,9 +24,8 @@ pub(super) async fn follow(
         match socket.client_certificate() {
             Some(certificate) => {
                 Box::pin(certificate.expired()).await;
-                context
-                    .eviction_log
-                    .record(&format_args!("{certificate} has expired"));
+                let reason = format_args!("{certificate} has expired");
+                context.expiry_log.record("", &reason);
             }
             None => pending().await,
         }
