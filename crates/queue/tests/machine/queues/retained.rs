@@ -154,6 +154,18 @@ fn a_shorter_period_applies_to_retained_jobs() {
 }
 
 #[test]
+fn a_later_failure_does_not_prolong_the_period_of_a_retained_job() {
+    let mut queue = Queue::new(FEATURE_LEVEL);
+    queue.run(1, 1);
+    queue.fixture.at(10);
+    queue.run(1, 1);
+    queue.fixture.at(700).tick();
+    assert_eq!(queue.counts(), (2, 0));
+    queue.fixture.at(701).tick();
+    assert_eq!(queue.counts(), (0, 2));
+}
+
+#[test]
 fn a_resolution_finds_a_job_that_has_moved_since_the_check() {
     let mut queue = Queue::new(FEATURE_LEVEL);
     let job = queue.run(100, 100)[0];

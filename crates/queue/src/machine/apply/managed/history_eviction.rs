@@ -282,12 +282,9 @@ fn expiry(segment: &HistorySegment, policy: &Policy) -> Timestamp {
     if !segment.is_retained() {
         return segment.last_at.after(age);
     }
-    // A segment can cover five hours of a week. If the period is then set to an hour, the
-    // segment's first job must not stay for six.
-    let latest = segment
-        .first_at
-        .after_ms(segment_ms_max(failed_age.as_ms()));
-    segment.last_at.min(latest).after(failed_age)
+    // A retained segment can cover five hours of a week. It expires with its first job, so that no
+    // job exceeds the period.
+    segment.first_at.after(failed_age)
 }
 
 /// Estimates the size of a segment's failed jobs. Each keeps its exit and its latest report.
