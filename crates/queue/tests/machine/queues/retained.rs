@@ -166,6 +166,43 @@ fn a_later_failure_does_not_prolong_the_period_of_a_retained_job() {
 }
 
 #[test]
+fn resolved_jobs_do_not_shorten_the_period_of_later_ones() {
+    let mut queue = Queue::new(FEATURE_LEVEL);
+    let policy = Policy {
+        history_bytes: None,
+        ..periods(1, Some(700))
+    };
+    queue.fixture.configure_queue(queue.client, "q", policy);
+    for second in 2..70 {
+        let job = queue.run(1, 1)[0];
+        queue.fixture.at(second).tick();
+        let (segment, _) = queue
+            .fixture
+            .machine
+            .history_segments(&name("q"))
+            .pop()
+            .unwrap();
+        let exit = CheckedExit {
+            location: RecordLocation {
+                segment,
+                position: 1,
+            },
+            checked_at: queue.fixture.machine.now(),
+            bytes: 1_000,
+        };
+        queue.submit(
+            job,
+            Disposition::Resolve(FailureResolution::Dismissed, exit),
+        );
+    }
+    queue.fixture.at(600);
+    queue.run(1, 1);
+    queue.fixture.at(601).tick();
+    queue.fixture.at(1_299).tick();
+    assert_eq!(queue.counts(), (1, 0));
+}
+
+#[test]
 fn a_resolution_finds_a_job_that_has_moved_since_the_check() {
     let mut queue = Queue::new(FEATURE_LEVEL);
     let job = queue.run(100, 100)[0];

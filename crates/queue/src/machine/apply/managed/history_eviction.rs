@@ -201,7 +201,7 @@ impl Machine {
         period_ms: u64,
     ) {
         let bytes_max = self.segment_bytes_max(tube);
-        let must_merge = self.retained_segments_of(tube).count() >= RETAINED_SEGMENTS_MAX;
+        let must_merge = !self.make_room_for_retained_segment(tube);
         let mut retained = HistorySegment {
             kind: SegmentKind::Retained,
             ..segment
@@ -242,6 +242,22 @@ impl Machine {
         self.report
             .history_changes
             .push(Change::FailedJobMove(moved));
+    }
+
+    /// Returns whether the queue can have another retained segment. If necessary, deletes one whose
+    /// jobs are all resolved, because jobs that join a much older segment would expire early.
+    fn make_room_for_retained_segment(&mut self, tube: TubeId) -> bool {
+        if self.retained_segments_of(tube).count() < RETAINED_SEGMENTS_MAX {
+            return true;
+        }
+        let resolved = self
+            .retained_segments_of(tube)
+            .find(|(_, segment)| segment.unresolved() == 0)
+            .map(|(number, _)| *number);
+        if let Some(number) = resolved {
+            self.remove_segment(tube, number);
+        }
+        resolved.is_some()
     }
 
     /// Accounts for the failed jobs of a segment that has been removed for good.
