@@ -26,7 +26,7 @@ pub struct TubeWorkers {
     /// A tube whose backlog occupies workers that may also serve this one. They are not counted.
     pub possibly_busy_with: Option<TubeName>,
     /// Nonzero if this tube's backlog has occupied a worker ever since it connected. The value is
-    /// the number of tubes that the worker has reached.
+    /// the number of tubes that the worker has reached, plus one if it polls.
     pub first_round_tubes: u64,
     /// The longest wait of a ready job one to three minutes ago in seconds, or 0 if it was short.
     pub earlier_wait_s: u64,

@@ -141,12 +141,14 @@ impl RecentPolls {
     }
 
     /// Returns the number of tubes that the session has reached, or 0 after its first idle round.
-    /// Until then, it may serve further tubes.
+    /// Until then, it may serve further tubes. One of those is counted if the session polls,
+    /// because a worker of several tubes polls so as not to block on the first.
     pub(crate) fn first_round_tubes(&self) -> u64 {
-        match self.idle_round {
-            Some(_) => 0,
-            None => self.tubes.len() as u64,
+        if self.idle_round.is_some() {
+            return 0;
         }
+        let has_polled = self.tubes.values().any(|last| last.polled_at.is_some());
+        self.tubes.len() as u64 + u64::from(has_polled)
     }
 }
 
@@ -172,6 +174,20 @@ mod tests {
         let later = start + POLLING_FOR;
         polls.record(&[tube(99)], POLL, later);
         assert!(polls.tubes(false, later).eq([&tube(99)]));
+    }
+
+    #[test]
+    fn a_poller_may_serve_another_tube_until_its_first_idle_round() {
+        let now = trellis_consensus::time::now();
+        for (timeout, expected) in [(POLL, 2), (Some(Seconds(5)), 1), (None, 0)] {
+            let mut polls = RecentPolls::default();
+            polls.record(&[tube(0)], timeout, now);
+            polls.record_job(JobId(1));
+            polls.record(&[tube(0)], timeout, now);
+            assert_eq!(polls.first_round_tubes(), expected);
+            polls.record(&[tube(0)], timeout, now);
+            assert_eq!(polls.first_round_tubes(), 0);
+        }
     }
 
     #[test]

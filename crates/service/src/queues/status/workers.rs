@@ -41,9 +41,9 @@ impl Workers {
         (self.is_complete && is_settled).then_some(self.found.count)
     }
 
-    /// Returns a queue whose workers take several queues in turn, and may serve this one. For
-    /// example, a worker of `high,default,low` that starts while `default` is flooded has not shown
-    /// yet whether its list ends there.
+    /// Returns a queue whose workers poll or take several queues in turn, and may serve this one.
+    /// For example, a worker of `high,default,low` that starts while `high` is flooded has not
+    /// shown yet whether its list ends there.
     fn possibly_busy_with(&self) -> Option<&TubeName> {
         match &self.first_round {
             Some((2.., other)) => Some(other),
