@@ -6,13 +6,19 @@
 use std::sync::{Arc, OnceLock};
 
 use rocksdb::Snapshot;
+use yoke::{Yoke, Yokeable};
 
 use super::generation::{Generation, WindowObserver};
 
+/// A snapshot borrows its database. This wrapper lets a [`Yoke`] store the two together.
+#[derive(Yokeable)]
+struct BorrowedSnapshot<'a>(Snapshot<'a>);
+
+type OwnedSnapshot = Yoke<BorrowedSnapshot<'static>, Arc<Generation>>;
+
 /// The history of a generation as it is after one window.
 pub(super) struct HistoryView {
-    // This field must precede `generation`, so that it is released before the database is closed.
-    snapshot: OnceLock<Snapshot<'static>>,
+    snapshot: OnceLock<OwnedSnapshot>,
     generation: Arc<Generation>,
     /// The applied index of that window, or 0 if it has already been written.
     index: u64,
@@ -38,15 +44,13 @@ impl HistoryView {
     }
 
     /// Returns the view's snapshot. The view's window must have been written.
-    #[expect(unsafe_code, reason = "rocksdb has no snapshot that owns its database")]
     pub(super) fn snapshot(&self) -> &Snapshot<'_> {
-        let snapshot: &Snapshot<'static> = self.snapshot.get_or_init(|| {
-            let snapshot = self.generation.db.snapshot();
-            // SAFETY: The `Arc` keeps the database at its address until after the snapshot is
-            // dropped. Callers get the snapshot only with the lifetime of `self`.
-            unsafe { std::mem::transmute::<Snapshot<'_>, Snapshot<'static>>(snapshot) }
+        let snapshot = self.snapshot.get_or_init(|| {
+            OwnedSnapshot::attach_to_cart(self.generation.clone(), |generation: &Generation| {
+                BorrowedSnapshot(generation.db.snapshot())
+            })
         });
-        snapshot
+        &snapshot.get().0
     }
 }
 
