@@ -5,6 +5,7 @@
 pub(crate) mod actions;
 pub(crate) mod alarm;
 pub(crate) mod causes;
+mod id_cache;
 pub(crate) mod resolve;
 pub(crate) mod review;
 pub(crate) mod scan;

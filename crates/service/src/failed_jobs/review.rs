@@ -17,6 +17,7 @@ use trellis_types::{Timestamp, TubeName};
 
 use super::{
     alarm::failing_name,
+    id_cache::{IdCache, REPORT_DELAY_MS},
     resolve::{resolve, settle_queue},
     scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
     successors::{Finding, Successors},
@@ -36,9 +37,6 @@ const QUICK_REVIEW: Duration = Duration::from_millis(20);
 /// failing jobs in every queue.
 const ROUND_PAUSE_FACTOR: u32 = 10;
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// A worker's failure report is expected within this time of the job's deletion.
-const REPORT_DELAY_MS: u64 = 10_000;
 
 /// A snapshot of a queue's counters. While it is unchanged, the leader need not check the queue's
 /// failed jobs again.
@@ -61,10 +59,11 @@ struct Review {
 
 /// Reviews the queues that have failed jobs while this node is the leader. It never returns.
 pub async fn review_failed_jobs(local: LocalQueues) {
-    let mut reviews = BTreeMap::<TubeName, Review>::new();
+    let mut reviews = BTreeMap::<TubeName, (Review, IdCache)>::new();
     loop {
         sleep_until(time::next_tick(POLL_INTERVAL)).await;
         if !local.node().is_ok_and(|node| node.data_plane().is_leader()) {
+            reviews.clear();
             continue;
         }
         let queues = local.read_local(|replica| {
@@ -81,7 +80,7 @@ pub async fn review_failed_jobs(local: LocalQueues) {
             let Ok(Some(next)) = local.read_local(|replica| begin_review(replica, &queue)) else {
                 continue;
             };
-            let mut last = earlier.remove(&queue).unwrap_or_default();
+            let (mut last, mut ids) = earlier.remove(&queue).unwrap_or_default();
             let start = Instant::now();
             let need = local
                 .read_local(|replica| replica.machine.review_need(&queue, replica.now))
@@ -91,7 +90,7 @@ pub async fn review_failed_jobs(local: LocalQueues) {
             was_urgent |= is_urgent;
             if is_urgent || (is_due && last.paused_until <= Some(start)) {
                 let mut progress = None;
-                match review(&local, &queue, &next, &last, need).await {
+                match review(&local, &queue, &next, &last, need, &mut ids).await {
                     Ok(reviewed) => {
                         last = next;
                         progress = reviewed;
@@ -109,7 +108,7 @@ pub async fn review_failed_jobs(local: LocalQueues) {
                     drop(settle_queue(&local, &queue, progress).await);
                 }
             }
-            reviews.insert(queue, last);
+            reviews.insert(queue, (last, ids));
         }
         if busy > QUICK_REVIEW && !was_urgent {
             sleep(ROUND_PAUSE_MAX.min((busy - QUICK_REVIEW) * ROUND_PAUSE_FACTOR)).await;
@@ -147,13 +146,14 @@ async fn review(
     next: &Review,
     last: &Review,
     need: ReviewNeed,
+    ids: &mut IdCache,
 ) -> Result<Option<Disposition>, Problem> {
     let counters = local.read_local(|replica| replica.machine.failed_job_counters(queue))?;
     let progress = if need == ReviewNeed::None {
-        resolve_superseded(local, queue, last.began_at).await?;
+        resolve_superseded(local, queue, last.began_at, ids).await?;
         None
     } else {
-        let result = resolve_superseded(local, queue, counters.reviewed_until).await?;
+        let result = resolve_superseded(local, queue, counters.reviewed_until, ids).await?;
         result.map(|unchecked_until| Disposition::Reviewed {
             until: next.began_at,
             unchecked_until,
@@ -196,18 +196,26 @@ async fn resolve_superseded(
     local: &LocalQueues,
     queue: &TubeName,
     since: Timestamp,
+    ids: &mut IdCache,
 ) -> Result<Option<Timestamp>, Problem> {
+    let mut cache = std::mem::take(ids);
+    let (unaffected, cache) = read_queue_history(local, queue, move |history| {
+        Ok((cache.unaffected_segments(history, since)?, cache))
+    })
+    .await?;
+    *ids = cache;
     let mut position: Option<(Cursor, Vec<u64>)> = None;
     let mut unchecked_until = Timestamp(0);
     let mut is_complete = true;
     loop {
+        let skipped = unaffected.clone();
         let read = move |history: &QueueHistory<'_>| {
             let (start, ahead) =
                 position.unwrap_or_else(|| (history.start_of_counted(), Vec::new()));
             let is_intact = ahead
                 .iter()
                 .all(|number| history.segments.iter().any(|(other, _)| other == number));
-            let (jobs, next) = history.page(&Conditions::default(), start)?;
+            let (jobs, next) = history.page_without(&skipped, &Conditions::default(), start)?;
             let mut successors = Successors::of(&jobs);
             // A rerun of a job can finish before the original is reported as failed, and therefore
             // before `since`. For new failures, search back to the job's creation.

@@ -176,12 +176,23 @@ impl QueueHistory<'_> {
         conditions: &Conditions,
         cursor: Cursor,
     ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
+        self.page_without(&[], conditions, cursor)
+    }
+
+    /// Like [`Self::page`], but omits the `skipped` segments unless they have changed.
+    pub(super) fn page_without(
+        &self,
+        skipped: &[(u64, HistorySegment)],
+        conditions: &Conditions,
+        cursor: Cursor,
+    ) -> io::Result<(Vec<FailedJob>, Option<Cursor>)> {
         let cursor = self.follow_move(cursor);
         let (mut jobs, mut bytes) = (Vec::new(), 0);
         for &(segment, summary) in self
             .segments
             .iter()
             .filter(|(number, _)| *number >= cursor.segment)
+            .filter(|segment| !skipped.contains(segment))
         {
             let mut after = if segment == cursor.segment {
                 cursor.after

@@ -199,9 +199,7 @@ impl Successors {
     }
 
     fn add_labels(&mut self, labels: &[(String, String)]) {
-        if let Some((_, original)) = labels.iter().find(|(name, _)| name == RESENT_FROM)
-            && let Ok(original) = parse_id(RESENT_FROM, original)
-        {
+        if let Some(original) = original_of(labels) {
             self.has_copy
                 .entry(original)
                 .and_modify(|has_copy| *has_copy = true);
@@ -221,4 +219,10 @@ impl Successors {
             *latest = job.max(*latest);
         }
     }
+}
+
+/// Returns the job of which a job with these labels is a copy.
+pub(super) fn original_of(labels: &[(String, String)]) -> Option<JobId> {
+    let (_, original) = labels.iter().find(|(name, _)| name == RESENT_FROM)?;
+    parse_id(RESENT_FROM, original).ok()
 }
