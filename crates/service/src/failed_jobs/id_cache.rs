@@ -17,9 +17,6 @@ use trellis_types::{JobId, Timestamp};
 
 use super::{scan::QueueHistory, successors::original_of};
 
-/// A worker's failure report is expected within this time of the job's deletion.
-pub(super) const REPORT_DELAY_MS: u64 = 10_000;
-
 /// A queue's cache takes no more segments once it has this many IDs, which need 8 MB.
 const IDS_MAX: usize = 1_000_000;
 
@@ -118,7 +115,7 @@ impl SegmentIds {
 fn has_only_old_failures(segment: &HistorySegment, since: Timestamp) -> bool {
     segment.kind != SegmentKind::Legacy
         && segment.unresolved() > 0
-        && segment.last_at.after_ms(REPORT_DELAY_MS) < since
+        && segment.last_at < since
         && !segment.has_changed_since(since)
 }
 

@@ -17,7 +17,7 @@ use trellis_types::{Timestamp, TubeName};
 
 use super::{
     alarm::failing_name,
-    id_cache::{IdCache, REPORT_DELAY_MS},
+    id_cache::IdCache,
     resolve::{resolve, settle_queue},
     scan::{Conditions, Cursor, FailedJob, QueueHistory, read_queue_history},
     successors::{Finding, Successors},
@@ -37,6 +37,9 @@ const QUICK_REVIEW: Duration = Duration::from_millis(20);
 /// failing jobs in every queue.
 const ROUND_PAUSE_FACTOR: u32 = 10;
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// A worker's failure report is expected within this time of the job's deletion.
+const REPORT_DELAY_MS: u64 = 10_000;
 
 /// A snapshot of a queue's counters. While it is unchanged, the leader need not check the queue's
 /// failed jobs again.

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use trellis_api::{RawRequest, fields::parse_json};
+use trellis_queue::managed::ReviewNeed;
 use trellis_service::{Caller, review_failed_jobs};
 
 use crate::fixture::Group;
@@ -201,6 +202,31 @@ fn a_retry_repeats_no_success_that_a_full_history_has_deleted() {
     assert_eq!(tube.retry(json!({"all": true})), json!([1, 0, 0]));
     assert_eq!(tube.get("/messages")["messages"][0]["body"]["uuid"], "open");
     tube.assert_unresolved(0);
+}
+
+#[test]
+fn a_review_finds_the_later_run_of_a_job_whose_segment_it_has_skipped() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.call("PATCH", "", json!({"history_bytes": 65_536}));
+    for uuid in ["open", "repaired"] {
+        tube.fail(job("Charge", uuid));
+        // This fills the segment.
+        tube.succeed(json!("x".repeat(3_000)));
+    }
+    let local = group.service.local();
+    let name = crate::fixture::name("far");
+    let review = review_failed_jobs(local.clone());
+    let task = group.run(async { tokio::spawn(review).abort_handle() });
+    for (uuid, unresolved) in [("first", 2), ("second", 2), ("repaired", 1)] {
+        tube.succeed(job("Charge", uuid));
+        group.wait("the review", || {
+            let need = local.read_local(|replica| replica.machine.review_need(&name, replica.now));
+            matches!(need, Ok(ReviewNeed::None))
+        });
+        tube.assert_unresolved(unresolved);
+    }
+    task.abort();
 }
 
 #[test]
