@@ -48,6 +48,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
         .getByRole('region', { name: 'f-pay' })
         .getByRole('listitem')
         .filter({ hasText: 'card # declined' });
+      await cause.getByText('last seen').waitFor();
       await cause.getByRole('button', { name: 'Retry these' }).click();
       await page.getByText('1 job skipped: a later job').waitFor();
       await giveUp('f-pay', laravelJob('Charge', '4'), 'card 4 declined');
@@ -128,6 +129,92 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
       assert.deepEqual(await counts('f-mail'), { ready: 1, failed: 0 });
     },
   );
+
+  browserTest('a plain tube claims no success, and its refused report is shown until it is converted', async (page) => {
+    const id = await putJob('f-plain', 'x');
+    await assert.rejects(
+      callApi('POST', `/queues/f-plain/messages/${id}/report`, { error: 'broken' }),
+      /queue_not_found/,
+    );
+    await sendCommands(beanstalkd, `delete ${id}\r\n`, 1);
+    // Nodes only sample plain tubes, so the test supplies the series.
+    const series = await callApi('GET', '/queues/f-plain/observability');
+    series.steps = [{ ...series.steps[0], done: 10, done_in_plain_tubes: 10 }];
+    await page.route('**/observability?*', (route) => route.fulfill({ json: series }));
+    await page.goto(`${nodes[0]}/#/queues/f-plain/messages`);
+    await page.getByText('No ready messages.').waitFor();
+    await page.goto(`${nodes[0]}/#/failed`);
+    await page.getByRole('main').getByRole('link', { name: 'f-plain' }).click();
+    const tag = page.locator('.tag.bad', { hasText: 'unrecorded failures' });
+    await tag.waitFor();
+    await page.locator('.legend').getByText('done 10').waitFor();
+    assert.doesNotMatch(await page.locator('main').innerText(), /succeeded|failed jobs/i);
+    await button(page, 'Convert and keep its behavior').click();
+    await tag.waitFor({ state: 'detached' });
+    for (const text of ['succeeded 0', 'done in plain tubes 10'])
+      await page.locator('.legend').getByText(text).waitFor();
+  });
+
+  browserTest(
+    'failed jobs keep their own period, and expired ones are shown until they are dismissed',
+    async (page) => {
+      await callApi('PUT', '/queues/f-aged', { ...CONVERTED, failed_history_s: 604_800 });
+      await giveUp('f-aged', laravelJob('Mail', '1'), 'bounced');
+      await page.goto(`${nodes[0]}/#/queues/f-aged/settings`);
+      await page.getByLabel('Keep history for').fill('2 d');
+      await button(page, 'Save 1 change').click();
+      await button(page, 'No changes').waitFor();
+      assert.equal((await callApi('GET', '/queues/f-aged')).settings.failed_history_s, 604_800);
+      await page.getByLabel('Keep failed jobs for').fill('');
+      await button(page, 'Save 1 change').click();
+      await page.getByText('deletes failed jobs older than 2 d').waitFor();
+      await button(page, 'Cancel').click();
+
+      await callApi('PATCH', '/queues/f-aged', { history_s: null });
+      await page.goto(nodes[0]);
+      await page.locator('.tile.bad', { hasText: 'expired failed jobs' }).click();
+      const notice = page.locator('.health', { hasText: '1 failed job of f-aged expired' });
+      await notice.getByRole('button').click();
+      for (const name of ['Dismiss 1 job', 'Close']) await button(page, name).click();
+      await notice.waitFor({ state: 'detached' });
+      assert.equal((await callApi('GET', '/queues/f-aged')).expired_failed_jobs, 0);
+    },
+  );
+
+  for (const [state, offer, confirm, result] of [
+    ['failed', 'Retry the failed matches…', 'Retry 3 jobs', 'Retried 2 jobs'],
+    ['dropped', 'Send the dropped matches again…', 'Send again', 'Sent 2 messages again'],
+  ]) {
+    browserTest(`${state} jobs that are past their deadline or have a full key hold up no others`, async (page) => {
+      const path = `/queues/f-${state}`;
+      await callApi('PUT', path, { max_retries: 0, history_s: 3_600, per_key: { max_messages: 1 } });
+      for (const key of ['late', 'ann', 'ann', 'bob']) {
+        const body = { ...JSON.parse(laravelJob('Sync', key)), retryUntil: key === 'late' ? 1 : null };
+        await callApi('POST', `${path}/messages`, { body, key });
+        const [{ id, lease_id: lease }] = (await callApi('POST', `${path}/pull`, {})).messages;
+        await callApi(
+          'POST',
+          `${path}/settle`,
+          state === 'failed' ? { ack: [lease] } : { fail: [{ lease_id: lease }] },
+        );
+        if (state === 'failed') await callApi('POST', `${path}/messages/${id}/report`, { error: 'broken' });
+      }
+      await page.goto(`${nodes[0]}/#${path}/search`);
+      await button(page, offer).click();
+      await page.getByText(/1 job skipped.*queue:retry/).waitFor();
+      await button(page, confirm).click();
+      await page.getByRole('dialog', { name: result }).getByText('1 job skipped: the key is full (“ann”)').waitFor();
+      assert.equal((await callApi('GET', path)).ready, 2);
+    });
+  }
+
+  browserTest('a bulk action explains why it misses a job that was found by its decoded arguments', async (page) => {
+    await putJob('f-decoded', laravelJob('Ship', '816280'));
+    const [{ arguments_summary: text }] = (await callApi('GET', '/queues/f-decoded/messages?state=ready')).messages;
+    await page.goto(`${nodes[0]}/#/queues/f-decoded/messages?${new URLSearchParams({ text })}`);
+    await button(page, 'Delete…').click();
+    await page.getByRole('dialog', { name: 'Delete 0 messages' }).getByText('select them in the list').waitFor();
+  });
 
   browserTest('Find tries a text as an ID, body, error and queue name', async (page) => {
     await callApi('PUT', '/queues/f-lookup', CONVERTED);

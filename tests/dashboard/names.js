@@ -55,7 +55,9 @@ function nameTests(browserTest, nodes, beanstalkd) {
     for (const body of [long, ...['1', '2', '3'].map((order) => laravelJob('Import', order))])
       await run('plain-jobs', body, 'bury');
     await page.goto(`${nodes[0]}/#/queues/plain-jobs/messages?state=dead`);
-    await page.getByRole('link', { name: 'Import (no error)' }).waitFor();
+    const causes = page.getByRole('region', { name: 'Causes' }).getByRole('listitem');
+    await causes.getByRole('link', { name: 'Import (3)' }).waitFor();
+    assert.equal(await causes.count(), 1);
     const [download] = await Promise.all([
       page.waitForEvent('download'),
       page.getByRole('button', { name: 'Download' }).click(),

@@ -25,7 +25,7 @@ function overviewTests(browserTest, nodes, beanstalkd) {
       await page.getByRole('button', { name: 'Scan all queues' }).click();
       await page.getByRole('button', { name: 'Scan again' }).waitFor();
       assert.equal(await page.getByText(/Covers \d+ of/).count(), 0);
-      await page.getByRole('listitem').filter({ hasText: 'Key “zed” has 400 of the 401' }).getByRole('link').click();
+      await page.getByRole('listitem').filter({ hasText: 'Key "zed" has 400 of the 401' }).getByRole('link').click();
       await page.locator('tbody tr').first().getByText('zed').waitFor();
     },
   );
@@ -48,7 +48,7 @@ function overviewTests(browserTest, nodes, beanstalkd) {
     }
   });
 
-  browserTest('a worker that only polls is listed', async (page) => {
+  browserTest('a worker that only polls is listed and counted, and an unknown count is not zero', async (page) => {
     await callApi('PUT', '/queues/z-polled', {});
     const [host, port] = beanstalkd.split(':');
     const socket = connect(Number(port), host).resume();
@@ -56,6 +56,19 @@ function overviewTests(browserTest, nodes, beanstalkd) {
       socket.write('watch z-polled\r\nignore default\r\nreserve-with-timeout 0\r\n');
       await page.goto(`${nodes[0]}/#/queues/z-polled/workers`);
       await page.locator('[data-label=polling]', { hasText: '1' }).waitFor();
+      await page.goto(`${nodes[0]}/#/queues?prefix=z-polled`);
+      const cells = page.locator('[data-label=workers]');
+      await cells.getByText('1', { exact: true }).waitFor();
+      const list = await callApi('GET', '/queues?prefix=z-polled');
+      const queues = [0, 2].map((found) => ({
+        ...list.queues[0],
+        name: `z-${found}`,
+        workers: null,
+        workers_found: found,
+      }));
+      await page.route('**/v1/queues?prefix=z-polled*', (route) => route.fulfill({ json: { ...list, queues } }));
+      await cells.nth(1).waitFor();
+      assert.deepEqual(await cells.allTextContents(), ['–', '2+']);
     } finally {
       socket.destroy();
     }

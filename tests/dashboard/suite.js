@@ -97,8 +97,28 @@ browserTest('an empty cluster shows a first command, and that command works', as
   await visit('');
   const command = await page.getByText(/^curl -X PUT/).textContent();
   execFileSync('sh', ['-ec', command ?? ''], { stdio: 'pipe' });
-  await page.getByRole('row', { name: 'emails' }).getByRole('link', { name: '1', exact: true }).click();
+  await page.getByRole('row', { name: 'example' }).getByRole('link', { name: '1', exact: true }).click();
   await shows('{"to": "ann"}');
+  assert.equal((await callApi('GET', '/queues/example')).settings.exhausted, 'bury');
+});
+
+browserTest('a new queue drops no jobs, also where failed jobs cannot have their own period', async () => {
+  const create = async (/** @type {string} */ name, /** @type {string} */ policy) => {
+    await visit('queues');
+    await button('New queue').click();
+    await page.getByRole('dialog').getByRole('textbox').fill(name);
+    await page.getByRole('dialog').getByRole('combobox').selectOption(policy);
+    await button('Create').click();
+    await button('No changes').waitFor();
+    const { settings } = await callApi('GET', `/queues/${name}`);
+    await callApi('DELETE', `/queues/${name}`);
+    return [settings.exhausted, settings.max_retries, settings.failed_history_s];
+  };
+  assert.deepEqual(await create('made-1', 'retries'), ['bury', 3, undefined]);
+  assert.deepEqual(await create('made-2', 'tube'), ['bury', null, 604_800]);
+  const json = { status: 409, code: 'upgrade_unfinished', title: 'says the test' };
+  await page.route('**/preview', (route) => route.fulfill({ status: 409, json }));
+  assert.deepEqual(await create('made-3', 'tube'), ['bury', null, undefined]);
 });
 
 // Contains every kind of character that is valid in a tube name.
@@ -258,6 +278,7 @@ browserTest('a schedule is previewed, created, run, paused, edited and deleted',
   await button('Create').click();
   await button('Create queue reports').click();
   await shows(/^Created reports/);
+  assert.equal((await callApi('GET', '/queues/reports')).settings.exhausted, 'bury');
   await button('Create').click();
   await shows(/^On Monday at 09:00, Asia.Tokyo/);
   await button('Run now report').click();
@@ -588,6 +609,7 @@ browserTest('a tube becomes a queue, and a stale form does not overwrite its set
   await button('No changes').waitFor();
   const { settings, ready } = await callApi('GET', '/queues/tube');
   assert.deepEqual([settings.max_retries, settings.dead_letter_queue, ready], [7, 'tube-dead', 2]);
+  assert.equal((await callApi('GET', '/queues/tube-dead')).settings.exhausted, 'bury');
   await page.getByLabel('Initial backoff').fill('1 min');
   await callApi('PATCH', '/queues/tube', { retry_delay_s: 9 });
   await button('Save 1 change').click();
@@ -759,7 +781,7 @@ browserTest('10,000 tubes cost no more than 50', async () => {
   const tubes = Array.from({ length: 10_000 }, (_, i) => `use many-${i}\r\n${put('x')}`);
   await sendCommands(beanstalkd, tubes.join(''), 20_000);
   await visit('queues');
-  await shows('10,0');
+  await shows(/^10,\d{3} in all/);
   const begin = Date.now();
   await page.reload();
   await page.locator('tbody tr').nth(49).waitFor();

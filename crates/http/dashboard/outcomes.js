@@ -9,8 +9,9 @@ import { plural } from './text.js';
 /** Attempts that the API counts as done, although they failed. @param {Rates} counts */
 const deletedAfterError = (counts) => (counts.given_up ?? 0) + (counts.retried_as_copy ?? 0);
 
-/** @param {Rates} counts */
-export const succeeded = (counts) => Math.max(0, counts.done - deletedAfterError(counts));
+/** A plain tube does not know whether its jobs have succeeded. @param {Rates} counts */
+export const succeeded = (counts) =>
+  Math.max(0, counts.done - (counts.done_in_plain_tubes ?? 0) - deletedAfterError(counts));
 
 /** @param {Rates} counts */
 export const failedAttempts = (counts) =>

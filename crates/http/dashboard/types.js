@@ -9,11 +9,14 @@
  * @property {number} in_flight
  * @property {number} buried
  * @property {number} waiting
+ * @property {number | null} [workers] Null or absent if the number is unknown.
+ * @property {number} [workers_found]
  * @property {number | null} oldest_age_s
  * @property {number} pause_left_s
  * @property {number | null} [failures_last_hour]
  * @property {number} [failed_attempts_last_hour]
  * @property {number} [failed_jobs] The number of unresolved failed jobs.
+ * @property {number} [expired_failed_jobs]
  * @property {number} [dropped_last_hour]
  * @property {{message_id: string, at: string, age_s: number, error: string}} [last_failure]
  * @property {number} [dead]
@@ -21,9 +24,9 @@
  * @property {Status} [status]
  */
 
-/** @typedef {{code: string, detail: string, needs_attention: boolean}} Status */
+/** @typedef {{code: string, detail: string, needs_attention: boolean, flooding_key?: string}} Status */
 
-/** @typedef {{causes: {cause: string, names?: Record<string, number>, count: number, example_id: string, example_error: string}[], other: number, at_least: boolean}} Causes */
+/** @typedef {{causes: {cause: string, names?: Record<string, number>, count: number, example_id: string, example_error: string, last_seen_at?: string}[], other: number, at_least: boolean}} Causes */
 
 /** @typedef {Summary & {version?: number, settings?: Settings, consumer?: Consumer, bytes: number}} Queue */
 
@@ -48,9 +51,10 @@
  * @property {boolean} closed
  * @property {number} [history_s]
  * @property {number} [history_bytes]
+ * @property {number} [failed_history_s]
  */
 
-/** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number, failed_jobs?: number}} Totals */
+/** @typedef {Record<'queues' | 'ready' | 'delayed' | 'in_flight' | 'buried' | 'waiting' | 'sent', number> & {ready_dead_letters?: number, failed_jobs?: number, expired_failed_jobs?: number}} Totals */
 
 /** @typedef {{totals: Totals, series?: Series, queues: Summary[], next?: string, silent_groups?: number[]}} Queues */
 
@@ -83,6 +87,7 @@
  * @property {string} [held_since]
  * @property {Worker} [worker]
  * @property {Exit} [finished]
+ * @property {boolean} [past_deadline]
  */
 
 /** @typedef {{protocol: 'beanstalk' | 'http' | 'websocket' | 'webhook' | 'sqs' | 'unknown', address: string, name?: string, token?: string}} Worker */
@@ -173,14 +178,16 @@
 
 /** @typedef {{selection: string, count: number, at_least?: boolean, sample: Message[]}} Selection */
 
+/** @typedef {{key?: string, jobs: number, first_id: string}} FullKey */
+
 /**
  * @typedef {Record<'done' | 'superseded' | 'unchecked' | 'without_body', number>
- *   & {unchecked_reason?: string, start?: string, next?: string}} FailedJobProgress
+ *   & {past_deadline?: number, full_keys?: FullKey[], unchecked_reason?: string, start?: string, next?: string}} FailedJobProgress
  */
 
 /**
  * @typedef {Record<'sent' | 'delivered' | 'done' | 'failed' | 'died', number>
- *   & {given_up?: number, retried_as_copy?: number, postponed?: number}} Rates
+ *   & {given_up?: number, retried_as_copy?: number, postponed?: number, done_in_plain_tubes?: number}} Rates
  */
 
 /**

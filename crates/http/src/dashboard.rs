@@ -35,7 +35,7 @@ files! {
     "pages/activity.js" "pages/arguments.js" "pages/body.js" "pages/busy.js" "pages/causes.js"
     "pages/change.js" "pages/chart.js" "pages/cluster.js" "pages/consumer.js"
     "pages/delete_queue.js" "pages/failed_jobs.js" "pages/failed_queues.js" "pages/find.js"
-    "pages/floods.js" "pages/health.js" "pages/history.js" "pages/keys.js" "pages/memory.js"
+    "pages/health.js" "pages/history.js" "pages/keys.js" "pages/memory.js"
     "pages/message.js" "pages/messages.js" "pages/names.js" "pages/new_queue.js" "pages/overview.js"
     "pages/percentiles.js" "pages/queue.js" "pages/queue_table.js" "pages/queues.js"
     "pages/resend.js" "pages/resolve.js" "pages/save.js" "pages/scan.js" "pages/schedule.js"
@@ -182,7 +182,7 @@ mod tests {
         // total.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
-        assert!(bytes(&all.collect()) < 340_000);
+        assert!(bytes(&all.collect()) < 350_000);
     }
 
     #[test]

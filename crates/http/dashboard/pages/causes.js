@@ -2,7 +2,7 @@
 
 import { request, at } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Fault } from '../parts.js';
+import { Act, Fault, Moment } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { capitalize, count } from '../text.js';
@@ -14,43 +14,53 @@ const VERBS = { dead: ['retry', 'move', 'delete'], ready: ['redrive', 'move', 'd
 /** Counting reads every message, so it is repeated less often than other requests. */
 const REFRESH_MS = 15_000;
 
+const NAMES_SHOWN = 5;
+
 /**
  * @param {object} props
  * @param {string} props.name
  * @param {keyof VERBS} props.state
- * @param {number} [props.total] The number of messages. Causes are not reloaded until it changes.
+ * @param {number} [props.total] The number of messages. Causes are not reloaded until it or `failedAt` changes.
+ * @param {string} [props.failedAt] The time of the queue's latest failure.
  * @param {number} props.changes The number of user actions so far. Each one triggers a reload.
  * @param {(verb: string, filter: Record<string, string>) => void} props.act
  * @param {boolean} [props.isNested] Whether to omit the heading, because the parent shows one.
  */
-export function Causes({ name, state, total, changes, act, isNested }) {
+export function Causes({ name, state, total, failedAt, changes, act, isNested }) {
   const isFailed = state === 'failed';
   const path = isFailed ? at`/queues/${name}/failed-jobs/causes` : at`/queues/${name}/causes?state=${state}`;
   const counted = useRef(-1);
+  const countedUntil = useRef(failedAt);
   const load = async (/** @type {AbortSignal} */ signal) => {
     const found = /** @type {import('../types.js').Causes} */ (await request('GET', path, { signal }));
     counted.current = found.at_least
       ? (total ?? -1)
       : found.causes.reduce((sum, cause) => sum + cause.count, found.other);
+    countedUntil.current = failedAt;
     return found;
   };
-  const { data, problem, again } = useLive(load, path, { every: REFRESH_MS, hold: counted.current === total });
+  const isCurrent = counted.current === total && countedUntil.current === failedAt;
+  const { data, problem, again } = useLive(load, path, { every: REFRESH_MS, hold: isCurrent });
   useEffect(() => void (changes && again()), [changes]);
-  const rows = (data?.causes ?? []).flatMap((row) =>
-    row.names ? Object.entries(row.names).map(([job, part]) => ({ ...row, job, count: part })) : { ...row, job: '' },
-  );
-  const [causes, more] = useShowMore(
-    rows.sort((a, b) => b.count - a.count),
-    5,
-  );
+  const [causes, more] = useShowMore(data?.causes ?? [], 5);
   if (!data?.causes.length) return problem?.status !== 404 && html`<${Fault} problem=${problem} again=${again} />`;
-  const item = (/** @type {typeof rows[0]} */ { cause, job, count: messages, example_error: example }) => {
-    const filter = { cause, ...(job && { name: job }) };
-    return html`<li key=${`${cause} ${job}`}>
+  const link = (/** @type {Record<string, string>} */ filter) =>
+    to(['queues', name, 'messages'], { state: isFailed ? 'failed' : 'dead', ...filter });
+  const item = (/** @type {typeof causes[0]} */ row) => {
+    const { cause, count: messages, last_seen_at: lastSeen } = row;
+    const names = Object.entries(row.names ?? {}).sort((a, b) => b[1] - a[1]);
+    const onlyName = names.find(([, part]) => part === messages)?.[0];
+    const filter = { cause, ...(onlyName && { name: onlyName }) };
+    const nameLinks = names
+      .slice(0, NAMES_SHOWN)
+      .map(([job, part], i) => html`${i > 0 && ', '}<a href=${link({ cause, name: job })}>${job} (${count(part)})</a>`);
+    return html`<li key=${cause}>
       <strong>${count(messages)}${data.at_least && '+'}</strong>
-      <a href=${to(['queues', name, 'messages'], { state: isFailed ? 'failed' : 'dead', ...filter })} title=${example}>
-        ${job && html`<span class="job">${job}</span> `}${cause}
-      </a>
+      <div>
+        <a href=${link(filter)} title=${row.example_error}>${onlyName && html`<span class="job">${onlyName}</span> `}${cause}</a>
+        ${!onlyName && html`<small>${nameLinks}${names.length > NAMES_SHOWN && ', …'}</small>`}
+      </div>
+      ${lastSeen && html`<small>last seen <${Moment} at=${lastSeen} />${data.at_least && ' or later'}</small>`}
       <span class="buttons">
         ${VERBS[state].map((verb, i) => html`<${Act} kind=${i ? 'small minor' : 'small'} queue=${name} does=${() => act(verb, filter)}>${capitalize(verb)} these<//>`)}
       </span>

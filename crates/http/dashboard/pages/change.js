@@ -165,11 +165,17 @@ export function Change({ plan, closed }) {
       <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
     <//>`;
   }
+  const mayMatchFewer = !chosen && (plan.filter.has('text') || plan.filter.has('name'));
   const isConfirmed = verb !== 'delete' || chosen || typed === queue;
   return html`<${Dialog} title=${all ? `${words.title} ${all} in ${queue}` : 'Counting…'} close=${close} busy=${step === 'works'}>
     ${
+      mayMatchFewer &&
+      html`<p>This action matches only full job names and the stored body. The list also matches short names and decoded
+      arguments, such as User#3. To act on those messages, select them in the list.</p>`
+    }
+    ${
       selection?.count === 0 && !selection.at_least
-        ? html`<p>No matching messages remain.</p>
+        ? html`<p>${mayMatchFewer ? 'This action matches no messages.' : 'No matching messages remain.'}</p>
           <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
         : html`<form onSubmit=${execute}>
           ${!chosen && html`<${Criteria} filter=${plan.filter} />`}

@@ -13,12 +13,16 @@ import { html, useEffect, useRef, useState } from '../ui.js';
 const LINES = [
   ['sent', '--line-1', (step) => step.sent],
   ['succeeded', '--line-2', succeeded],
+  ['done in plain tubes', '--line-6', (step) => step.done_in_plain_tubes ?? 0],
   ['failed attempts', '--line-3', failedAttempts],
   ['failed jobs', '--line-4', (step) => step.given_up ?? 0],
   ['postponed', '--quiet', (step) => step.postponed ?? 0],
   ['dead letters', '--line-5', (step) => step.died - step.dropped],
   ['lost', '--text', (step) => step.dropped + step.expired],
 ];
+
+/** @type {Lines} */
+const PLAIN_LINES = [LINES[0], ['done', '--line-6', (step) => step.done]];
 
 /** @type {Lines} */
 const BACKLOG = [['ready', '--line-1', (step) => step.ready ?? 0]];
@@ -36,8 +40,8 @@ const STEPS_MIN = 5;
 /** The possible distances between ticks on the time axis, in seconds. */
 const TICKS_S = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880, 4_320].map((length) => length * 60);
 
-/** @param {{series?: Series, range: string, setRange: (range: string) => void}} props */
-export function Throughput({ series, range, setRange }) {
+/** @param {{series?: Series, range: string, setRange: (range: string) => void, isPlain?: boolean}} props */
+export function Throughput({ series, range, setRange, isPlain }) {
   return html`<section aria-label="Throughput">
     <div class="title">
       <h2>Throughput per ${range === '1h' ? 'minute' : 'hour'}</h2>
@@ -45,7 +49,7 @@ export function Throughput({ series, range, setRange }) {
         ${Object.entries(RANGES).map(([its, text]) => html`<button type="button" class="small" aria-pressed=${its === range} onClick=${() => setRange(its)}>${text}</button>`)}
       </span>
     </div>
-    <${Chart} series=${series} kinds=${LINES} />
+    <${Chart} key=${isPlain} series=${series} kinds=${isPlain ? PLAIN_LINES : LINES} />
   </section>`;
 }
 

@@ -7,7 +7,7 @@ import { count, plural } from '../text.js';
 import { html, useEffect, useMemo, useState } from '../ui.js';
 import { Causes } from './causes.js';
 import { Filter, List, StateTabs } from './messages.js';
-import { Resolve } from './resolve.js';
+import { ExpiredJobs, Resolve } from './resolve.js';
 import { Save } from './save.js';
 import { useSearch } from './scan.js';
 import { Coverage } from './search.js';
@@ -57,10 +57,12 @@ export function FailedJobsPage({ name, queue, again }) {
     setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
   const isFiltered = filter.size > 0;
   const target = chosen.size ? plural(chosen.size, 'selected job') : isFiltered ? 'all matches' : 'all failed jobs';
-  const nothing = found?.next ? 'No matches so far.' : isFiltered ? 'No matching failed jobs.' : 'No failed jobs.';
+  const none = queue?.expired_failed_jobs ? 'History has no other failed jobs.' : 'No failed jobs.';
+  const nothing = found?.next ? 'No matches so far.' : isFiltered ? 'No matching failed jobs.' : none;
   const isOutdated = found && !found.next && !isFiltered && (queue?.failed_jobs ?? 0) > messages.length;
   return html`<${StateTabs} name=${name} queue=${queue} current="failed" />
-    <div>${!isFiltered && html`<${Causes} name=${name} state="failed" total=${queue?.failed_jobs} changes=${changes} act=${actOnCause} />`}</div>
+    ${queue && html`<${ExpiredJobs} queue=${queue} open=${setPlan} />`}
+    <div>${!isFiltered && html`<${Causes} name=${name} state="failed" total=${queue?.failed_jobs} failedAt=${queue?.last_failure?.at} changes=${changes} act=${actOnCause} />`}</div>
     <${Filter} name=${name} tab="failed" asked=${query} messages=${messages} />
     <${Fault} problem=${problem} again=${resume} />
     <div>

@@ -9,16 +9,25 @@ import { count, plural } from '../text.js';
 import { html, useState } from '../ui.js';
 import { listByFailedJobs } from './activity.js';
 import { Causes } from './causes.js';
-import { Resolve } from './resolve.js';
+import { ExpiredJobs, Resolve } from './resolve.js';
 import { failedJobsLink } from './status.js';
 
 /** The number of queues shown. It is small, because counting each queue's causes takes a scan. */
 const SHOWN = 5;
 
-/** @param {AbortSignal} signal @returns {Promise<import('../types.js').Queues>} */
+/** @typedef {import('../types.js').Queues} Queues */
+
+/** @param {AbortSignal} signal */
 async function load(signal) {
-  const first = await request('GET', '/queues?limit=1', { signal });
-  return { ...first, queues: await listByFailedJobs(first.totals, 100, signal) };
+  /** @type {(query: string) => Promise<Queues>} */
+  const list = (query) => request('GET', `/queues?${query}`, { signal });
+  const [first, attention] = await Promise.all([list('limit=1'), list('needs_attention=true')]);
+  return {
+    ...first,
+    queues: await listByFailedJobs(first.totals, 100, signal),
+    expired: attention.queues.filter((queue) => queue.expired_failed_jobs),
+    unrecorded: attention.queues.filter((queue) => queue.status?.code === 'unrecorded_failures'),
+  };
 }
 
 export function FailedQueuesPage() {
@@ -31,7 +40,9 @@ export function FailedQueuesPage() {
     setPlan(undefined);
     again();
   };
-  const section = (/** @type {import('../types.js').Summary} */ { name, failed_jobs: failed = 0 }) => {
+  const section = (
+    /** @type {import('../types.js').Summary} */ { name, failed_jobs: failed = 0, last_failure: last },
+  ) => {
     const act = (/** @type {import('./resolve.js').Verb} */ verb, cause = {}) =>
       setPlan({ queue: name, verb, filter: new URLSearchParams(cause) });
     return html`<section key=${name} class="block" aria-label=${name}>
@@ -40,25 +51,29 @@ export function FailedQueuesPage() {
         <a href=${failedJobsLink(name)}>${plural(failed, 'failed job')}</a>
         <${Act} kind="small" queue=${name} does=${() => act('retry')}>Retry all…<//>
       </div>
-      <${Causes} name=${name} state="failed" total=${failed} changes=${changes.get(name) ?? 0} act=${act} isNested />
+      <${Causes} name=${name} state="failed" total=${failed} failedAt=${last?.at} changes=${changes.get(name) ?? 0} act=${act} isNested />
     </section>`;
   };
   const total = data?.totals.failed_jobs ?? 0;
   const unlisted = (data?.queues ?? []).reduce((rest, queue) => rest - (queue.failed_jobs ?? 0), total);
+  const expired = data?.totals.expired_failed_jobs ?? 0;
+  const isEmpty = total === 0 && expired === 0 && data?.unrecorded.length === 0;
   const dead = data ? data.totals.buried + (data.totals.ready_dead_letters ?? 0) : 0;
   return html`<div class="title">
       <h1>Failed jobs</h1>
       ${total > 0 && html`<span class="quiet">${count(total)} unresolved</span>`}
+      ${expired > 0 && html`<span class="quiet">${count(expired)} expired</span>`}
       ${dead > 0 && html`<a class="end" href=${to(['queues'], { sort: 'dead' })}>Also ${plural(dead, 'dead letter')}</a>`}
     </div>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
+    <div>${data?.expired.map((queue) => html`<${ExpiredJobs} key=${queue.name} queue=${queue} open=${setPlan} />`)}</div>
+    <div>${data?.unrecorded.map(({ name, status }) => html`<p key=${name} class="health bad"><a href=${to(['queues', name])}>${name}</a>: ${status?.detail}</p>`)}</div>
     ${
-      data &&
-      total === 0 &&
+      isEmpty &&
       html`<${Empty}>
-      <strong>No failed jobs.</strong> A job appears here when its framework gives up on it. Its queue must keep history,
-      and its worker must report the error.
+      <strong>No failed jobs are recorded.</strong> A job appears here when its framework gives up on it. Its queue must keep history,
+      and its worker must report the error. Plain tubes record no failures.
     <//>`
     }
     <div>${queues.map(section)}</div>

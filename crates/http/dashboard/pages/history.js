@@ -34,8 +34,8 @@ const TOTALS = [
 /** The first this many rows are always shown. The others are hidden while they are zero. */
 const STEADY_ROWS = 4;
 
-/** @param {{name: string}} props */
-export function History({ name }) {
+/** @param {{name: string, isPlain: boolean}} props */
+export function History({ name, isPlain }) {
   const [range, setRange] = useState('1h');
   const { data, problem, again } = useLive(
     (stop) =>
@@ -45,7 +45,7 @@ export function History({ name }) {
     `${name}?${range}`,
     { every: 5_000 },
   );
-  return html`<${Fault} problem=${problem} again=${again} /><div class="panels"><${Throughput} series=${data} range=${range} setRange=${setRange} /><${Backlog} series=${data} /></div>`;
+  return html`<${Fault} problem=${problem} again=${again} /><div class="panels"><${Throughput} series=${data} range=${range} setRange=${setRange} isPlain=${isPlain} /><${Backlog} series=${data} /></div>`;
 }
 
 /** @param {{totals: Counts, rates?: import('../types.js').Rates}} props */

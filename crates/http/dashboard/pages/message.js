@@ -13,7 +13,7 @@ import { Body } from './body.js';
 import { Change } from './change.js';
 import { StateDetails, LABELS, SHORTCUTS, StateTag, Tags, isDeadLetter, verbs } from './messages.js';
 import { Resend } from './resend.js';
-import { Resolve } from './resolve.js';
+import { DEADLINE_ADVICE, Resolve } from './resolve.js';
 import { Send } from './send.js';
 import { TimelineTable } from './timeline.js';
 import { listLink } from './triage.js';
@@ -135,10 +135,10 @@ export function MessagePage({ name, id, cluster, managed }) {
         ${isEditable && html`<${Act} needs="produce" queue=${queue} does=${() => setOpen('edit')}>Edit and send…<//>`}
         ${
           isUnresolved(message) &&
-          html`<${Act} kind="first" queue=${queue} shortcut="r" does=${() => setOpen('retry')}>Retry…<//>
+          html`<${Act} kind="first" queue=${queue} disabled=${message.past_deadline} shortcut="r" does=${() => setOpen('retry')}>Retry…<//>
           <${Act} kind="minor" queue=${queue} shortcut="d" does=${() => setOpen('dismiss')}>Dismiss…<//>`
         }
-        ${canResend && html`<${Act} queue=${queue} shortcut="r" does=${() => setOpen('resend')}>Send again…<//>`}
+        ${canResend && html`<${Act} queue=${queue} disabled=${message.past_deadline} shortcut="r" does=${() => setOpen('resend')}>Send again…<//>`}
         ${state && verbs(state, [message]).map((verb) => html`<${Act} kind=${KINDS[verb]} queue=${queue} shortcut=${SHORTCUTS[verb]} does=${() => plan(verb)}>${LABELS[verb]}<//>`)}
       </span>`
       }
@@ -148,6 +148,7 @@ export function MessagePage({ name, id, cluster, managed }) {
       data.status === 'gap' &&
       html`<p class="health warn" role="status">${data.message ? data.summary : capitalize(data.summary)}.${message && ' Its last known state is shown.'}</p>`
     }
+    ${message?.past_deadline && (canResend || isUnresolved(message)) && html`<p class="quiet">This job cannot be sent again from here. ${DEADLINE_ADVICE}</p>`}
     ${message && html`<${Facts} message=${message} timeline=${data} name=${name} cluster=${cluster} />`}
     ${message?.finished && html`<${Copies} key=${message.finished.resolution} isRetry=${isFailedJob} queue=${queue} id=${data.id} />`}
     ${message?.arguments && html`<${Arguments} text=${message.arguments} />`}

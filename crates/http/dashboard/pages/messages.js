@@ -1,6 +1,6 @@
 // Lists the messages of a queue in one state. The filter is part of the URL.
 
-import { request, at, now } from '../api.js';
+import { request, at, now, problemOf } from '../api.js';
 import { BriefError } from '../errors.js';
 import { useLive } from '../live.js';
 import { setbacks } from '../outcomes.js';
@@ -137,7 +137,12 @@ export function MessagesPage({ name, cluster, queue }) {
   const about = `${name}?${asked}`;
   const [chosen, setChosen] = useState(/** @type {Map<string, Message>} */ (new Map()));
   const [change, setChange] = useState(/** @type {import('./change.js').Plan | undefined} */ (undefined));
-  const { data, problem, again } = useLive((stop) => load(name, asked, stop), about, {
+  /** A plain tube disappears with its last job. @type {(error: unknown) => Messages & {note?: string}} */
+  const emptyIfVanished = (error) => {
+    if (queue?.managed !== false || problemOf(error).code !== 'queue_not_found') throw error;
+    return { messages: [], examined: 0 };
+  };
+  const { data, problem, again } = useLive((stop) => load(name, asked, stop).catch(emptyIfVanished), about, {
     every: asked.has('order') ? 30_000 : 2_000,
     hold: chosen.size > 0 || change !== undefined,
   });

@@ -1,19 +1,53 @@
-// The dialog that creates a queue.
+// Creates queues. Unlike the API's default, none of them drops messages.
 
 import { request, at, problemOf } from '../api.js';
 import { Dialog, Fault, Field, notify } from '../parts.js';
 import { go, to } from '../route.js';
-import { plural } from '../text.js';
 import { html, useState } from '../ui.js';
+
+const DAY_S = 86_400;
+
+/** What each kind of queue does with a job that fails. */
+export const POLICIES = {
+  tube: 'As in beanstalkd, there is no retry limit or backoff. The queue keeps a history of its jobs and their failures.',
+  retries:
+    'Each release or timeout is a failure, and is retried with backoff. After 4 failures, a job is kept as a dead letter.',
+};
+
+/** Returns the settings of `trellis tubes convert`. A preview never raises the feature level. @param {string} name */
+async function tubeSettings(name) {
+  const base = { max_retries: null, retry_delay_s: 0, history_s: DAY_S };
+  const settings = { ...base, failed_history_s: 7 * DAY_S };
+  try {
+    await request('POST', at`/queues/${name}/preview`, { json: { settings } });
+    return settings;
+  } catch (error) {
+    // An earlier release refuses `failed_history_s` as unknown, or lacks the route. If permission
+    // is missing, the creation reports that.
+    if (['upgrade_unfinished', 'malformed', 'route_not_found', 'not_allowed'].includes(problemOf(error).code))
+      return base;
+    throw error;
+  }
+}
+
+/** Creates a queue, or converts the plain tube of that name. @param {string} name @param {keyof POLICIES} policy */
+export async function createQueue(name, policy) {
+  const settings = policy === 'tube' ? await tubeSettings(name) : {};
+  await request('PUT', at`/queues/${name}`, {
+    json: { ...settings, exhausted: 'bury' },
+    headers: { 'if-none-match': '*' },
+  });
+}
 
 /** @param {{close: () => void}} props */
 export function NewQueue({ close }) {
   const [name, setName] = useState('');
+  const [policy, setPolicy] = useState(/** @type {keyof POLICIES} */ ('tube'));
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const make = async (/** @type {Event} */ event) => {
     event.preventDefault();
     try {
-      await request('PUT', at`/queues/${name}`, { json: {}, headers: { 'if-none-match': '*' } });
+      await createQueue(name, policy);
       notify(`Created ${name}`);
       close();
       go(to(['queues', name, 'settings']));
@@ -26,7 +60,12 @@ export function NewQueue({ close }) {
       <${Field} label="Name" hint="Letters, digits and + / ; . $ _ ( ) -. An existing tube with this name is converted and keeps its jobs.">
         <input required maxlength="200" autofocus value=${name} onInput=${(/** @type {any} */ event) => setName(event.target.value)} />
       <//>
-      <p>By default, a failed message is retried ${plural(3, 'time')}. You can change this on the next page.</p>
+      <${Field} label="Retries are decided by" hint=${POLICIES[policy]}>
+        <select value=${policy} onChange=${(/** @type {any} */ event) => setPolicy(event.target.value)}>
+          <option value="tube">the workers, as in Laravel</option>
+          <option value="retries">Trellis, as for webhooks</option>
+        </select>
+      <//>
       <${Fault} problem=${problem} />
       <div class="buttons">
         <button type="button" onClick=${close}>Cancel</button>

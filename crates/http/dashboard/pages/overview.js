@@ -10,7 +10,6 @@ import { count, plural, rate } from '../text.js';
 import { html, useRef, useState } from '../ui.js';
 import { loadTrend } from './activity.js';
 import { Throughput } from './chart.js';
-import { useFloods } from './floods.js';
 import { clusterConcerns, useScheduleConcerns } from './health.js';
 import { MemoryTile } from './memory.js';
 import { ByName, FindForm, QueueTable } from './queue_table.js';
@@ -40,7 +39,7 @@ export function OverviewPage({ activity, cluster, Names }) {
   const notable = [...new Set([...(activity?.failing ?? []), ...(data?.queues ?? [])].map(({ name }) => name))]
     .slice(0, QUEUES_SHOWN)
     .sort();
-  const others = [...useFloods(data?.queues ?? []), ...useScheduleConcerns()];
+  const others = useScheduleConcerns();
   return html`<div class="title"><h1>Overview</h1><${FindForm} /></div>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
@@ -51,7 +50,8 @@ export function OverviewPage({ activity, cluster, Names }) {
       <${Tile} label="ready" value=${count(totals && backlog(totals))} hint="Waiting for a worker" />
       <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(totals?.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
-      <${Tile} label="failed jobs" value=${count(totals?.failed_jobs)} href=${to(['failed'])} tone=${totals?.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and unresolved" />
+      <${Tile} label="failed jobs" value=${count(totals?.failed_jobs)} href=${to(['failed'])} tone=${totals?.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and unresolved. Plain tubes are not counted." />
+      ${Boolean(totals?.expired_failed_jobs) && html`<${Tile} label="expired failed jobs" value=${count(totals?.expired_failed_jobs)} href=${to(['failed'])} tone="bad" />`}
       <${Tile} label="dead letters" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="sent per second" value=${rate(sendRate(samples.current))} hint="Queues and plain tubes, over at most a minute" />
       <${MemoryTile} cluster=${cluster} />
@@ -97,7 +97,7 @@ function Failures({ activity }) {
       ${failing.length > FAILURES_SHOWN && html`<a class="end" href=${to(['queues'], { sort: 'failures' })}>More queues</a>`}
     </div>
     <ul>
-      ${activity && failing.length === 0 && html`<li class="quiet">No attempt failed in the last hour.</li>`}
+      ${activity && failing.length === 0 && html`<li class="quiet">No failure was recorded in the last hour. Plain tubes record none.</li>`}
       ${failing.slice(0, FAILURES_SHOWN).map((queue) => {
         const { name, last_failure: last } = queue;
         const attempts = failedAttemptsLastHour(queue);
@@ -121,11 +121,11 @@ function Failures({ activity }) {
 
 /** Shown until the first message is sent. */
 function First() {
-  const url = new URL('v1/queues/emails', location.href.split('#')[0]).href;
+  const url = new URL('v1/queues/example', location.href.split('#')[0]).href;
   return html`<section class="empty">
     <h2>No messages yet</h2>
     <p>Put a job with any beanstalkd client (port 11300 by default), and its tube appears here. Or create a
-      managed queue, which has retries and dead letters, and send it a message:</p>
-    <${Command} text=${`curl -X PUT ${url}\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
+      managed queue, which retries a failed message and then keeps it as a dead letter, and send it a message:</p>
+    <${Command} text=${`curl -X PUT ${url} -H 'content-type: application/json' -d '{"exhausted": "bury"}'\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
   </section>`;
 }

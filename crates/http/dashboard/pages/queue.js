@@ -10,7 +10,6 @@ import { html, useState } from '../ui.js';
 import { DURATION_INPUT, parseDuration } from '../units.js';
 import { ConsumerLine } from './consumer.js';
 import { FailedJobsPage } from './failed_jobs.js';
-import { useFloods } from './floods.js';
 import { History, Totals } from './history.js';
 import { KeysPage } from './keys.js';
 import { MessagePage } from './message.js';
@@ -21,7 +20,7 @@ import { setPaused } from './queue_table.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
 import { Plain, SettingsPage } from './settings_form.js';
-import { StatusTag, backlog, deadLetters, isSettled, tone } from './status.js';
+import { StatusTag, backlog, deadLetters, isSettled, tone, workerCount } from './status.js';
 import { WorkersPage } from './workers.js';
 
 /** @typedef {import('../types.js').Stats} Stats */
@@ -37,8 +36,11 @@ export function QueuePage({ name, rest, cluster }) {
   const tab = (/** @type {string} */ its, /** @type {string} */ text, query = {}) =>
     html`<a href=${to(['queues', name, ...(its ? [its] : [])], query)} aria-current=${page === its ? 'page' : undefined}>${text}</a>`;
   const queue = data?.queue;
-  const firstState = queue?.failed_jobs ? 'failed' : queue && deadLetters(queue) ? 'dead' : 'ready';
-  const ListPage = route.value.query.get('state') === 'failed' ? FailedJobsPage : MessagesPage;
+  const firstState =
+    queue?.failed_jobs || queue?.expired_failed_jobs ? 'failed' : queue && deadLetters(queue) ? 'dead' : 'ready';
+  const isPlain = queue?.managed === false;
+  const FailedPage = isPlain ? Plain : FailedJobsPage;
+  const ListPage = route.value.query.get('state') === 'failed' ? FailedPage : MessagesPage;
   return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
     <${Heading} name=${name} queue=${queue} again=${again} />
     ${
@@ -51,7 +53,7 @@ export function QueuePage({ name, rest, cluster }) {
         <${Fault} problem=${problem} again=${again} />
         ${page === 'messages' && !id && (queue || problem) && html`<${ListPage} name=${name} cluster=${cluster} queue=${queue} again=${again} />`}
         ${page === 'messages' && id && html`<${MessagePage} key=${id} name=${name} id=${id} cluster=${cluster} managed=${queue?.managed} />`}
-        ${page === 'search' && html`<${SearchPage} name=${name} cluster=${cluster} />`}
+        ${page === 'search' && html`<${SearchPage} name=${name} isPlain=${isPlain} cluster=${cluster} />`}
         ${page === 'workers' && html`<${WorkersPage} queue=${name} />`}
         ${page === 'keys' && queue && (queue.managed ? html`<${KeysPage} queue=${queue} />` : html`<${Plain} name=${name} again=${again} />`)}
         ${page === 'settings' && queue && html`<${SettingsPage} queue=${queue} again=${again} />`}
@@ -98,16 +100,14 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
   const { name, settings, status, last_failure: last } = queue;
   const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const dead = deadLetters(queue);
-  const floods = useFloods([queue]);
   const facts = html`<dl>
-    <dt>Workers waiting</dt><dd>${count(queue.waiting)}</dd>
     <dt>Total body size</dt><dd>${bytes(queue.bytes)}</dd>
   </dl>`;
   const lost = (/** @type {'dropped' | 'expired'} */ state, /** @type {string} */ hint) =>
     Boolean(totals?.[state]) &&
     html`<${Tile} label=${`${state} in all`} value=${count(totals?.[state])} tone="bad" hint=${hint} href=${settings?.history_s && to(['queues', name, 'search'], { state })} />`;
-  return html`${status && html`<p class=${`health ${tone(status)}`}>${brief(status.detail, Infinity)}</p>`}
-    ${floods.map(({ detail, href }) => html`<p class="health warn">${detail} <a href=${href}>Show keys</a></p>`)}
+  const keysLink = status?.flooding_key && html` <a href=${to(['queues', name, 'keys'])}>Show keys</a>`;
+  return html`${status && html`<p class=${`health ${tone(status)}`}>${brief(status.detail, Infinity)}${keysLink}</p>`}
     <ul class="tiles">
       ${lost('dropped', 'Discarded after their last failure, since the queue was created')}
       ${lost('expired', 'Discarded by retention, since the queue was created')}
@@ -115,8 +115,10 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
       <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
       <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
       ${queue.managed && html`<${Tile} label="failed jobs" value=${count(queue.failed_jobs)} href=${inState('failed')} tone=${queue.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and unresolved" />`}
+      ${Boolean(queue.expired_failed_jobs) && html`<${Tile} label="expired failed jobs" value=${count(queue.expired_failed_jobs)} href=${inState('failed')} tone="bad" />`}
       <${Tile} label="dead letters" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
       <${Tile} label="longest wait" value=${span(backlog(queue) ? queue.oldest_age_s : null)} hint="How long a ready message has been waiting" />
+      <${Tile} label="workers" value=${workerCount(queue)} hint="Waiting, polling or working, on all nodes" />
     </ul>
     ${
       last &&
@@ -130,7 +132,7 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
       <a href=${inState('dead')}>View dead letters</a></p>`
     }
     <${JobNames} key=${queue.managed} queues=${[name]} />
-    <${History} name=${name} />
+    <${History} name=${name} isPlain=${!queue.managed} />
     ${
       queue.managed && totals
         ? html`<div class="panels block"><${Totals} totals=${totals} rates=${rates} /><div><${Percentiles} wait=${wait} run=${run} />${facts}</div></div>`

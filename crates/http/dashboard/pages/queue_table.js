@@ -6,7 +6,7 @@ import { Act, Field, notify } from '../parts.js';
 import { go, to } from '../route.js';
 import { count, pauseLeft, span } from '../text.js';
 import { html, useState } from '../ui.js';
-import { StatusTag, backlog, deadLetters, failuresLink } from './status.js';
+import { StatusTag, backlog, deadLetters, failuresLink, workerCount } from './status.js';
 
 /** @typedef {import('../types.js').Summary} Summary */
 
@@ -69,7 +69,7 @@ export function QueueTable({ queues, again }) {
         <th scope="col" class="number">Dead</th>
         <th scope="col" class="number">Failed attempts <br />in 1 h</th>
         <th scope="col" class="number">Dropped <br />in 1 h</th>
-        <th scope="col" class="number">Workers waiting</th>
+        <th scope="col" class="number">Workers</th>
         <th scope="col" class="number">Longest wait</th>
         <th scope="col"><span class="hidden">Actions</span></th>
       </tr>
@@ -80,7 +80,7 @@ export function QueueTable({ queues, again }) {
 
 /** @param {{queue: Summary, again?: () => void}} props */
 function Row({ queue, again }) {
-  const { name, dropped_last_hour: dropped } = queue;
+  const { name, dropped_last_hour: dropped, expired_failed_jobs: expired } = queue;
   const failures = failedAttemptsLastHour(queue);
   const failedJobs = queue.managed ? queue.failed_jobs : undefined;
   const isPaused = queue.pause_left_s > 0;
@@ -105,8 +105,9 @@ function Row({ queue, again }) {
     ${number('ready', backlog(queue), 'ready')}
     ${number('delayed', queue.delayed, 'delayed')}
     ${number('in flight', queue.in_flight, 'in_flight')}
-    <td class=${`number ${failedJobs ? 'error' : 'nothing'}`} data-label="failed jobs">
+    <td class=${`number ${failedJobs || expired ? 'error' : 'nothing'}`} data-label="failed jobs">
       ${failedJobs ? html`<a href=${inState('failed')}>${count(failedJobs)}</a>` : count(failedJobs)}
+      ${Boolean(expired) && html` + <a href=${inState('failed')}>${count(expired)} expired</a>`}
     </td>
     ${number('dead', deadLetters(queue), 'dead')}
     <td class=${`number ${failures ? '' : 'nothing'}`} data-label="failed attempts" title="Failed attempts in the last hour">
@@ -115,7 +116,7 @@ function Row({ queue, again }) {
     <td class=${`number ${dropped ? 'error' : 'nothing'}`} data-label="dropped" title="Messages dropped in the last hour">
       ${dropped ? html`<a href=${to(['queues', name])}>${count(dropped)}</a>` : count(dropped)}
     </td>
-    <td class=${queue.waiting ? 'number' : 'number nothing'} data-label="workers waiting">${count(queue.waiting)}</td>
+    <td class="number" data-label="workers">${workerCount(queue)}</td>
     <td class=${backlog(queue) ? 'number' : 'number nothing'} data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
     <td class="actions">
       <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>

@@ -6,7 +6,11 @@ import { go, to } from '../route.js';
 import { count, plural } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { Criteria } from './change.js';
+import { Skipped } from './resolve.js';
 import { readAll } from './scan.js';
+
+/** @typedef {Pick<import('../types.js').Message, 'id' | 'key' | 'past_deadline'>} Match */
+/** @typedef {{done: number, past_deadline: number, full_keys: import('../types.js').FullKey[]}} Tally */
 
 /** @param {{name: string, id: string, close: () => void}} props */
 export function Resend({ name, id, close }) {
@@ -39,57 +43,93 @@ export function Resend({ name, id, close }) {
 }
 
 /**
- * Returns the IDs of the matches that can be sent again and have not been yet, oldest first.
+ * Returns the matches that have a body and have not been sent again, oldest first.
  * @param {string} name
  * @param {URLSearchParams} query
  * @param {AbortSignal} signal
  */
 async function findUnsent(name, query, signal) {
   const path = at`/queues/${name}/search`;
-  const [sent, ids] = [new Set(), new Set(/** @type {string[]} */ ([]))];
+  const sent = new Set();
+  /** @type {Map<string, Match>} */
+  const matches = new Map();
   for await (const copy of readAll(path, new URLSearchParams({ resent: 'true' }), signal))
     sent.add(copy.labels?.resent_from);
-  for await (const { id, finished } of readAll(path, query, signal))
-    if (finished?.has_body && !sent.has(id)) ids.add(id);
-  return [...ids].sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
+  for await (const { id, key, past_deadline, finished } of readAll(path, query, signal))
+    if (finished?.has_body && !sent.has(id)) matches.set(id, { id, key, past_deadline });
+  return [...matches.values()].sort((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true }));
+}
+
+/**
+ * Sends a copy, or counts the message as skipped. Returns the new tally.
+ * @param {string} name
+ * @param {Match} match
+ * @param {Tally} tally
+ * @returns {Promise<Tally>}
+ */
+async function sendCopy(name, { id, key }, tally) {
+  const withFullKey = () => ({ ...tally, full_keys: [...tally.full_keys, { key, jobs: 1, first_id: id }] });
+  // The key may have room by now, but this message must not overtake the refused one.
+  if (key && tally.full_keys.some((full) => full.key === key)) return withFullKey();
+  try {
+    // The idempotency key is the same for everyone, so that two operators send one copy.
+    await request('POST', at`/queues/${name}/messages/${id}/resend`, {
+      headers: { 'idempotency-key': `resend-${id}` },
+    });
+    return { ...tally, done: tally.done + 1 };
+  } catch (error) {
+    const { code, detail, field } = problemOf(error);
+    if (field === 'retryUntil') return { ...tally, past_deadline: tally.past_deadline + 1 };
+    // A full queue has the same code.
+    if (code === 'queue_full' && detail.includes('per_key.max_messages')) return withFullKey();
+    throw error;
+  }
 }
 
 /** Sends all finished messages again that match a search. @param {{name: string, query: URLSearchParams, close: () => void}} props */
 export function ResendMatches({ name, query, close }) {
-  const [ids, setIds] = useState(/** @type {string[] | undefined} */ (undefined));
-  const [done, setDone] = useState(0);
+  const [matches, setMatches] = useState(/** @type {Match[] | undefined} */ (undefined));
+  const [tally, setTally] = useState(/** @type {Tally} */ ({ done: 0, past_deadline: 0, full_keys: [] }));
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
   const stop = useRef(new AbortController()).current;
   useEffect(() => {
-    findUnsent(name, query, stop.signal).then(setIds, (error) => setProblem(problemOf(error)));
+    findUnsent(name, query, stop.signal).then(setMatches, (error) => setProblem(problemOf(error)));
     return () => stop.abort();
   }, []);
-  const send = async (/** @type {string[]} */ all) => {
+  const wanted = (matches ?? []).filter((match) => !match.past_deadline);
+  const handled = tally.done + tally.past_deadline + tally.full_keys.length;
+  const skipped = { ...tally, past_deadline: tally.past_deadline + (matches?.length ?? 0) - wanted.length };
+  const send = async () => {
     setBusy(true);
+    setProblem(undefined);
     try {
-      for (let sent = done; sent < all.length && !stop.signal.aborted; setDone(++sent)) {
-        // The key is the same for everyone, so that two operators send one copy.
-        await request('POST', at`/queues/${name}/messages/${all[sent]}/resend`, {
-          headers: { 'idempotency-key': `resend-${all[sent]}` },
-        });
+      let sum = tally;
+      for (const match of wanted.slice(handled)) {
+        if (stop.signal.aborted) return;
+        sum = await sendCopy(name, match, sum);
+        setTally(sum);
       }
-      if (stop.signal.aborted) return;
-      notify(`Sent ${plural(all.length, 'message')} again`);
-      close();
     } catch (error) {
       setProblem(problemOf(error));
-      setBusy(false);
     }
+    setBusy(false);
   };
-  return html`<${Dialog} title=${ids ? `Send ${plural(ids.length, 'message')} of ${name} again` : 'Counting…'} close=${close}>
+  if (handled > 0 && handled === wanted.length) {
+    return html`<${Dialog} key="finished" title=${`Sent ${plural(tally.done, 'message')} again`} close=${close}>
+      <${Skipped} progress=${skipped} />
+      <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
+    <//>`;
+  }
+  return html`<${Dialog} title=${matches ? `Send ${plural(wanted.length, 'message')} of ${name} again` : 'Counting…'} close=${close}>
     <${Criteria} filter=${query} />
-    <p>${ids?.length === 0 ? 'No match is left that has finished in this way and has not been sent again.' : 'Each becomes a new message with the same body. Those that were already sent again are skipped.'}</p>
-    ${ids && (isBusy || done > 0) && html`<p><progress max=${ids.length} value=${done} aria-label="Progress"></progress> ${count(done)} of ${count(ids.length)}</p>`}
+    <p>${matches?.length === 0 ? 'No match is left that has finished in this way and has not been sent again.' : 'Each becomes a new message with the same body. Those that were already sent again are skipped.'}</p>
+    <${Skipped} progress=${skipped} />
+    ${(isBusy || handled > 0) && html`<p><progress max=${wanted.length} value=${handled} aria-label="Progress"></progress> ${count(handled)} of ${count(wanted.length)}</p>`}
     <${Fault} problem=${problem} />
     <div class="buttons">
       <button type="button" onClick=${close}>${isBusy ? 'Stop' : 'Cancel'}</button>
-      <button type="button" class="first" disabled=${isBusy || !ids?.length} onClick=${() => ids && send(ids)}>Send again</button>
+      <button type="button" class="first" disabled=${isBusy || wanted.length === 0} onClick=${send}>Send again</button>
     </div>
   <//>`;
 }

@@ -1,7 +1,7 @@
 // The dialog that retries or dismisses failed jobs. The service decides which of them still need to run.
 
 import { request, at, problemOf } from '../api.js';
-import { Dialog, Fault } from '../parts.js';
+import { Act, Dialog, Fault } from '../parts.js';
 import { count, plural, sentence } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { Criteria, filterJson } from './change.js';
@@ -9,10 +9,19 @@ import { Criteria, filterJson } from './change.js';
 /** @typedef {import('../types.js').FailedJobProgress} Progress */
 /** @typedef {'retry' | 'dismiss'} Verb */
 
-/** Selects the jobs with `ids`, or else all that match `filter`. @typedef {{queue: string, verb: Verb, ids?: string[], filter?: URLSearchParams}} Plan */
+/**
+ * Selects the expired jobs, those with `ids`, or else all that match `filter`.
+ * @typedef {{queue: string, verb: Verb, expired?: boolean, ids?: string[], filter?: URLSearchParams}} Plan
+ */
 
 /** The maximum number of IDs that the API accepts in one request. */
 const IDS_MAX = 250;
+
+const FULL_KEYS_SHOWN = 5;
+
+export const DEADLINE_ADVICE =
+  'Laravel fails a job without running it once its retryUntil has passed. ' +
+  'Use “php artisan queue:retry”, which renews the deadline, or dispatch the job again.';
 
 const WORDS = {
   retry: {
@@ -36,12 +45,15 @@ const add = (sum, page) => ({
   superseded: sum.superseded + page.superseded,
   unchecked: sum.unchecked + page.unchecked,
   without_body: sum.without_body + page.without_body,
+  past_deadline: (sum.past_deadline ?? 0) + (page.past_deadline ?? 0),
+  full_keys: [...(sum.full_keys ?? []), ...(page.full_keys ?? [])],
   unchecked_reason: sum.unchecked_reason ?? page.unchecked_reason,
   start: sum.start ?? page.start,
 });
 
 /** @param {Plan} plan @returns {object[]} */
-function selectionsOf({ ids, filter }) {
+function selectionsOf({ expired, ids, filter }) {
+  if (expired) return [{ expired }];
   if (ids)
     return Array.from({ length: Math.ceil(ids.length / IDS_MAX) }, (_, i) => ({
       ids: ids.slice(i * IDS_MAX, (i + 1) * IDS_MAX),
@@ -71,10 +83,33 @@ async function* responses(plan, options) {
   }
 }
 
-/** @param {{progress: Progress}} props */
-function Skipped({ progress: { superseded, without_body: withoutBody } }) {
+/** @param {Plan} plan */
+function effectOf({ verb, expired, ids, filter }) {
+  if (expired) return 'This clears the count of expired failed jobs, and cannot be undone.';
+  const includesExpired = verb === 'dismiss' && !ids && !filter?.size;
+  return WORDS[verb].effect + (includesExpired ? ' Any expired failed jobs are dismissed too.' : '');
+}
+
+/** @param {{queue: import('../types.js').Summary, open: (plan: Plan) => void}} props */
+export function ExpiredJobs({ queue: { name, expired_failed_jobs: expired }, open }) {
+  if (!expired) return null;
+  return html`<p class="health bad">
+    <strong>${plural(expired, 'failed job')} of ${name} expired from history unresolved.</strong> Check your framework’s own
+    list, such as <code>php artisan queue:failed</code>.${' '}
+    <${Act} kind="small" queue=${name} does=${() => open({ queue: name, verb: 'dismiss', expired: true })}>Dismiss expired…<//>
+  </p>`;
+}
+
+/** @param {{progress: Partial<Progress>}} props */
+export function Skipped({ progress }) {
+  const { superseded = 0, without_body: withoutBody = 0, past_deadline: late = 0, full_keys: full = [] } = progress;
+  const refused = full.reduce((sum, { jobs }) => sum + jobs, 0);
+  const keys = [...new Set(full.map(({ key, first_id: id }) => (key ? `“${key}”` : `that of ${id}`)))];
+  const named = keys.slice(0, FULL_KEYS_SHOWN).join(', ') + (keys.length > FULL_KEYS_SHOWN ? ' and others' : '');
   return html`${superseded > 0 && html`<p><strong>${plural(superseded, 'job')} skipped:</strong> a later job does the same work.</p>`}
-    ${withoutBody > 0 && html`<p><strong>${plural(withoutBody, 'job')} skipped:</strong> history did not keep the body.</p>`}`;
+    ${withoutBody > 0 && html`<p><strong>${plural(withoutBody, 'job')} skipped:</strong> history did not keep the body.</p>`}
+    ${late > 0 && html`<p><strong>${plural(late, 'job')} skipped:</strong> ${DEADLINE_ADVICE}</p>`}
+    ${refused > 0 && html`<p class="wrap"><strong>${plural(refused, 'job')} skipped:</strong> the key is full (${named}). Try again when it has room.</p>`}`;
 }
 
 /** @param {{progress: Progress, children?: import('../parts.js').Content}} props */
@@ -111,7 +146,7 @@ export function Resolve({ plan, closed }) {
   const run = async () => {
     // After an error, the action restarts from the beginning. It counts the skipped jobs again, so
     // their counts are reset. Resolved jobs are not selected again, so their counts are kept.
-    let sum = { ...(actual ?? NOTHING), unchecked: 0, without_body: 0 };
+    let sum = { ...NOTHING, done: actual?.done ?? 0, superseded: actual?.superseded ?? 0 };
     isStopped.current = false;
     setActual(sum);
     setProblem(undefined);
@@ -131,7 +166,9 @@ export function Resolve({ plan, closed }) {
   };
 
   const words = WORDS[plan.verb];
-  const matches = expected && expected.done + expected.superseded + expected.unchecked + expected.without_body;
+  const matches =
+    expected &&
+    expected.done + expected.superseded + expected.unchecked + expected.without_body + (expected.past_deadline ?? 0);
   const close = () => closed(actual !== undefined || matches === 0);
   if (step === 'finished' && actual) {
     // The new key remounts the dialog, so that its button gets the focus.
@@ -148,7 +185,7 @@ export function Resolve({ plan, closed }) {
   const label = onlySupersedes ? 'Mark as superseded' : total ? `${words.title} ${plural(total, 'job')}` : words.title;
   return html`<${Dialog} title=${`${words.title} failed jobs in ${plan.queue}`} close=${close} busy=${isRunning}>
     ${plan.filter && html`<${Criteria} filter=${plan.filter} />`}
-    <p>${matches === 0 ? 'No matching failed jobs remain.' : words.effect}</p>
+    <p>${matches === 0 ? 'No matching failed jobs remain.' : effectOf(plan)}</p>
     ${!expected && !problem && html`<p role="status">Counting…</p>`}
     ${
       expected &&

@@ -6,6 +6,7 @@ import { isJson, spread } from '../json.js';
 import { Act, Dialog, Fault, Field, Moment, notify } from '../parts.js';
 import { html, useEffect, useState } from '../ui.js';
 import { Secret } from './consumer.js';
+import { POLICIES, createQueue } from './new_queue.js';
 
 /** @typedef {import('../types.js').Schedule} Schedule */
 
@@ -129,7 +130,7 @@ export function ScheduleForm({ schedule, close }) {
   };
   const makeQueue = async () => {
     try {
-      await request('PUT', at`/queues/${form.queue}`, { json: {}, headers: { 'if-none-match': '*' } });
+      await createQueue(form.queue, 'retries');
       setProblem(undefined);
       notify(`Created ${form.queue}. Now save the schedule.`);
     } catch (error) {
@@ -178,7 +179,7 @@ export function ScheduleForm({ schedule, close }) {
       <//>
       <${Fault} problem=${problem} />
       <div class="buttons">
-        ${problem?.code === 'queue_not_found' && html`<${Act} queue="*" does=${makeQueue}>Create queue ${form.queue}<//>`}
+        ${problem?.code === 'queue_not_found' && html`<${Act} queue="*" hint=${POLICIES.retries} does=${makeQueue}>Create queue ${form.queue}<//>`}
         <button type="button" onClick=${close}>Cancel</button>
         <button class="first">${schedule ? 'Save' : 'Create'}</button>
       </div>

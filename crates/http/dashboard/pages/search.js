@@ -31,8 +31,8 @@ const STATES = {
 export const SearchAllPage = ({ cluster }) =>
   html`<h1>Search all queues</h1><${SearchPage} name="" cluster=${cluster} />`;
 
-/** @param {{name: string, cluster?: Cluster}} props `name` is empty for all queues. */
-export function SearchPage({ name, cluster }) {
+/** @param {{name: string, cluster?: Cluster, isPlain?: boolean}} props `name` is empty for all queues. */
+export function SearchPage({ name, cluster, isPlain }) {
   const { path, query } = route.value;
   const { found, silent, problem, isRunning, restart, resume } = useSearch(name, query);
   const search = (/** @type {Record<string, string>} */ next) => {
@@ -40,9 +40,10 @@ export function SearchPage({ name, cluster }) {
     if (address === to(path, query)) restart();
     else go(address);
   };
+  const hasVanished = isPlain && problem?.code === 'queue_not_found';
   const nothing = found?.next ? 'No matches so far. The search is not complete.' : 'No matching messages.';
   return html`<${Form} query=${query} search=${search} />
-    <${Fault} problem=${problem} again=${resume} />
+    ${hasVanished ? html`<${Empty}>This plain tube is empty, and keeps no finished jobs.<//>` : html`<${Fault} problem=${problem} again=${resume} />`}
     <${Missing} shards=${silent} />
     ${
       found?.messages.length

@@ -131,10 +131,16 @@ export const SECTIONS = {
   'Message history': [
     { path: 'history_s', label: 'Keep history for', kind: DURATION, hint: historyHint },
     {
+      path: 'failed_history_s',
+      label: 'Keep failed jobs for',
+      kind: DURATION,
+      hint: 'Unless they are resolved. Leave empty for the same period as other records.',
+    },
+    {
       path: 'history_bytes',
       label: 'Maximum history size',
       kind: SIZE,
-      hint: 'The oldest records are deleted first. Leave empty for 1 GiB.',
+      hint: 'Failed jobs are deleted last. Leave empty for 1 GiB.',
     },
   ],
   Limits: [
@@ -201,13 +207,15 @@ export function patchOf(paths, values) {
     const [setting, part] = (composite ?? path).split('.');
     json[setting] = part ? { ...json[setting], [part]: value } : value;
   }
+  // `history_s` alone would reset the longer period that the form shows for failed jobs.
+  if (json.history_s && values.failed_history_s > json.history_s) json.failed_history_s = values.failed_history_s;
   return json;
 }
 
 /** @param {Values} values */
 function historyHint({ history_s: seconds }) {
   return seconds
-    ? 'Failed jobs expire with it. Shortening or clearing it deletes records.'
+    ? 'Shortening or clearing it deletes records.'
     : 'Off: finished messages and failed jobs are not kept. Enter 1 d for one day.';
 }
 

@@ -6,6 +6,7 @@ import { bytes, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
 import { DeleteSection } from './delete_queue.js';
+import { POLICIES, createQueue } from './new_queue.js';
 import { SECTIONS, formOf, patchOf, valuesOf } from './settings.js';
 
 /** @typedef {import('../types.js').Settings} Settings */
@@ -25,9 +26,9 @@ export function SettingsPage({ queue, again }) {
 /** @param {{name: string, again: () => void}} props */
 export function Plain({ name, again }) {
   const [problem, setProblem] = useState(/** @type {import('../api.js').Problem | undefined} */ (undefined));
-  const make = async (/** @type {object} */ json) => {
+  const make = async (/** @type {keyof POLICIES} */ policy) => {
     try {
-      await request('PUT', at`/queues/${name}`, { json, headers: { 'if-none-match': '*' } });
+      await createQueue(name, policy);
       notify(`Converted ${name} to a queue`);
       again();
     } catch (error) {
@@ -36,12 +37,10 @@ export function Plain({ name, again }) {
   };
   return html`<section>
     <h2>This is a plain tube</h2>
-    <p>Converting it to a managed queue keeps its jobs and workers. You can change the settings at any time.</p>
+    <p>It does not record whether its jobs succeed or fail. Converting it to a managed queue keeps its jobs and workers. You can change the settings at any time.</p>
     <ul class="choices">
-      <li><${Act} kind="first" does=${() => make({ max_retries: null, retry_delay_s: 0, exhausted: 'bury', history_s: 86_400 })}>Convert and keep its behavior<//>
-        <span>Jobs are delivered as before. The queue keeps a day of history, with the failures and run times of each kind of job.</span></li>
-      <li><${Act} does=${() => make({})}>Convert with retries<//>
-        <span>Released and timed-out jobs are retried with exponential backoff. After ${plural(4, 'failure')}, a job is a dead letter.</span></li>
+      <li><${Act} kind="first" does=${() => make('tube')}>Convert and keep its behavior<//><span>${POLICIES.tube}</span></li>
+      <li><${Act} does=${() => make('retries')}>Convert with retries<//><span>${POLICIES.retries}</span></li>
     </ul>
     <${Fault} problem=${problem} />
   </section>`;
@@ -92,7 +91,7 @@ function Managed({ name, version, settings, again }) {
   const makeQueue = async () => {
     const other = values.dead_letter_queue;
     try {
-      await request('PUT', at`/queues/${other}`, { json: {}, headers: { 'if-none-match': '*' } });
+      await createQueue(other, 'retries');
       setProblem(undefined);
       notify(`Created ${other}. Now save the settings.`);
     } catch (error) {
@@ -174,11 +173,15 @@ function historyWarning(from, to) {
   if (!from.history_s) return '';
   if (!to.history_s) return 'Turning history off deletes all records of finished messages, failed jobs and attempts.';
   const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
+  const failedPeriod = (/** @type {Values} */ form) => Math.max(form.history_s, form.failed_history_s ?? 0);
   const parts = [
     to.history_s < from.history_s && `records older than ${span(to.history_s)}`,
+    failedPeriod(to) < failedPeriod(from) && `failed jobs older than ${span(failedPeriod(to))}`,
     size(to) < size(from) && `the oldest records beyond ${bytes(size(to))}`,
   ].filter(Boolean);
-  return parts.length ? `Reducing history deletes ${parts.join(', and ')}.` : '';
+  const exception =
+    failedPeriod(to) > to.history_s ? ` Failed jobs are still kept for up to ${span(failedPeriod(to))}.` : '';
+  return parts.length ? `Reducing history deletes ${parts.join(', and ')}.${exception}` : '';
 }
 
 /**

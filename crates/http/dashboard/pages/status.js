@@ -5,6 +5,7 @@ import { brief } from '../errors.js';
 import { useLive } from '../live.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
+import { count } from '../text.js';
 import { html } from '../ui.js';
 
 /** @typedef {import('../types.js').Status} Status */
@@ -14,7 +15,16 @@ import { html } from '../ui.js';
 const SHOWN = 5;
 
 /** The statuses in which work is being lost or is not getting done, the worst first. */
-const SEVERE = ['dropping', 'receiver_stopped', 'receiver_failing', 'failed_jobs', 'failing', 'stalled', 'full'];
+const SEVERE = [
+  'dropping',
+  'receiver_stopped',
+  'receiver_failing',
+  'failed_jobs',
+  'unrecorded_failures',
+  'failing',
+  'stalled',
+  'full',
+];
 
 /**
  * Ready messages, without the dead letters of other queues.
@@ -24,6 +34,10 @@ export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead
 
 /** Its own dead letters, wherever they are, and those that it holds for other queues. @param {Summary} queue */
 export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
+
+/** If the number is unknown, the workers that were found are a lower bound. @param {Summary} queue */
+export const workerCount = ({ workers, workers_found: found }) =>
+  typeof workers !== 'number' && found ? `${count(found)}+` : count(workers);
 
 /**
  * Whether a queue needs no action from an operator, even if it has had errors.
@@ -58,13 +72,18 @@ const Tag = ({ status }) =>
 export const StatusTag = ({ status }) =>
   status && !['active', 'idle', 'paused'].includes(status.code) ? html` <${Tag} status=${status} />` : null;
 
-/** @param {Summary} queue */
-const rank = ({ status }) => SEVERE.indexOf(status?.code ?? '') + 1 || SEVERE.length + 1;
+/** Busy workers come last, because the cause is in another queue. @param {Summary} queue */
+const rank = ({ status }) =>
+  SEVERE.indexOf(status?.code ?? '') + 1 || SEVERE.length + (status?.code === 'workers_busy' ? 2 : 1);
+
+/** @param {{status?: Status}} queue */
+const isListedAsFlood = ({ status }) => status?.flooding_key !== undefined && !SEVERE.includes(status.code);
 
 /** @param {Summary} queue @returns {Concern[]} */
 function concernsOf({ name, status }) {
   if (!status) return [];
-  const href = status.code === 'failed_jobs' ? failedJobsLink(name) : to(['queues', name]);
+  const page = isListedAsFlood({ status }) ? ['keys'] : [];
+  const href = status.code === 'failed_jobs' ? failedJobsLink(name) : to(['queues', name, ...page]);
   return [{ name, href, tag: status.code.replaceAll('_', ' '), tone: tone(status), detail: status.detail }];
 }
 
@@ -86,13 +105,15 @@ export function Attention({ prefix = '', name = '', nodes = [], others = [] }) {
       /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
     prefix,
   );
+  const all = (data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b));
+  const floods = all.filter(isListedAsFlood).flatMap(concernsOf);
   const [queues, more] = useShowMore(
-    (data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b)),
+    all.filter((queue) => !isListedAsFlood(queue)),
     SHOWN,
   );
-  const [someOthers, moreOthers] = useShowMore(others, SHOWN);
+  const [someOthers, moreOthers] = useShowMore([...floods, ...others], SHOWN);
   const first = [...nodes, ...queues.flatMap(concernsOf)];
-  if (!first.length && !others.length && !data?.silent_groups) return null;
+  if (!first.length && !someOthers.length && !data?.silent_groups) return null;
   return html`<section class=${`health attention ${first.some((concern) => concern.tone === 'bad') ? 'bad' : 'warn'}`} aria-label="Needs attention">
     <h2>Needs attention</h2>
     <ul>${first.map(line)}</ul>

@@ -30,7 +30,7 @@ export function WorkersPage({ queue }) {
   return html`<p>Workers that hold, await or poll for messages, longest-running first.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
-    ${data && workers.length === 0 && html`<${Empty}>No worker holds, awaits or polls for a message.<//>`}
+    ${data && workers.length === 0 && !data.more && !data.silent_groups?.length && html`<${Empty}>No worker holds, awaits or polls for a message.<//>`}
     ${
       workers.length > 0 &&
       html`<table class="list">
