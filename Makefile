@@ -69,7 +69,7 @@ Longer tests (they share one optimized server; PROFILE=release tests the shipped
   app-check        Run Laravel, Symfony and other workers behind HAProxy and the proxy, through restarts, crashes, a freeze,
                    a slow node and partitions; 10 minutes, needs root and micromamba
   recipe-check     Follow the pages of docs/recipes, kill nodes under their workers, and compare the fates of jobs with
-                   the records of Laravel and Symfony; 4 minutes, needs root and micromamba
+                   the records of Laravel and Symfony; 6 minutes, needs root and micromamba
   api-check        Test the HTTP API with requests generated from its OpenAPI document (EXAMPLES=30 SEED=$(SEED))
   sqs-check        Test the SQS protocol with 100,000 messages under faults, then with the AWS CLI, sqs-consumer,
                    Spring Cloud AWS and Terraform; 20 minutes, needs micromamba

@@ -61,10 +61,20 @@ fn tenants() {
     in_namespace("recipes::laravel::tenants", || (), share_workers);
 }
 
+#[test]
+fn incidents() {
+    in_namespace("recipes::laravel::incidents", || (), check_incidents);
+}
+
 /// Runs the setup steps of the Laravel documentation in `page`, but does not start the worker, so
 /// one job stays in the queue. Returns the cluster and proxy processes.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
+    [cluster, set_up_application(shell, page)]
+}
+
+/// As [`set_up`], for a cluster that is already running. Returns the proxy process.
+fn set_up_application(shell: &Shell, page: &mut Page) -> Process {
     link_program(shell, "php", CURRENT_PHP);
     let proxy = shell.spawn("proxy", &page.next("trellis proxy"));
     proxy.wait_for_output("listening for clients");
@@ -80,7 +90,16 @@ pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
     page.save(shell, "app/Providers/TrellisServiceProvider.php");
     page.save(shell, "bootstrap/providers.php");
     write_boot_method(shell, "");
-    [cluster, proxy]
+    proxy
+}
+
+/// The script causes incidents, such as a flood, and checks what Trellis shows about each.
+fn check_incidents(shell: &Shell) {
+    let command = format!("{CLUSTER_WITH_TOKENS} --set body_bytes_max=1MiB");
+    let _cluster = start_cluster(shell, &command);
+    let _proxy = set_up_application(shell, &mut Page::read("docs/recipes/laravel.md"));
+    let report = shell.run(r#"sh "$TESTS"/dashboard/run.sh incidents.js "$PWD""#);
+    println!("\n{report}");
 }
 
 /// One tenant's slow jobs take both workers. During the failure of each node, the other tenant's
