@@ -150,9 +150,10 @@ pub struct Step {
     #[serde(flatten)]
     pub counts: Counts,
     /// The part of `done` that was deleted from plain tubes. These jobs may have succeeded or
-    /// failed.
-    #[serde(default)]
-    pub done_in_plain_tubes: u64,
+    /// failed. Omitted if a shard runs an earlier release, which does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = u64, required = false)]
+    pub done_in_plain_tubes: Option<u64>,
     /// The most ready messages that the responding node has sampled in it.
     #[serde(default)]
     pub ready: u64,

@@ -162,3 +162,20 @@ fn a_retry_names_a_full_key_and_continues_with_other_queues() {
     shell.run(retry, "").expect_exit(1, &uuid(0));
     assert_eq!(shell.get("news")["ready"], 1);
 }
+
+#[test]
+fn a_limited_retry_continues_behind_a_full_key() {
+    let shell = with_failed_jobs(Shell::new(), 0);
+    shell.ok("queues set mail --key-from /data/tenant --per-key-max-messages 1");
+    shell.give_up_on("mail", &job(1));
+    for order in 2..=3 {
+        shell.give_up_on("mail", &job(order).replace(&uuid(0), &uuid(order + 10)));
+    }
+    shell.put("mail", &job(4));
+    for ready in 2..=3 {
+        shell
+            .run("queues retry mail --state failed --limit 1", "")
+            .expect_exit(1, &uuid(0));
+        assert_eq!(shell.get("mail")["ready"], ready);
+    }
+}

@@ -280,6 +280,9 @@ pub enum QueuesCommand {
     /// failure count of each message is reset. A failed job is sent as a copy, unless a later job
     /// does the same work. If Trellis cannot check for such a job, it asks for confirmation; --yes
     /// sends the copy without asking.
+    ///
+    /// A failed Laravel job is skipped if its `retryUntil` has passed. Dead letters are not
+    /// checked, so Laravel fails such a job without running it.
     Retry(RetryArgs),
     /// Move messages to another queue or tube, except those in flight.
     #[command(alias = "mv")]

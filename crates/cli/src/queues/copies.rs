@@ -26,7 +26,7 @@ const NAMED_KEYS_MAX: usize = 20;
 
 /// The messages that were not sent again because their keys are *full*, that is, at the limit
 /// `per_key.max_messages`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct FullKeys {
     messages: u64,
     /// The ID of the first refused message, by queue and key.
@@ -41,6 +41,10 @@ impl FullKeys {
         self.keys
             .entry((queue.clone(), full.key))
             .or_insert(full.first_id);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.errors.is_empty()
     }
 
     pub(super) fn add_error(&mut self, queue: &TubeName, error: ClientError) {

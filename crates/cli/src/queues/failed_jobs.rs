@@ -3,11 +3,11 @@
 //! Each command first counts the jobs in a dry run, for the user to confirm. The real run starts
 //! from a cursor that the dry run returned, which excludes the jobs that have failed since.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use trellis_api::{
     Code, Operation as _,
-    failed_jobs::{FailedJobSelection, IDS_MAX},
+    failed_jobs::{FailedJobSelection, FullKey, IDS_MAX},
     fields::{message_id, parse_id},
     history::SearchQuery,
     routes::{DismissFailedJobs, RetryFailedJobs},
@@ -19,6 +19,7 @@ use super::{
     bulk::partial_failure,
     copies::{FullKeys, Originals, has_body, is_key_full},
     hints::suggest_names,
+    keys::read_full_keys,
     patterns::{change_each, read_each},
     search::{for_each_match, read_page},
     tally::Tally,
@@ -45,6 +46,8 @@ pub(super) struct Plan<'a> {
     verb: Verb,
     pattern: &'a str,
     parts: Vec<Part>,
+    /// The jobs that a limited retry has left out because their keys are full.
+    full_keys: FullKeys,
     needs_confirmation: bool,
 }
 
@@ -86,13 +89,14 @@ impl<'a> Plan<'a> {
             verb,
             pattern,
             parts: Vec::new(),
+            full_keys: FullKeys::default(),
             needs_confirmation: limit.is_none(),
         };
         let mut left = limit.map(|limit| limit as usize);
         read_each(client, pattern, |queue| {
             let ids = left
                 .as_mut()
-                .map(|left| oldest_ids(client, verb, queue, query, left))
+                .map(|left| oldest_ids(client, verb, queue, query, left, &mut plan.full_keys))
                 .transpose()?;
             plan.add(queue, query, ids.as_ref())
         })?;
@@ -102,7 +106,7 @@ impl<'a> Plan<'a> {
             }
             let has_skipped =
                 |part: &Part| part.expected.tally.past_deadline + part.expected.tally.not_kept > 0;
-            if !plan.parts.iter().any(has_skipped) {
+            if plan.full_keys.is_empty() && !plan.parts.iter().any(has_skipped) {
                 suggest_names(client, pattern, query.list.filter.name.as_deref());
             }
         }
@@ -116,6 +120,7 @@ impl<'a> Plan<'a> {
             verb: Verb::Dismiss,
             pattern,
             parts: Vec::new(),
+            full_keys: FullKeys::default(),
             needs_confirmation: false,
         };
         read_each(client, pattern, |queue| {
@@ -147,6 +152,7 @@ impl<'a> Plan<'a> {
             verb,
             pattern: queue.as_str(),
             parts: Vec::new(),
+            full_keys: FullKeys::default(),
             needs_confirmation: false,
         };
         plan.add(queue, &SearchQuery::default(), Some(ids))?;
@@ -272,7 +278,10 @@ impl<'a> Plan<'a> {
         if expected.done > 0 && !force && (self.needs_confirmation || has_declined) {
             confirmed(&self.describe(&failed_job_count(expected.done)), confirm)?;
         }
-        let mut progress = Progress::default();
+        let mut progress = Progress {
+            full_keys: self.full_keys.clone(),
+            ..Progress::default()
+        };
         change_each(
             &self.parts,
             |part| part.queue.as_str(),
@@ -404,13 +413,22 @@ fn dry_runs(query: &SearchQuery, ids: Option<&BTreeSet<JobId>>) -> Vec<FailedJob
 /// Returns the IDs of up to `left` of the oldest matching jobs, and subtracts their number from it.
 /// Jobs that cannot be retried do not count, or each run with `--limit` would select only those
 /// again. Some of them are returned too, so that the command reports why it skips them.
+/// The jobs of full keys go into `full_keys` instead. If their keys got room, sending them would
+/// exceed the limit.
 fn oldest_ids(
     client: &Client,
     verb: Verb,
     queue: &TubeName,
     query: &SearchQuery,
     left: &mut usize,
+    full_keys: &mut FullKeys,
 ) -> Result<BTreeSet<JobId>, ClientError> {
+    let full = match verb {
+        Verb::Retry => read_full_keys(client, queue)?,
+        Verb::Dismiss => BTreeSet::new(),
+    };
+    // The jobs that would be selected if no key were full, with their keys if those are full.
+    let mut oldest = BTreeMap::<JobId, Option<String>>::new();
     let mut selected = BTreeSet::<JobId>::new();
     let mut skipped = BTreeSet::<JobId>::new();
     for_each_match(
@@ -419,17 +437,37 @@ fn oldest_ids(
         State::Failed.restrict(query.clone()),
         |message| {
             let is_skipped = verb == Verb::Retry && (message.past_deadline || !has_body(&message));
+            let Ok(id) = parse_id("id", &message.id) else {
+                return;
+            };
             let ids = if is_skipped {
                 &mut skipped
             } else {
+                let full_key = message.key.filter(|key| full.contains(key));
+                let is_full = full_key.is_some();
+                oldest.insert(id, full_key);
+                if oldest.len() > *left {
+                    oldest.pop_last();
+                }
+                if is_full {
+                    return;
+                }
                 &mut selected
             };
-            ids.extend(parse_id("id", &message.id));
+            ids.insert(id);
             if ids.len() > *left {
                 ids.pop_last();
             }
         },
     )?;
+    for (id, key) in oldest.into_iter().filter(|(_, key)| key.is_some()) {
+        let refused = FullKey {
+            key,
+            jobs: 1,
+            first_id: message_id(id),
+        };
+        full_keys.add(queue, refused);
+    }
     *left -= selected.len();
     selected.append(&mut skipped);
     Ok(selected)

@@ -1,6 +1,6 @@
 //! The command `trellis queues keys`.
 
-use std::iter::once;
+use std::{collections::BTreeSet, iter::once};
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
@@ -14,6 +14,7 @@ use trellis_types::TubeName;
 use super::patterns::print_each;
 use crate::{
     args::CommonArgs,
+    client::{Client, ClientError},
     exit::Failure,
     output::{align_columns, message_count, one_line, optional_cell, shell_word, value_text},
 };
@@ -43,6 +44,33 @@ enum Order {
     Backlog,
     /// By name.
     Name,
+}
+
+/// Returns the keys of `queue` that are at `per_key.max_messages`.
+pub(super) fn read_full_keys(
+    client: &Client,
+    queue: &TubeName,
+) -> Result<BTreeSet<String>, ClientError> {
+    let mut full = BTreeSet::new();
+    let settings = client.settings(queue.as_str())?;
+    if settings.is_none_or(|settings| settings.per_key.max_messages.is_none()) {
+        return Ok(full);
+    }
+    let mut query = KeyQuery::default();
+    loop {
+        let request = ListKeys::request(queue.clone(), ()).with_query(query.clone());
+        let page = client.call(&request)?.parse()?;
+        full.extend(
+            page.keys
+                .into_iter()
+                .filter(|key| key.full)
+                .map(|key| key.key),
+        );
+        let Some(next) = page.next else {
+            return Ok(full);
+        };
+        query.cursor = next;
+    }
 }
 
 pub(super) fn list(args: &KeysArgs) -> Result<(), Failure> {

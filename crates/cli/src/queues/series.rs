@@ -66,7 +66,9 @@ fn format_series(series: Series, is_plain: bool) -> String {
             if is_plain {
                 events.done
             } else {
-                events.succeeded().saturating_sub(step.done_in_plain_tubes)
+                events
+                    .succeeded()
+                    .saturating_sub(step.done_in_plain_tubes.unwrap_or(0))
             },
             events.given_up,
             events.failed_attempts(),
@@ -88,7 +90,7 @@ fn format_series(series: Series, is_plain: bool) -> String {
     let unknown: u64 = series
         .steps
         .iter()
-        .map(|step| step.done_in_plain_tubes)
+        .filter_map(|step| step.done_in_plain_tubes)
         .sum();
     if !is_plain && unknown > 0 {
         text += &format!("done before the tube was converted, with unknown results: {unknown}\n");

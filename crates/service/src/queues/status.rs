@@ -288,7 +288,9 @@ fn current_status(
     // Alerts select by code. A backlog must not hide its cause, such as failing deliveries, and a
     // harmless condition, such as a concurrency limit, must not hide a backlog.
     match (all.into_iter().flatten().reduce(combine), backlog) {
-        (Some(cause), Some(backlog)) if cause.needs_attention => combine(cause, backlog),
+        (Some(cause), Some(backlog)) if cause.needs_attention || !backlog.needs_attention => {
+            combine(cause, backlog)
+        }
         (Some(harmless), Some(backlog)) => combine(backlog, harmless),
         (Some(only), None) | (None, Some(only)) => only,
         (None, None) => normal_status(activity, now),

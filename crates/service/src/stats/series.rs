@@ -30,7 +30,7 @@ pub(super) fn render(
         Step {
             at: format_seconds(i64::try_from(start_ms / 1_000).unwrap_or_default()),
             counts: totals.into(),
-            done_in_plain_tubes: 0,
+            done_in_plain_tubes: Some(0),
             ready: 0,
             oldest_age_s: 0,
         }
@@ -70,7 +70,9 @@ pub(super) fn add_samples(
             if let Some(step) = index.and_then(|index| series.steps.get_mut(index as usize)) {
                 step.counts.sent += u64::from(sample.puts);
                 step.counts.done += u64::from(sample.deletes);
-                step.done_in_plain_tubes += u64::from(sample.deletes);
+                if let Some(done) = &mut step.done_in_plain_tubes {
+                    *done += u64::from(sample.deletes);
+                }
                 step.ready += u64::from(sample.ready);
                 step.oldest_age_s = step.oldest_age_s.max(sample.oldest_age_s.into());
             }
@@ -117,8 +119,33 @@ pub(crate) fn of_all_queues(node: &Node, range: Range, visible: impl Fn(&str) ->
 pub(crate) fn add(series: &mut Series, other: &Series) {
     for (step, other) in series.steps.iter_mut().rev().zip(other.steps.iter().rev()) {
         step.counts = Totals::from(step.counts).plus(&other.counts.into()).into();
-        step.done_in_plain_tubes += other.done_in_plain_tubes;
+        let both = step.done_in_plain_tubes.zip(other.done_in_plain_tubes);
+        step.done_in_plain_tubes = both.map(|(ours, theirs)| ours + theirs);
         step.ready += other.ready;
         step.oldest_age_s = step.oldest_age_s.max(other.oldest_age_s);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_share_of_plain_tubes_is_unknown_if_one_shard_omits_it() {
+        let series = |done_in_plain_tubes: Option<u64>| Series {
+            step_s: 60,
+            steps: vec![Step {
+                at: String::new(),
+                counts: Totals::default().into(),
+                done_in_plain_tubes,
+                ready: 0,
+                oldest_age_s: 0,
+            }],
+        };
+        let mut sum = series(Some(1));
+        for (other, expected) in [(Some(2), Some(3)), (None, None), (Some(2), None)] {
+            add(&mut sum, &series(other));
+            assert_eq!(sum.steps[0].done_in_plain_tubes, expected);
+        }
     }
 }

@@ -48,7 +48,8 @@ pub(super) fn backlog_status(
             None => QueueCondition::BacklogGrowing,
         },
         detail: sentences.join(" "),
-        needs_attention: true,
+        // One key's burst is harmless if the workers finish it soon.
+        needs_attention: wait_s >= LONG_WAIT_S,
         flooding_key: flood.map(|(key, _)| key.clone()),
     })
 }

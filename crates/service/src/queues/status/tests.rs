@@ -307,6 +307,8 @@ fn a_backlog_needs_attention_while_its_wait_grows_or_a_key_floods_it() {
         (9, 300, 0, 9, QueueCondition::Active),
         (99, 1, 0, 99, QueueCondition::Active),
         (500, 1, 0, 251, QueueCondition::Flooded),
+        (500, 59, 0, 251, QueueCondition::Flooded),
+        (500, 60, 0, 251, QueueCondition::Flooded),
     ] {
         let mut observed = Observations {
             longest_key: Some(("umbrella".to_owned(), of_key)),
@@ -315,7 +317,10 @@ fn a_backlog_needs_attention_while_its_wait_grows_or_a_key_floods_it() {
         observed.workers.found.earlier_wait_s = earlier_wait_s;
         let status = status_with(&with_backlog(ready, wait_s), &observed);
         assert_eq!(status.code, expected, "{ready} for {wait_s} s");
-        assert_eq!(status.needs_attention, expected != QueueCondition::Active);
+        assert_eq!(
+            status.needs_attention,
+            expected != QueueCondition::Active && wait_s >= 60
+        );
     }
 }
 
