@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use tokio::{runtime::Handle, sync::Semaphore};
+use tokio::{runtime::Handle, sync::Semaphore, task::yield_now};
 use trellis_node::{Budget, ClientLog};
 use trellis_tls::{HandshakePool, RateLimitedLog};
 use trellis_types::limits;
@@ -14,6 +14,9 @@ use crate::{
 
 /// The number of threads that may read bodies from disk at once, for all connections together.
 const CONCURRENT_FETCHES_MAX: usize = 8;
+
+/// The number of connections that may discard input in one round of the scheduler.
+const DISCARDS_PER_ROUND: usize = 16;
 
 /// Every connection may pipeline this many commands and watch this many tubes, even if other
 /// connections have used up the node-wide limits.
@@ -60,6 +63,8 @@ pub(crate) struct FrontendContext {
     pub watches: Arc<AllowancePool>,
     /// See [`CONCURRENT_FETCHES_MAX`].
     pub fetch_permits: Semaphore,
+    /// See [`Self::wait_for_discard_turn`].
+    discard_turns: Semaphore,
     /// Counts error replies, for metrics.
     pub errors: Arc<ErrorReplies>,
     /// Logs refused connections.
@@ -88,10 +93,20 @@ impl FrontendContext {
             pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_ITEMS),
             watches: AllowancePool::new(settings.watches_max, GUARANTEED_ITEMS),
             fetch_permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
+            discard_turns: Semaphore::new(DISCARDS_PER_ROUND),
             errors: Arc::default(),
             refusal_log: RateLimitedLog::new("refusing connections"),
             eviction_log: RateLimitedLog::new("closing connections"),
             expiry_log: ClientLog::new("closing connections"),
         }
+    }
+
+    /// Waits until a connection may read the next part of a body that it discards.
+    ///
+    /// No budget limits such bodies, and Raft runs on the same thread. If thousands of connections
+    /// were runnable, each step of a heartbeat would wait for all of them.
+    pub(crate) async fn wait_for_discard_turn(&self) {
+        let _turn = self.discard_turns.acquire().await;
+        yield_now().await;
     }
 }

@@ -262,7 +262,11 @@ impl<B: NodeHandle> Reader<'_, B> {
                 DecodeOutcome::NeedMore => {}
             }
             // A client that always has more to send must not monopolize its thread.
-            if std::mem::take(&mut self.must_yield) {
+            let must_yield = std::mem::take(&mut self.must_yield);
+            if self.decoder.bytes_to_discard() > 0 {
+                self.shrink();
+                self.context.wait_for_discard_turn().await;
+            } else if must_yield {
                 self.shrink();
                 yield_now().await;
             }
