@@ -11,6 +11,7 @@ use trellis_node::{
 use crate::{
     auth::{
         access::Caller,
+        producers::{PRODUCERS_PATH, read_producers},
         token_cache::{TokenEntry, parse_entry_path},
         tokens::find_entry,
     },
@@ -68,6 +69,12 @@ async fn handle(service: QueueService, caller: Caller, raw: RawRequest) -> RawRe
         };
         return match confirm.await {
             Ok(is_confirmed) => json_response(&is_confirmed),
+            Err(problem) => problem.into(),
+        };
+    }
+    if raw.path() == PRODUCERS_PATH {
+        return match read_producers(service.local()).await {
+            Ok(producers) => json_response(&producers),
             Err(problem) => problem.into(),
         };
     }

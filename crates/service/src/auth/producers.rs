@@ -1,28 +1,40 @@
 //! Tells the node which clients may store jobs, so that it can keep memory and disk space for them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use bytes::Bytes;
 use jiff::Timestamp;
-use tokio::time::{Instant, sleep, timeout};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep, timeout},
+};
 use trellis_api::{
-    Operation as _,
+    Operation as _, Problem, RawRequest,
     permissions::{Permission, Permissions},
     routes::ListTokens,
-    tokens::Token,
+    tokens::{Access, Token},
 };
 use trellis_node::DataPlane;
 
 use super::{
     access::Caller,
     token_file::AccessFile,
-    tokens::{parse_documents, token_documents},
+    tokens::{parse_document, token_documents},
 };
-use crate::{pipeline::QueueService, routing::placement::TOKEN_GROUP};
+use crate::{
+    local::LocalQueues,
+    pipeline::QueueService,
+    routing::{link, placement::TOKEN_GROUP},
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node of another shard fetches the replicated tokens, and how long it waits for them.
 const FETCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Limits the names and prefixes in [`TokenProducers`], of which every node keeps several copies.
+/// A token beyond the limit still has a share, but does not affect the shares of other clients.
+const PATTERNS_MAX: usize = 10_000;
+/// The path that returns [`TokenProducers`]. It is served only to other groups, not to clients.
+pub(crate) const PRODUCERS_PATH: &str = "/v1/tokens/producers/rights";
 
 /// Keeps the clients' shares of memory and disk up to date with `file` and the replicated tokens.
 /// Never returns.
@@ -35,7 +47,7 @@ pub async fn maintain_shares(
         let mut replicated = ReplicatedTokens::default();
         loop {
             replicated.refresh(&service, &data_plane).await;
-            data_plane.set_producers(&producers(&replicated.tokens, file.as_ref()));
+            data_plane.set_producers(&producers(&replicated.producers, file.as_ref()));
             sleep(INTERVAL).await;
         }
     };
@@ -52,29 +64,98 @@ pub async fn maintain_shares(
     }
 }
 
-fn producers(replicated: &[Token], file: Option<&AccessFile>) -> Vec<Permissions> {
-    let now = Timestamp::now();
-    let is_past = |time: &str| time.parse::<Timestamp>().is_ok_and(|time| time <= now);
-    let mut producers = file.map_or_else(Vec::new, |file| file.token_permissions(now));
-    for token in replicated {
-        if !token.until.as_deref().is_some_and(is_past) {
-            producers.extend(Permissions::parse(&token.rights).ok());
-        }
-    }
-    // Nearly every cluster has an operator's token. It does not show that the cluster is shared.
-    producers.retain(|permissions| !permissions.allows(Permission::Cluster));
+fn producers(replicated: &TokenProducers, file: Option<&AccessFile>) -> Vec<Permissions> {
+    let mut producers = Vec::new();
     if let Some(file) = file {
+        producers.extend(file.token_permissions(Timestamp::now()));
+        producers.retain(|permissions| !is_operator(permissions));
         producers.extend(file.client_permissions());
+    }
+    for rights in &replicated.rights {
+        producers.extend(Permissions::parse(rights).ok());
     }
     producers
 }
 
-/// The latest known list of the replicated tokens.
+/// Nearly every cluster has an operator's token. It does not show that the cluster is shared.
+fn is_operator(permissions: &Permissions) -> bool {
+    permissions.allows(Permission::Cluster)
+}
+
+/// The distinct `produce` permissions of the replicated tokens. The tokens themselves can fill the
+/// state's memory, so there is no room for a copy of them.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct TokenProducers {
+    rights: BTreeSet<Vec<String>>,
+    #[serde(skip)]
+    patterns: usize,
+    /// When the first of the included tokens expires.
+    #[serde(skip)]
+    expires_at: Option<Timestamp>,
+}
+
+impl TokenProducers {
+    async fn collect(tokens: impl Iterator<Item = Token>) -> Self {
+        let mut producers = Self::default();
+        for (index, token) in tokens.enumerate() {
+            producers.add(&token, Timestamp::now());
+            // Parsing thousands of tokens must not block the thread.
+            if index % 16 == 15 {
+                yield_now().await;
+            }
+        }
+        producers
+    }
+
+    fn add(&mut self, token: &Token, now: Timestamp) {
+        let until = token.until.as_deref();
+        let until = until.and_then(|until| until.parse::<Timestamp>().ok());
+        let permissions = Permissions::parse(&token.rights).unwrap_or_default();
+        if is_operator(&permissions) || until.is_some_and(|until| until <= now) {
+            return;
+        }
+        let rights: Vec<String> = permissions
+            .patterns(Access::Produce)
+            .map(|pattern| format!("produce:{pattern}"))
+            .collect();
+        let patterns = self.patterns + rights.len();
+        if !rights.is_empty() && patterns <= PATTERNS_MAX && self.rights.insert(rights) {
+            self.patterns = patterns;
+            self.expires_at = self.expires_at.into_iter().chain(until).min();
+        }
+    }
+}
+
+/// Returns the producers among this group's tokens.
+pub(crate) async fn read_producers(local: &LocalQueues) -> Result<TokenProducers, Problem> {
+    let documents = local
+        .read_linearizable(|replica| token_documents(replica.machine))
+        .await?;
+    Ok(TokenProducers::collect(documents.into_iter().filter_map(parse_document)).await)
+}
+
+async fn fetch_producers(service: &QueueService) -> Option<TokenProducers> {
+    let caller = Caller::node();
+    let request = link::encode_request(&caller, &RawRequest::get(PRODUCERS_PATH));
+    let node = service.local().node().ok()?;
+    let response = node.groups().forward(TOKEN_GROUP, request).await.ok()?;
+    // Releases before 0.6.0 do not have the path.
+    if response.head().status == 404 {
+        let list = service
+            .call(&caller, ListTokens::request((), ()))
+            .await
+            .ok()?;
+        return Some(TokenProducers::collect(list.tokens.into_iter()).await);
+    }
+    serde_json::from_slice(&response.body().await?).ok()
+}
+
+/// What this node last learned about the replicated tokens.
 #[derive(Default)]
 struct ReplicatedTokens {
-    tokens: Vec<Token>,
-    /// The documents from which `tokens` was parsed, if this node's shard stores them.
-    documents: Vec<(String, Bytes)>,
+    producers: TokenProducers,
+    /// The IDs of all tokens, if this node's shard stores them. A token never changes.
+    ids: Vec<String>,
     fetched_at: Option<Instant>,
 }
 
@@ -88,19 +169,61 @@ impl ReplicatedTokens {
             .fetched_at
             .is_none_or(|at| at.elapsed() >= FETCH_INTERVAL);
         if is_token_group {
-            if let Some(documents) = data_plane.with_machine(token_documents)
-                && documents != self.documents
-            {
-                self.tokens = parse_documents(&documents);
-                self.documents = documents;
+            let Some(documents) = data_plane.with_machine(token_documents) else {
+                return;
+            };
+            let ids: Vec<String> = documents.iter().map(|(id, _)| id.clone()).collect();
+            let expires_at = self.producers.expires_at;
+            if ids != self.ids || expires_at.is_some_and(|at| at <= Timestamp::now()) {
+                let tokens = documents.into_iter().filter_map(parse_document);
+                self.producers = TokenProducers::collect(tokens).await;
+                self.ids = ids;
             }
         } else if is_due && data_plane.needs_producers() {
-            let caller = Caller::node();
-            let request = service.call(&caller, ListTokens::request((), ()));
-            if let Ok(Ok(list)) = timeout(FETCH_INTERVAL, Box::pin(request)).await {
-                self.tokens = list.tokens;
+            let request = Box::pin(fetch_producers(service));
+            if let Ok(Some(producers)) = timeout(FETCH_INTERVAL, request).await {
+                self.producers = producers;
             }
             self.fetched_at = Some(Instant::now());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(right: &str, until: Option<&str>) -> Token {
+        Token {
+            id: String::new(),
+            name: String::new(),
+            rights: vec!["read:other".to_owned(), right.to_owned()],
+            days: None,
+            until: until.map(str::to_owned),
+            kind: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn only_distinct_producers_that_have_not_expired_are_kept() {
+        let future = "2999-01-01T00:00:00Z";
+        let tokens = [
+            token("admin", None),
+            token("consume:a", None),
+            token("produce:b", Some("2000-01-01T00:00:00Z")),
+            token("produce:c-*", Some(future)),
+            token("admin:c-*", None),
+        ];
+        let kept = TokenProducers::collect(tokens.into_iter()).await;
+        let expected = Permissions::parse(&["produce:c-*"]).expect("valid");
+        assert_eq!(producers(&kept, None), [expected]);
+        assert_eq!(kept.expires_at, future.parse::<Timestamp>().ok());
+    }
+
+    #[tokio::test]
+    async fn the_number_of_patterns_is_limited() {
+        let tokens = (0..=PATTERNS_MAX).map(|n| token(&format!("produce:{n}"), None));
+        let kept = TokenProducers::collect(tokens).await;
+        assert_eq!(kept.rights.len(), PATTERNS_MAX);
     }
 }

@@ -193,9 +193,11 @@ impl AccessFile {
     }
 }
 
-/// Returns when the token in `entry` expires.
+/// Returns when the token in `entry` expires. The entry must come from a [`GeneratedToken`]. Only
+/// one line is parsed, because callers inspect every token and the permissions can be long.
 pub(super) fn expiry_in(entry: &str) -> Option<Timestamp> {
-    earliest_expiry(&parse(entry.as_bytes()).ok()?)
+    let until = entry.lines().find_map(|line| line.strip_prefix("until = "));
+    until?.parse().ok()
 }
 
 fn earliest_expiry(tokens: &Tokens) -> Option<Timestamp> {

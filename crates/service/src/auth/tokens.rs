@@ -78,23 +78,20 @@ pub(crate) async fn list(
         .read_linearizable(|replica| token_documents(replica.machine))
         .await?;
     Ok(Tokens {
-        tokens: parse_documents(&documents),
+        tokens: documents.into_iter().filter_map(parse_document).collect(),
     })
 }
 
-pub(super) fn parse_documents(documents: &[(String, Bytes)]) -> Vec<Token> {
-    let tokens = documents.iter().filter_map(|(id, document)| {
-        let stored: TokenDocument = serde_json::from_slice(document).ok()?;
-        Some(Token {
-            id: id.clone(),
-            name: stored.name,
-            rights: stored.rights,
-            days: stored.days,
-            until: expiry_in(&stored.entry).map(|until| until.to_string()),
-            kind: stored.kind,
-        })
-    });
-    tokens.collect()
+pub(super) fn parse_document((id, document): (String, Bytes)) -> Option<Token> {
+    let stored: TokenDocument = serde_json::from_slice(&document).ok()?;
+    Some(Token {
+        id,
+        name: stored.name,
+        rights: stored.rights,
+        days: stored.days,
+        until: expiry_in(&stored.entry).map(|until| until.to_string()),
+        kind: stored.kind,
+    })
 }
 
 pub(crate) async fn create(
@@ -175,6 +172,15 @@ async fn replace(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_expiry_of_a_generated_entry_is_found() {
+        for days in [None, Some(2)] {
+            let name = "until = 2030-01-31T00:00:00Z";
+            let token = GeneratedToken::new(name, &["read".to_owned()], days).expect("a token");
+            assert_eq!(expiry_in(&token.entry).is_some(), days.is_some());
+        }
+    }
 
     #[test]
     fn the_stored_format_is_unchanged() {
