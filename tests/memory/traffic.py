@@ -71,7 +71,8 @@ class Traffic:
     def summary(self) -> Iterator[str]:
         for load in self.draw.loads:
             clients = [client for client in self.clients if client.load == load.__name__]
-            seen = Counter("disconnected" for client in clients if client.was_disconnected)
+            closed = [client for client in clients if client.was_disconnected]
+            seen = Counter("closed while stalling" if client.script.stalls() else "disconnected" for client in closed)
             for client in clients:
                 seen.update(client.seen)
             outcomes = ", ".join(f"{count} x {word}" for word, count in seen.most_common())
