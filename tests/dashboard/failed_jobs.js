@@ -153,6 +153,29 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     await tag.waitFor({ state: 'detached' });
     for (const text of ['succeeded 0', 'done in plain tubes 10'])
       await page.locator('.legend').getByText(text).waitFor();
+    // An earlier release omits this field.
+    series.steps[0].done_in_plain_tubes = undefined;
+    await page.reload();
+    await page.locator('.legend').getByText('done 10').waitFor();
+    assert.equal(await page.locator('.legend').getByText('succeeded').count(), 0);
+  });
+
+  browserTest('the dialogs for dead letters warn of deadlines and of a mistyped destination', async (page) => {
+    await callApi('PUT', '/queues/f-invoices', CONVERTED);
+    const id = await putJob('f-buried', 'job');
+    await sendCommands(beanstalkd, `reserve-job ${id}\r\nbury ${id} 0\r\n`, 3);
+    await page.goto(`${nodes[0]}/#/queues/f-buried/messages?state=dead`);
+    await page.getByLabel(/^Select msg_/).check();
+    await button(page, 'Retry…').click();
+    await page.getByText('whose retryUntil has passed').waitFor();
+    await button(page, 'Cancel').click();
+    await button(page, 'Move…').click();
+    await page.getByLabel('Destination queue').fill('f-invioces');
+    await button(page, 'Move 1 message').click();
+    await page.getByText('Did you mean f-invoices?').waitFor();
+    await page.getByLabel('Destination queue').fill('f-invoices');
+    await button(page, 'Move 1 message').click();
+    await page.getByText('Moved 1 message').waitFor();
   });
 
   browserTest(

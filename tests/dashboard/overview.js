@@ -19,6 +19,10 @@ function overviewTests(browserTest, nodes, beanstalkd) {
       await callApi('POST', '/queues/z-9/messages', { body: 1, key: 'ann' });
       for (let i = 0; i < 4; i++)
         await callApi('POST', '/queues/z-9/messages', { messages: Array(100).fill({ body: 1, key: 'zed' }) });
+      // A flood needs attention only after a minute, so the test supplies that verdict.
+      const flooded = await callApi('GET', '/queues/z-9');
+      Object.assign(flooded.status, { code: 'flooded', needs_attention: true });
+      await page.route(/needs_attention=true/, (route) => route.fulfill({ json: { queues: [flooded] } }));
       await page.goto(nodes[0]);
       await page.locator('.queues tbody tr').first().getByText('z-9').waitFor();
       await page.getByText(/Covers 10 of \d+ queues/).waitFor();

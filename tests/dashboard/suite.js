@@ -763,6 +763,7 @@ browserTest('a token is requested, stored per tab, and determines which buttons 
   await button('Move…').click();
   await page.getByLabel('Destination queue').fill('elsewhere');
   await button('Move 1 message').click();
+  await button('Move anyway').click();
   await shows('says the test');
   await button('Cancel').click();
   await button('Move…').waitFor();

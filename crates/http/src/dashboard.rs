@@ -33,7 +33,7 @@ files! {
     "api.js" "app.js" "cron.js" "errors.js" "focus.js" "json.js" "live.js" "nodes.js" "outcomes.js"
     "parts.js" "route.js" "shortcuts.js" "some.js" "text.js" "ui.js" "units.js"
     "pages/activity.js" "pages/arguments.js" "pages/body.js" "pages/busy.js" "pages/causes.js"
-    "pages/change.js" "pages/chart.js" "pages/cluster.js" "pages/consumer.js"
+    "pages/change.js" "pages/chart.js" "pages/cluster.js" "pages/consumer.js" "pages/destination.js"
     "pages/delete_queue.js" "pages/failed_jobs.js" "pages/failed_queues.js" "pages/find.js"
     "pages/health.js" "pages/history.js" "pages/keys.js" "pages/memory.js"
     "pages/message.js" "pages/messages.js" "pages/names.js" "pages/new_queue.js" "pages/overview.js"

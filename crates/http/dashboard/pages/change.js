@@ -7,6 +7,7 @@ import { Dialog, Fault, Field, dateTime } from '../parts.js';
 import { bytes, count, plural, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { preview } from './body.js';
+import { checkDestination } from './destination.js';
 
 /** @typedef {'retry' | 'redrive' | 'move' | 'delete'} Verb */
 /** @typedef {import('../types.js').Message} Message */
@@ -116,6 +117,8 @@ export function Change({ plan, closed }) {
   const [done, setDone] = useState(0);
   const [typed, setTyped] = useState('');
   const [to, setTo] = useState('');
+  const [checked, setChecked] = useState({ to: '', warning: '' });
+  const isWarned = checked.to === to && checked.warning !== '';
   const [before, setBefore] = useState(/** @type {Stats | undefined} */ (undefined));
   const isStopped = useRef(false);
   const close = () => closed(step === 'over' || done > 0 || selection?.count === 0);
@@ -138,6 +141,14 @@ export function Change({ plan, closed }) {
     };
     const target = chosen ? { ids: chosen.map((message) => message.id) } : { selection: selection.selection };
     try {
+      if (verb === 'move' && checked.to !== to) {
+        const warning = await checkDestination(to);
+        setChecked({ to, warning });
+        if (warning || isStopped.current) {
+          setStep('asks');
+          return;
+        }
+      }
       if (verb === 'retry' && !before) setBefore(await stats(queue));
       for (let rest = target, sum = done; ; ) {
         const result = await request('POST', at`/queues/${queue}/actions`, { json: { ...action, ...rest } });
@@ -180,6 +191,7 @@ export function Change({ plan, closed }) {
         : html`<form onSubmit=${execute}>
           ${!chosen && html`<${Criteria} filter=${plan.filter} />`}
           <p>${consequence(plan)}</p>
+          ${['retry', 'redrive'].includes(verb) && html`<p class="quiet">Deadlines are not checked. Laravel fails a job whose retryUntil has passed; php artisan queue:retry then renews it.</p>`}
           <ul class="sample">
             ${selection?.sample.map((message) => html`<li key=${message.id}>${message.name} ${message.id} <code class="body">${preview(message) ?? bytes(message.body_bytes)}</code></li>`)}
             ${selection && selection.count > selection.sample.length && html`<li>and ${count(selection.count - selection.sample.length)} more</li>`}
@@ -201,6 +213,7 @@ export function Change({ plan, closed }) {
             (step === 'works' || done > 0) &&
             html`<p><progress max=${selection?.count} value=${done} aria-label="Progress"></progress> ${count(done)} of ${all}</p>`
           }
+          ${isWarned && html`<p class="health warn" role="alert">${checked.warning}</p>`}
           <${Fault} problem=${problem} />
           <div class="buttons">
             ${
@@ -208,7 +221,7 @@ export function Change({ plan, closed }) {
                 ? html`<button type="button" onClick=${() => (isStopped.current = true)}>Stop</button>`
                 : html`<button type="button" onClick=${close}>Cancel</button>
                   <button class=${verb === 'delete' ? 'danger' : 'first'} disabled=${!selection || !isConfirmed}>
-                    ${done > 0 ? 'Continue' : `${words.title} ${all ?? ''}`}
+                    ${done > 0 ? 'Continue' : isWarned ? 'Move anyway' : `${words.title} ${all ?? ''}`}
                   </button>`
             }
           </div>

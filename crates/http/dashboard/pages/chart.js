@@ -24,6 +24,9 @@ const LINES = [
 /** @type {Lines} */
 const PLAIN_LINES = [LINES[0], ['done', '--line-6', (step) => step.done]];
 
+/** An earlier release does not say which jobs were in plain tubes, so its successes are unknown. @type {Lines} */
+const OLDER_LINES = [...PLAIN_LINES, ...LINES.slice(3)];
+
 /** @type {Lines} */
 const BACKLOG = [['ready', '--line-1', (step) => step.ready ?? 0]];
 
@@ -42,6 +45,8 @@ const TICKS_S = [1, 2, 5, 10, 15, 30, 60, 120, 180, 360, 720, 1_440, 2_880, 4_32
 
 /** @param {{series?: Series, range: string, setRange: (range: string) => void, isPlain?: boolean}} props */
 export function Throughput({ series, range, setRange, isPlain }) {
+  const isOlder = series?.steps.some((step) => step.done_in_plain_tubes === undefined);
+  const kinds = isPlain ? PLAIN_LINES : isOlder ? OLDER_LINES : LINES;
   return html`<section aria-label="Throughput">
     <div class="title">
       <h2>Throughput per ${range === '1h' ? 'minute' : 'hour'}</h2>
@@ -49,7 +54,7 @@ export function Throughput({ series, range, setRange, isPlain }) {
         ${Object.entries(RANGES).map(([its, text]) => html`<button type="button" class="small" aria-pressed=${its === range} onClick=${() => setRange(its)}>${text}</button>`)}
       </span>
     </div>
-    <${Chart} key=${isPlain} series=${series} kinds=${isPlain ? PLAIN_LINES : LINES} />
+    <${Chart} key=${kinds.length} series=${series} kinds=${kinds} />
   </section>`;
 }
 
