@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use trellis_api::{
     job::{
         DECODED_BYTES_MAX, NAME_BYTES_MAX, SUMMARY_BYTES_MAX, arguments_of, arguments_summary_of,
-        framework_id_of, is_name_for, is_past_deadline, name_of,
+        close_prefix, framework_id_of, is_name_for, is_past_deadline, name_of,
     },
     search::Filter,
 };
@@ -258,5 +258,22 @@ proptest! {
         let name = name_of(&body).unwrap_or_default();
         prop_assert!(name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control));
         prop_assert!(arguments_of(&body).is_none_or(|json| json.get().len() <= 6 * body.len()));
+    }
+}
+
+#[test]
+fn a_prefix_has_the_whole_id_or_none_wherever_it_is_cut() {
+    let text = r#"é\"},\\\ud83d\ude00"#.repeat(120);
+    let body = format!(r#"{{"displayName":"A","uuid":"1234","data":[{{}},1.5,"{text}"]}}"#);
+    let id_end = body.find("\"data").expect("a field");
+    for end in 0..=body.len() {
+        let id = framework_id_of(&close_prefix(&body.as_bytes()[..end]));
+        assert_eq!(id.as_deref(), (end >= id_end).then_some("1234"), "{end}");
+    }
+    let php = format!(r#"O:1:"A":1:{{s:1:"v";s:4000:"{}";}}"#, "x".repeat(4_000));
+    let symfony = json!({"body": format!("Envelope\\0message\\\";{php}")}).to_string();
+    for body in [STANDARD.encode(&body), symfony, php] {
+        let name = name_of(&close_prefix(&body.as_bytes()[..3_001]));
+        assert_eq!(name.as_deref(), Some("A"), "{body}");
     }
 }

@@ -38,9 +38,16 @@ pub struct StoredRecord {
     pub body: Bytes,
     /// The metadata that was stored after the body (design 16.8).
     pub trailer: Bytes,
+    /// The start of a body that was too large to keep. It only identifies the job.
+    pub prefix: Bytes,
 }
 
 impl StoredRecord {
+    /// Returns the size of the body or of its prefix, which counts toward the limit of a scan.
+    pub fn kept_bytes(&self) -> usize {
+        self.body.len() + self.prefix.len()
+    }
+
     /// Whether the message ceased to exist with this record.
     pub fn is_final(&self) -> bool {
         let exit = self.record.exit.as_ref();
@@ -130,6 +137,10 @@ impl MessageHistory {
                 })?;
             } else {
                 let (record, mut body) = decode(id.job, value).map_err(io::Error::other)?;
+                let prefix = match &record.exit {
+                    Some(exit) if exit.prefix_bytes > 0 => std::mem::take(&mut body),
+                    _ => Bytes::new(),
+                };
                 let trailer_bytes = record
                     .exit
                     .as_ref()
@@ -141,6 +152,7 @@ impl MessageHistory {
                     record,
                     body,
                     trailer,
+                    prefix,
                 });
             }
             Ok(wants_more)

@@ -195,6 +195,8 @@ features! {
     /// History keeps unresolved failed jobs when it deletes the records around them, and a queue
     /// counts those that expire (ADR 0040).
     RetainedFailedJobs = 7,
+    /// History keeps the start of a body that is too large to keep whole (ADR 0040).
+    BodyPrefixes = 7,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -156,6 +156,9 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 1 << 30;
 /// The largest body that history keeps.
 pub const HISTORY_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
+/// How much history keeps of a body that is too large, for the job's name and framework ID.
+pub const HISTORY_PREFIX_BYTES: u32 = 4 * 1024;
+
 /// The maximum total size of the bodies that one log entry copies into history, so that a mass
 /// deletion cannot stall the store.
 pub const HISTORY_BODIES_PER_ENTRY_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -5,6 +5,7 @@
 
 mod object;
 mod php;
+mod prefix;
 mod summary;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -12,6 +13,7 @@ use memchr::memmem;
 use serde_json::value::RawValue;
 
 use object::Object;
+pub use prefix::close_prefix;
 pub use summary::SUMMARY_BYTES_MAX;
 
 /// The arguments of a larger body are not decoded. It still has its name and its ID.

@@ -332,7 +332,7 @@ impl StateStore for MemoryState {
                         .record
                         .exit
                         .as_ref()
-                        .filter(|exit| exit.keeps_body);
+                        .filter(|exit| exit.copied_bytes() > 0);
                     let body =
                         exit.and_then(|_| inner.bodies.get(&history_record.record.job).cloned());
                     history::encode(&history_record, body.unwrap_or_default(), |key, value| {

@@ -216,17 +216,31 @@ pub struct MessageExit {
     pub trailer_bytes: u32,
     /// Whether the store keeps a copy of the body with the record.
     pub keeps_body: bool,
+    /// How many leading bytes the store keeps of a body that is too large (feature level 7). They
+    /// only identify the job. 0 if `keeps_body` is set.
+    pub prefix_bytes: u32,
 }
 
 impl MessageExit {
+    /// Returns how many bytes of the body the store copies into the record.
+    pub fn copied_bytes(&self) -> u32 {
+        if self.keeps_body {
+            self.body_bytes
+        } else {
+            self.prefix_bytes
+        }
+    }
+
     /// Estimates the bytes that the store writes for the body, the key and the labels. All replicas
     /// must compute the same value, so the formula is part of feature level 3.
     pub fn stored_bytes(&self) -> u64 {
         let Self {
             key,
             labels,
-            body_bytes,
-            keeps_body,
+            // `copied_bytes` covers these fields.
+            body_bytes: _,
+            keeps_body: _,
+            prefix_bytes: _,
             // The error is counted separately, because a later report can replace it.
             error: _,
             // The trailer (metadata appended to the body) is counted in the body's size.
@@ -243,7 +257,7 @@ impl MessageExit {
             .iter()
             .flat_map(|(name, value)| [INDEX_BYTES, name.len(), value.len()]);
         let key = key.iter().flat_map(|key| [INDEX_BYTES, key.len()]);
-        let body = usize::try_from(*body_bytes).ok().filter(|_| *keeps_body);
+        let body = usize::try_from(self.copied_bytes()).ok();
         let bytes = labels.chain(key).chain(body).fold(0, usize::saturating_add);
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }

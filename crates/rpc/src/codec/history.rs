@@ -104,18 +104,19 @@ pub fn segment_key_range(segment: u64) -> Range<Vec<u8>> {
 }
 
 /// Calls `put` with the key and value of a record and of each of its index entries. `body` must be
-/// empty unless the record keeps the body.
+/// empty unless the record keeps the body or its prefix.
 pub fn encode(stored: &SegmentRecord, body: Bytes, mut put: impl FnMut(Vec<u8>, Vec<u8>)) {
     let record = &stored.record;
     let id = RecordId {
         job: record.job,
         position: stored.position,
     };
+    let exit = record.exit.as_ref().map(encode_exit);
     let value = pb::HistoryRecord {
         at: record.at.0,
         attempt: record.attempt.as_ref().map(encode_attempt),
-        exit: record.exit.as_ref().map(encode_exit),
-        body,
+        body: kept_part(exit.as_ref(), body),
+        exit,
     };
     put(key(stored.segment, None, id), value.encode_to_vec());
     if record.is_failed_job() {
@@ -231,8 +232,19 @@ impl FailedJobRecords {
     }
 }
 
+/// Cuts `body` if the record keeps only its prefix.
+fn kept_part(exit: Option<&pb::history_record::MessageExit>, mut body: Bytes) -> Bytes {
+    if let Some(exit) = exit.filter(|exit| exit.prefix_bytes > 0) {
+        body.truncate(exit.prefix_bytes as usize);
+    }
+    body
+}
+
 /// Adds the body to a record's value that was encoded without it.
 pub fn with_body(value: &[u8], body: Bytes) -> Vec<u8> {
+    // A damaged value is reported when it is read.
+    let record = pb::HistoryRecord::decode(value).unwrap_or_default();
+    let body = kept_part(record.exit.as_ref(), body);
     // Protobuf merges concatenated messages.
     let only_body = pb::HistoryRecord {
         body,
@@ -241,7 +253,7 @@ pub fn with_body(value: &[u8], body: Bytes) -> Vec<u8> {
     [value, &only_body.encode_to_vec()].concat()
 }
 
-/// Decodes the value of a record of message `job`. The returned body is empty unless it was kept.
+/// Decodes the value of a record of message `job`. Also returns what was kept of the body.
 pub fn decode(job: JobId, value: &[u8]) -> Result<(HistoryRecord, Bytes), RowError> {
     let invalid = || RowError(format!("a history record of message {job} is damaged"));
     let value = pb::HistoryRecord::decode(value).map_err(|_| invalid())?;
@@ -336,6 +348,7 @@ fn encode_exit(exit: &MessageExit) -> pb::history_record::MessageExit {
         body_bytes: exit.body_bytes,
         trailer_bytes: exit.trailer_bytes,
         keeps_body: exit.keeps_body,
+        prefix_bytes: exit.prefix_bytes,
     }
 }
 
@@ -360,6 +373,7 @@ fn decode_exit(exit: pb::history_record::MessageExit) -> Option<MessageExit> {
         body_bytes: exit.body_bytes,
         trailer_bytes: exit.trailer_bytes,
         keeps_body: exit.keeps_body,
+        prefix_bytes: exit.prefix_bytes,
     })
 }
 

@@ -5,12 +5,14 @@ use std::{
     io,
 };
 
-use trellis_api::job::name_of;
 use trellis_node::RecordId;
 use trellis_queue::managed::{ExitReason, Resolution};
 
 use super::scan::QueueHistory;
-use crate::{history::report::report_in, messages::scan::READ_BYTES_MAX};
+use crate::{
+    history::{identity, report::report_in},
+    messages::scan::READ_BYTES_MAX,
+};
 
 /// The thresholds of [`is_noticeable`]. `FAILED_MIN` or more failed jobs are noticeable if they are
 /// at least `PERCENT_MIN` percent of the finished jobs. Fewer failed jobs must be at least half.
@@ -72,12 +74,12 @@ pub(super) fn failing_name(
                 if has_succeeded && record.at >= since {
                     sampled += 1;
                     if let Some(counts) =
-                        name_of(&stored.body).and_then(|name| names.get_mut(&name))
+                        identity::name(&stored).and_then(|name| names.get_mut(&name))
                     {
                         counts.sampled += 1;
                     }
                 }
-                (records, bytes) = (records + 1, bytes + stored.body.len());
+                (records, bytes) = (records + 1, bytes + stored.kept_bytes());
                 wants_more = records < SAMPLE_RECORDS_MAX && bytes < READ_BYTES_MAX;
                 wants_more
             })?;

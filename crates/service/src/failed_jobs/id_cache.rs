@@ -10,12 +10,12 @@ use std::{
     io,
 };
 
-use trellis_api::job;
-use trellis_node::{IndexTerm, RecordId};
+use trellis_node::{IndexTerm, RecordId, StoredRecord};
 use trellis_queue::managed::{HistorySegment, SegmentKind};
 use trellis_types::{JobId, Timestamp};
 
 use super::{scan::QueueHistory, successors::original_of};
+use crate::history::identity;
 
 /// A queue's cache takes no more segments once it has this many IDs, which need 8 MB.
 const IDS_MAX: usize = 1_000_000;
@@ -50,11 +50,11 @@ impl IdCache {
                     if stored.record.at >= since
                         && let Some(exit) = &stored.record.exit
                     {
-                        let id_hash = hash_id(&stored.body);
+                        let id_hash = hash_id(&stored);
                         let original = original_of(&exit.labels);
-                        // A job without a body can be a later run of any failed job.
-                        unaffected
-                            .retain(|(_, ids)| exit.keeps_body && !ids.matches(id_hash, original));
+                        // A job whose ID was not kept can be a later run of any failed job.
+                        let is_known = exit.keeps_body || id_hash.is_some();
+                        unaffected.retain(|(_, ids)| is_known && !ids.matches(id_hash, original));
                     }
                     !unaffected.is_empty()
                 })?;
@@ -91,7 +91,7 @@ impl SegmentIds {
             Some(IndexTerm::FAILED),
             RecordId::FIRST,
             &mut |stored| {
-                hashes.extend(hash_id(&stored.body));
+                hashes.extend(hash_id(&stored));
                 true
             },
         )?;
@@ -119,8 +119,8 @@ fn has_only_old_failures(segment: &HistorySegment, since: Timestamp) -> bool {
         && !segment.has_changed_since(since)
 }
 
-fn hash_id(body: &[u8]) -> Option<u64> {
+fn hash_id(stored: &StoredRecord) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
-    hasher.write(job::framework_id_of(body)?.as_bytes());
+    hasher.write(identity::framework_id(stored)?.as_bytes());
     Some(hasher.finish())
 }

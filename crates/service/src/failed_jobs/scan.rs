@@ -11,6 +11,7 @@ use crate::{
     calendar::Calendar,
     history::{
         cache::{FailedJobList, FailureCounts, ListedFailure},
+        identity,
         render::message_view,
         report::{amend_from_history, amended_exit, checked_exit},
     },
@@ -216,7 +217,7 @@ impl QueueHistory<'_> {
                     break;
                 }
                 if let Some(stored) = self.unresolved_exit(id)? {
-                    bytes += stored.body.len();
+                    bytes += stored.kept_bytes();
                     jobs.extend(self.select(stored, conditions));
                 }
                 (after, bytes) = (id.0, bytes + SEEK_COST_BYTES);
@@ -284,7 +285,7 @@ impl QueueHistory<'_> {
         {
             let mut result = Ok(None);
             self.scan_candidates(number, segment, &mut |mut stored| {
-                bytes += SEEK_COST_BYTES + stored.body.len();
+                bytes += SEEK_COST_BYTES + stored.kept_bytes();
                 result = amend_from_history(&mut stored, self.reader, &self.segments);
                 if let Ok(None) = result
                     && let Some(job) = self.select(stored, &Conditions::default())
@@ -343,13 +344,13 @@ impl QueueHistory<'_> {
         let is_in = |period: &Range<u64>| period.contains(&self.calendar.unix_ms(record.at));
         let matches = period.as_ref().is_none_or(is_in)
             && filter.matches(&message_view(self.queue, record, exit), self.now)
-            && filter.matches_body(&stored.body);
+            && identity::matches(&stored, filter).unwrap_or_else(|| filter.matches_body(&[]));
         matches.then(|| FailedJob {
             id: record.job,
             at: record.at,
-            name: job::name_of(&stored.body),
+            name: identity::name(&stored),
             error: exit.error.clone(),
-            framework_id: job::framework_id_of(&stored.body),
+            framework_id: identity::framework_id(&stored),
             is_past_deadline: job::is_past_deadline(&stored.body, self.calendar.unix_ms(self.now)),
             created: exit.created,
             attempts: exit.attempts,

@@ -12,6 +12,7 @@ use trellis_types::{JobId, Timestamp, TubeName, limits};
 
 use super::scan::{FailedJob, QueueHistory};
 use crate::{
+    history::identity,
     local::{LocalQueues, StateView},
     messages::{
         scan::{BODIES_PER_READ, READ_BYTES_MAX, examine_bodies},
@@ -174,14 +175,15 @@ impl Successors {
         self.has_copy.keys().next().copied()
     }
 
-    fn add_record(&mut self, StoredRecord { record, body, .. }: &StoredRecord) {
+    fn add_record(&mut self, stored: &StoredRecord) {
+        let record = &stored.record;
         let Some(exit) = &record.exit else { return };
         match exit.reason {
             ExitReason::Done | ExitReason::Moved(_) | ExitReason::Replaced(_) => {}
             // The job may have run: if a worker deletes a job after its reservation has ended, the
             // record is the same as if an operator had deleted it.
-            ExitReason::Deleted if exit.attempts > 0 && exit.keeps_body => {
-                let id = job::framework_id_of(body).filter(|id| self.latest.contains_key(id));
+            ExitReason::Deleted if exit.attempts > 0 => {
+                let id = identity::framework_id(stored).filter(|id| self.latest.contains_key(id));
                 if let Some(id) = id {
                     let latest = self.latest_deleted.entry(id).or_insert(record.job);
                     *latest = record.job.max(*latest);
@@ -191,9 +193,12 @@ impl Successors {
             ExitReason::Deleted | ExitReason::Dropped | ExitReason::Expired => return,
         }
         self.add_labels(&exit.labels);
-        if exit.keeps_body {
-            self.add_body(record.job, body);
-        } else if exit.body_bytes / 2 <= self.largest_body {
+        if self.latest.is_empty() {
+            return;
+        }
+        if let Some(id) = identity::framework_id(stored) {
+            self.add_framework_id(record.job, &id);
+        } else if !exit.keeps_body && exit.body_bytes / 2 <= self.largest_body {
             self.latest_unreadable = self.latest_unreadable.max(Some(record.job));
         }
     }
@@ -203,14 +208,6 @@ impl Successors {
             self.has_copy
                 .entry(original)
                 .and_modify(|has_copy| *has_copy = true);
-        }
-    }
-
-    fn add_body(&mut self, job: JobId, body: &[u8]) {
-        if !self.latest.is_empty()
-            && let Some(id) = job::framework_id_of(body)
-        {
-            self.add_framework_id(job, &id);
         }
     }
 

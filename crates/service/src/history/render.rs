@@ -21,6 +21,7 @@ use trellis_queue::{
 };
 use trellis_types::{Seconds, Timestamp, TubeName};
 
+use super::identity;
 use crate::{calendar::Calendar, messages::render};
 
 /// Presents a message that has left its queue as a [`MessageView`], so that the filters for live
@@ -89,6 +90,8 @@ pub(super) fn message(
     };
     if stored_exit.keeps_body {
         set_body(&mut message, &stored.body, &stored.trailer);
+    } else {
+        message.name = identity::name(stored);
     }
     Some(message)
 }

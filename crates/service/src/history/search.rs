@@ -17,7 +17,7 @@ use trellis_queue::managed::{HistorySegment, MessageView};
 use trellis_types::{JobId, Timestamp, TubeName};
 
 use super::{
-    render,
+    identity, render,
     report::{amend_from_history, last_exit},
 };
 use crate::{
@@ -363,15 +363,13 @@ impl Search {
         now: Timestamp,
     ) -> io::Result<()> {
         page.examined += 1;
-        page.bytes += stored.body.len();
+        page.bytes += stored.kept_bytes();
         let list = &self.query.list;
-        let Some(keeps_body) = stored.record.exit.as_ref().map(|exit| exit.keeps_body) else {
-            return Ok(());
-        };
-        let is_body_missing = !keeps_body && list.filter.needs_body();
-        if !(is_body_missing || list.filter.matches_body(&stored.body)) {
+        let is_match = identity::matches(&stored, &list.filter);
+        if stored.record.exit.is_none() || is_match == Some(false) {
             return Ok(());
         }
+        let is_body_missing = is_match.is_none();
         let mut resolution = None;
         if self.has_reports {
             page.bytes += SEEK_COST_BYTES;

@@ -3,10 +3,12 @@
 
 use std::{collections::HashSet, io, sync::Arc};
 
-use trellis_api::job::{NO_NAME, name_of};
+use trellis_api::job::NO_NAME;
 use trellis_node::{MessageHistory, RecordId, StoredRecord};
 use trellis_queue::managed::{AttemptOutcome, HistorySegment};
 use trellis_types::{JobId, Timestamp};
+
+use super::identity;
 
 /// The summaries of a history segment's records, from the highest job ID down. The records with the
 /// lowest IDs are missing if the scan reached its limit on records or bytes.
@@ -95,7 +97,7 @@ impl SegmentSummary {
             // machine.
             if stored.position < segment.records {
                 missing -= u64::from(stored.position >= self.length);
-                let record = self.summarize(stored);
+                let record = self.summarize(&stored);
                 allowance.spend(&record);
                 scanned.push(record);
             }
@@ -110,21 +112,15 @@ impl SegmentSummary {
         Ok(())
     }
 
-    fn summarize(
-        &mut self,
-        StoredRecord {
-            record,
-            position,
-            body,
-            ..
-        }: StoredRecord,
-    ) -> RecordSummary {
+    fn summarize(&mut self, stored: &StoredRecord) -> RecordSummary {
+        let record = &stored.record;
         let attempt = record.attempt.as_ref();
         let started = attempt.map(|attempt| attempt.started).unwrap_or_default();
         let new = Details {
             name: record
                 .exit
-                .map(|_| name_of(&body).unwrap_or_else(|| NO_NAME.to_owned())),
+                .as_ref()
+                .map(|_| identity::name(stored).unwrap_or_else(|| NO_NAME.to_owned())),
             attempt: attempt.map(|attempt| (attempt.number, attempt.outcome)),
             error: attempt
                 .map(|attempt| attempt.error.clone())
@@ -139,9 +135,9 @@ impl SegmentSummary {
         self.details.insert(Arc::clone(&details));
         RecordSummary {
             job: record.job,
-            position,
+            position: stored.position,
             at: record.at,
-            body_bytes: u32::try_from(body.len()).unwrap_or(u32::MAX),
+            body_bytes: u32::try_from(stored.kept_bytes()).unwrap_or(u32::MAX),
             run_ms: u32::try_from(record.at.ms_since(started)).unwrap_or(u32::MAX),
             details,
         }

@@ -405,3 +405,42 @@ fn a_dismissal_ends_the_alarm_until_another_attempt_fails() {
     attempt(true);
     assert_eq!(tube.get("")["status"]["code"], "failing");
 }
+
+#[test]
+fn a_job_too_large_for_history_keeps_its_name_and_is_resolved_by_a_later_run() {
+    let group = Group::start();
+    let tube = Tube::new(&group);
+    tube.call("PATCH", "", json!({"history_bytes": 65_536}));
+    let large =
+        |uuid: &str| json!({"displayName": "Import", "uuid": uuid, "values": "x".repeat(40_000)});
+    let first = tube.succeed(json!(1));
+    let [open, _] = ["open", "repaired"].map(|uuid| tube.fail(large(uuid)));
+    for _ in 0..10 {
+        tube.succeed(json!("y".repeat(8_000)));
+    }
+    let review = review_failed_jobs(group.service.local().clone());
+    let task = group.run(async { tokio::spawn(review).abort_handle() });
+    group.wait("the eviction of the first segment", || {
+        tube.get(&format!("/v1/messages/{first}"))["status"] == "gap"
+    });
+    tube.succeed(large("repaired"));
+    group.wait("the review", || tube.get("")["failed_jobs"] == 1);
+    task.abort();
+
+    assert_eq!(tube.get("/names")["names"][0]["name"], "Import");
+    let search = |filter: &str| tube.get(&format!("/search?state=failed&unresolved=true&{filter}"));
+    for filter in ["name=Import", "text=open"] {
+        let message = &search(filter)["messages"][0];
+        assert_eq!(message["id"], open);
+        assert_eq!(message["name"], "Import");
+        assert!(message["body"].is_null() && message["body_base64"].is_null());
+    }
+    assert_eq!(search("text=xxx")["without_body"], 1);
+    let progress = tube.call(
+        "POST",
+        "/failed-jobs/retry",
+        json!({"all": true, "force": true}),
+    );
+    assert_eq!(progress["without_body"], 1);
+    assert_eq!(tube.get("")["ready"], 0);
+}

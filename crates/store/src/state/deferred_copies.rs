@@ -277,9 +277,11 @@ pub(super) fn awaited_body(
         return Ok(None);
     };
     let body = std::mem::take(&mut record.body);
+    // A prefix cannot replace the body, because another record of the job may need all of it.
+    let is_whole = record.exit.as_ref().is_some_and(|exit| exit.keeps_body);
     if read(db)? != Some(record) {
         Ok(None)
-    } else if body.is_empty() {
+    } else if body.is_empty() || !is_whole {
         read_body(donor, job)
     } else {
         Ok(Some(body.to_vec()))

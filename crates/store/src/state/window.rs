@@ -91,8 +91,7 @@ impl PendingRecord {
     /// Returns the length of the body that is stored with the record, or 0 if there is none.
     pub(super) fn body_bytes(&self) -> usize {
         let exit = self.segment_record.record.exit.as_ref();
-        exit.filter(|exit| exit.keeps_body)
-            .map_or(0, |exit| exit.body_bytes as usize)
+        exit.map_or(0, |exit| exit.copied_bytes() as usize)
     }
 
     /// Whether the body must be read from RocksDB.

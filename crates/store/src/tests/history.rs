@@ -341,3 +341,22 @@ fn a_failed_job_outlasts_its_segment_and_an_earlier_reader_sees_no_move() {
         );
     }
 }
+
+#[test]
+fn only_the_prefix_of_a_large_body_is_copied_from_memory_or_from_disk() {
+    let dir = uncached_dir();
+    let mut node = replica_with_stored_jobs(&dir, 7);
+    let body = Bytes::from(format!("start{}", "x".repeat(1 << 20)));
+    let on_disk = node.put(body.clone());
+    node.write_all();
+    let in_memory = node.put(body.clone());
+    node.apply_commands(vec![delete(on_disk), delete(in_memory)]);
+    let expected = [on_disk, in_memory].map(|job| (job, body.slice(..4_096)));
+    assert_eq!(history_bodies(&node), expected);
+    assert!(node.store.state.has_deferred_copies());
+    drop(node);
+    let node = Replica::load(dir.open());
+    assert_eq!(bodies_after_copying(&node), [true; 2]);
+    assert!(node.store.state.body_on_disk(on_disk).is_none());
+    assert_eq!(history_bodies(&node), expected);
+}

@@ -114,6 +114,7 @@ fn hash_exit(exit: &MessageExit, hash: &mut RowHasher) {
         body_bytes,
         trailer_bytes,
         keeps_body,
+        prefix_bytes,
     } = *exit;
     match reason {
         ExitReason::Done => hash.write_u64(1),
@@ -129,6 +130,7 @@ fn hash_exit(exit: &MessageExit, hash: &mut RowHasher) {
     hash.write_u64(keeps_body.into());
     hash.write_tagged(1, trailer_bytes.into());
     hash.write_tagged(2, ttr.0.into());
+    hash.write_tagged(3, prefix_bytes.into());
     hash.write_str(error);
     hash.write_str(key.as_deref().unwrap_or_default());
     hash.write_labels(labels);

@@ -238,3 +238,20 @@ fn below_level_3_history_and_workers_leave_no_trace() {
     };
     assert_eq!(run(true), run(false));
 }
+
+#[test]
+fn the_prefix_of_a_large_body_is_kept_and_counted_from_level_7() {
+    let [before, after] = [(6, 0), (7, 4_096)].map(|(level, prefix_bytes)| {
+        let (mut fixture, client) = setup_at_level(level);
+        let policy = Policy {
+            history_bytes: Some(65_536),
+            ..with_history(3_600)
+        };
+        fixture.configure_queue(client, "q", policy);
+        fixture.send_and_ack(client, "q", &"x".repeat(40_000));
+        let exit = fixture.records()[0].exit.clone().unwrap();
+        assert_eq!((exit.keeps_body, exit.prefix_bytes), (false, prefix_bytes));
+        fixture.machine.history_bytes().0
+    });
+    assert_eq!(after, before + 4_096);
+}

@@ -110,9 +110,15 @@ impl<P: Environment> Tube<'_, P> {
     }
 
     async fn send(&self, step: usize, uuid: &str) -> Result<String, String> {
+        let mut body = json!({"displayName": "Charge", "uuid": uuid});
+        let is_repair = step == FAILING.len();
+        if is_repair && self.context.level >= 7 && self.context.number % 8 == 2 {
+            // History keeps only a prefix of this body, and must still recognize the job.
+            body["values"] = "x".repeat(HISTORY_BYTES as usize / 2).into();
+        }
         let request = Request::queue("POST", &self.name, "/messages")
             .header("idempotency-key", &step.to_string())
-            .json(&json!({"body": {"displayName": "Charge", "uuid": uuid}}));
+            .json(&json!({"body": body}));
         let sent = self.context.expect_ok(request, &[]).await?.body;
         Ok(sent["messages"][0]["id"]
             .as_str()

@@ -52,6 +52,8 @@ impl Machine {
     /// Assigns the current entry's records to segments, and emits them as changes for the store.
     pub(crate) fn emit_history_records(&mut self, out: &mut Outcome) {
         let mut body_bytes_kept = 0_u64;
+        // The store reads a whole body to copy its prefix, so those reads have a limit too.
+        let mut body_bytes_cut = 0_u64;
         for (tube, mut record) in std::mem::take(&mut self.report.records) {
             let Some((_, bytes_max)) = self.history_limits(tube) else {
                 continue;
@@ -69,10 +71,16 @@ impl Machine {
             if let Some(exit) = &mut record.exit {
                 let bytes = u64::from(exit.body_bytes);
                 let total = body_bytes_kept.saturating_add(bytes);
-                exit.keeps_body = bytes <= limits::HISTORY_BODY_BYTES_MAX.min(bytes_max / 2)
-                    && total <= limits::HISTORY_BODIES_PER_ENTRY_BYTES_MAX;
+                let fits = bytes <= limits::HISTORY_BODY_BYTES_MAX.min(bytes_max / 2);
+                let may_cut = self.has(Feature::BodyPrefixes)
+                    && body_bytes_cut < limits::HISTORY_BODIES_PER_ENTRY_BYTES_MAX;
+                exit.keeps_body = fits && total <= limits::HISTORY_BODIES_PER_ENTRY_BYTES_MAX;
                 if exit.keeps_body {
                     body_bytes_kept = total;
+                } else if !fits && may_cut {
+                    body_bytes_cut = body_bytes_cut.saturating_add(bytes);
+                    let without_trailer = exit.body_bytes.saturating_sub(exit.trailer_bytes);
+                    exit.prefix_bytes = without_trailer.min(limits::HISTORY_PREFIX_BYTES);
                 }
             }
             if let Some(number) = self.open_segment(tube, record.at) {

@@ -141,6 +141,7 @@ impl Machine {
             body_bytes: message.body_bytes,
             trailer_bytes: message.trailer_bytes,
             keeps_body: false,
+            prefix_bytes: 0,
         });
         // If the last history record is an error report for an attempt that has already ended,
         // record the job's removal separately. A combined record would wrongly mean that the job
