@@ -51,10 +51,14 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
 fn expired_failed_jobs_need_attention_until_they_are_dismissed() {
     let shell = with_failed_jobs(Shell::new(), 2);
     assert_eq!(shell.get("mail")["settings"]["failed_history_s"], 604_800);
-    shell.prints("tubes convert mail --history 2h", "failed_history_s");
+    shell.prints("tubes convert mail --history 2h", "-> same as history_s");
+    shell.prints("tubes convert new --history 2h", "same as history_s");
     assert!(shell.get("mail")["settings"]["failed_history_s"].is_null());
     shell.ok("queues set mail --history off --yes");
     shell.prints("queues stats mail", "expired failed jobs: 2");
+    shell.prints("queues stats mail", "2 failed (including any that");
+    shell.prints("queues failed mail", "2 failed jobs of mail expired");
+    shell.prints("queues failed ma*", "dismiss 'ma*' --expired");
     assert_eq!(shell.get("mail")["status"]["code"], "failed_jobs");
 
     shell.ok("tubes convert mail");

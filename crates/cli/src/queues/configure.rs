@@ -344,8 +344,13 @@ impl<'a> Plan<'a> {
                 None => compare(name, old, new),
             }
         }
-        // Setting only the period of history resets that of failed jobs.
-        if !is_new && self.changes.history_s.is_some() && self.changes.failed_history_s.is_none() {
+        // Setting only the period of history resets that of failed jobs. A new queue shows this if
+        // it has no retry limit, because a conversion otherwise keeps failed jobs for a week.
+        let is_relevant = !is_new || self.changes.max_retries == Some(None);
+        if is_relevant
+            && self.changes.history_s.is_some()
+            && self.changes.failed_history_s.is_none()
+        {
             let name = "failed_history_s";
             compare(name, &before[name], &Value::Null);
         }

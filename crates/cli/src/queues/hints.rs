@@ -38,6 +38,30 @@ pub(super) fn mention_failed_jobs(client: &Client, pattern: &str, command: &str,
     }
 }
 
+/// Reports the expired failed jobs of the queues of `pattern`, which no search can find.
+pub(super) fn mention_expired_jobs(client: &Client, pattern: &str) {
+    let count: u64 = match pattern.strip_suffix('*') {
+        Some(prefix) => all_queues(client, prefix)
+            .iter()
+            .flatten()
+            .map(|queue| queue.expired_failed_jobs)
+            .sum(),
+        None => client
+            .queue(pattern)
+            .ok()
+            .flatten()
+            .map_or(0, |queue| queue.expired_failed_jobs),
+    };
+    if count > 0 {
+        let jobs = failed_job_count(count);
+        let queue = shell_word(pattern);
+        notice(&format!(
+            "{jobs} of {queue} expired from history and cannot be listed: check your framework, \
+             and then run `trellis queues dismiss {queue} --expired`"
+        ));
+    }
+}
+
 /// Suggests job names that resemble `typed`, the value of `--name`, after a command has matched
 /// nothing. Prints nothing if the flag was not given or a job has exactly that name.
 pub(super) fn suggest_names(client: &Client, pattern: &str, typed: Option<&str>) {

@@ -13,7 +13,7 @@ use trellis_api::{
 
 use super::{
     args::{PageArgs, SearchArgs},
-    hints::suggest_names,
+    hints::{mention_expired_jobs, suggest_names},
     pages::Extent,
     patterns::all_queues,
     tables::{failed_job_table, message_table},
@@ -150,7 +150,8 @@ pub(super) fn print_results(
     let (client, extent) = (common.connect()?, Extent::of(page));
     query.list.cursor.clone_from(&page.cursor);
     let is_live_only = query.list.state.is_some();
-    let table_of = if query.only_unresolved {
+    let lists_failed_jobs = query.only_unresolved;
+    let table_of = if lists_failed_jobs {
         failed_job_table
     } else {
         message_table
@@ -215,6 +216,9 @@ pub(super) fn print_results(
     } else {
         text
     });
+    if lists_failed_jobs && !common.json {
+        mention_expired_jobs(&client, name);
+    }
     if is_empty && !common.json {
         suggest_names(&client, name, job_name.as_deref());
     }

@@ -196,7 +196,7 @@ pub(super) fn coverage(
             "the history of {queue} is suspended for lack of disk space, so finished messages are not kept"
         ),
         Some(since) => format!(
-            "the history of {queue} is complete since {since}; messages that finished by then may be missing"
+            "the history of {queue} is complete since {since}; messages that finished before then may be missing"
         ),
     };
     Coverage {

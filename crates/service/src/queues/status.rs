@@ -428,6 +428,19 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
             *failed >= FAILING_COUNT_MIN && is_noticeable(*failed, *done)
         }));
     let summary = match (share, &managed.failing_name) {
+        // Without history, the counters do not show which jobs have been resolved or have expired.
+        // Subtracting the expired jobs, which may be much older, could hide new failures.
+        (Some((failed, done)), _) if managed.policy.history.is_none() => {
+            let overlap = if activity.expired_failed_jobs > 0 {
+                " (including any that have since expired)"
+            } else {
+                ""
+            };
+            format!(
+                "Recent jobs: {failed} failed{overlap}, {} succeeded.",
+                done - failed
+            )
+        }
         (Some((failed, done)), _) => {
             format!(
                 "Recent jobs: {failed} failed and unresolved, {} succeeded.",

@@ -34,15 +34,16 @@ impl LoadedConfig {
     }
 }
 
-/// The `TRELLIS_*` variables that supply command-line arguments. They are not settings, so they are
-/// not rejected as unknown keys.
-const CLI_VARIABLES: [&str; 7] = [
+/// The `TRELLIS_*` variables that supply command-line arguments, and `TRELLIS_URLS`, which the
+/// framework recipes read. They are not settings, so they are not rejected as unknown keys.
+const CLI_VARIABLES: [&str; 8] = [
     "TRELLIS_CONFIG",
     "TRELLIS_ADDR",
     "TRELLIS_API",
     "TRELLIS_CA",
     "TRELLIS_TOKEN",
     "TRELLIS_TOKEN_FILE",
+    "TRELLIS_URLS",
     "TRELLIS_WEBHOOK_SECRET",
 ];
 
