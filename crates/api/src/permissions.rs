@@ -65,7 +65,7 @@ impl Permissions {
         self.0.iter().map(ToString::to_string).collect()
     }
 
-    /// Returns the names and prefixes on which `access` is granted, such as `mail`, `shop-*` or `*`.
+    /// Returns the names and prefixes on which `access` is granted, such as `mail` or `shop-*`.
     pub fn patterns(&self, access: Access) -> impl Iterator<Item = String> {
         self.0.iter().filter_map(move |grant| match grant {
             Grant::Everything => Some("*".to_owned()),

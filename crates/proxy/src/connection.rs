@@ -326,7 +326,7 @@ impl<'a> Connection<'a> {
             let reason = match reason {
                 MoveReason::Lost => "closed the connection",
                 MoveReason::Silent => "is silent or has lost its leader",
-                MoveReason::Draining => "is slow or is draining, or wants a renewed certificate",
+                MoveReason::Draining => "wants a renewed certificate, is slow or is draining",
             };
             let milliseconds = pause.as_millis();
             let reason = format_args!("{from} {reason}; resumed on {to} after {milliseconds} ms");

@@ -42,8 +42,8 @@ pub(crate) fn reject_only_copy(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Has the other voters of the node in `dir`, and its `configured` peers, verify their data. Returns
-/// a note for the operator, or the refusal. See [`verify_rebuild_source`] for `waited`.
+/// Has the other voters of the node in `dir`, and its `configured` peers, verify their data.
+/// Returns a note for the operator, or the refusal. See [`verify_rebuild_source`] for `waited`.
 pub(crate) async fn verify_other_copies(
     dir: &Path,
     configured: Vec<Member>,

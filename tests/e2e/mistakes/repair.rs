@@ -13,7 +13,8 @@ pub(super) enum Step {
     Nothing,
     /// Start the nodes, and do what their messages say.
     Start,
-    /// Empty a directory again if the command has created a cluster in it (`docs/errors/forming.md`).
+    /// Empty a directory again if the command has created a cluster in it
+    /// (`docs/errors/forming.md`).
     /// Start a node that had data.
     DiscardNewCluster,
     /// Run the command in "Undo a rebuild" of `docs/errors/quarantined.md`.

@@ -43,8 +43,8 @@ pub enum GroupCommand {
     /// Replace a shard with a restored or recovered copy.
     ///
     /// Send it to a node of shard 0. To replace shard 0, send it to a node of each other shard. If
-    /// several shards were restored, the order does not matter. The output lists the placement rules
-    /// that change, any stranded jobs, and the remaining steps.
+    /// several shards were restored, the order does not matter. The output lists the placement
+    /// rules that change, any stranded jobs, and the remaining steps.
     Replace {
         /// Shard number.
         group: u16,

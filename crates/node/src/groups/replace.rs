@@ -232,7 +232,7 @@ impl Replacement<'_> {
         let reason = match adopt(self.context, address, number, None).await {
             Ok(reply) => {
                 let is_current = [reply.cluster_high, reply.cluster_low] == current.cluster_id;
-                // The original of a test restore responds too, but does not trust the copy that asks.
+                // The original of a test restore responds too, but does not trust this copy.
                 if !is_current || !Lineage::remote(&reply).trusts(self.ours.entry.cluster_id) {
                     return Ok(());
                 }

@@ -70,7 +70,7 @@ pub(crate) enum MemberCommand {
         /// Copied data directory.
         #[arg(short = 'b', long, value_name = "DIR", requires = "new_cluster")]
         data_dir: Option<PathBuf>,
-        /// Proceed even if the node has run in this directory, which suggests that it is not a copy.
+        /// Proceed even if the node has run in this directory, which suggests that it is no copy.
         #[arg(long, requires = "new_cluster")]
         force: bool,
         #[command(flatten)]
