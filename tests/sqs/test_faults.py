@@ -288,6 +288,8 @@ def test_long_polls_of_a_frozen_node_hide_no_message(cluster: Cluster, role: str
         for name in names:
             wait_for(f"the poll of {name}", partial(is_polled, cluster, name))
         victim.process.send_signal(signal.SIGSTOP)
+        # On a busy machine, the node's threads can run long enough after the signal to deliver a message.
+        os.waitid(os.P_PID, victim.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         stopped = time.monotonic()
         try:
             for url in urls:

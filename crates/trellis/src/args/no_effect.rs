@@ -332,6 +332,8 @@ impl Fixture {
                 stats["queue"]["last_failure"].take();
                 stats["queue"]["status"].take();
                 stats["queue"]["waiting"].take();
+                stats["queue"]["workers"].take();
+                stats["queue"]["workers_found"].take();
                 json!([stats["queue"], stats["totals"]])
             });
         let nodes = self.nodes.iter().map(|node| {
