@@ -12,6 +12,7 @@
 //! See design 6.2 and 8.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -163,22 +164,14 @@ fn execute_reads(
         ));
         false
     });
-    let lists = |pending: &mut PendingRead| matches!(pending.query, ReadQuery::ListTubes);
-    let lists: Vec<_> = reads.extract_if(.., lists).collect();
-    if !lists.is_empty() {
-        tokio::spawn(list_tubes(context.clone(), running.clone(), lists));
+    let mut member_queries: BTreeMap<MemberQuery, Vec<PendingRead>> = BTreeMap::new();
+    let mut other_reads = Vec::new();
+    for pending in reads {
+        match MemberQuery::of(&pending.query) {
+            Some(query) => member_queries.entry(query).or_default().push(pending),
+            None => other_reads.push(pending),
+        }
     }
-    let stats = |pending: &mut PendingRead| matches!(pending.query, ReadQuery::Stats);
-    let stats: Vec<_> = reads.extract_if(.., stats).collect();
-    if !stats.is_empty() {
-        tokio::spawn(server_stats(context.clone(), running.clone(), stats));
-    }
-    let (remote_reads, other_reads): (Vec<_>, Vec<_>) = reads.into_iter().partition(|pending| {
-        matches!(
-            pending.query,
-            ReadQuery::StatsTube(_) | ReadQuery::BeforePause(_)
-        )
-    });
     let replies: Vec<_> = running.consensus.with_machine(|machine| {
         let now = timestamp.max(machine.now());
         other_reads
@@ -187,21 +180,75 @@ fn execute_reads(
             .collect()
     });
     complete_reads(context, other_reads.into_iter().zip(replies));
-    for pending in remote_reads {
-        let (context, running) = (context.clone(), running.clone());
+    for (query, mut reads) in member_queries {
+        let context = context.clone();
+        let running = running.clone();
         tokio::spawn(async move {
-            let reply = match &pending.query {
-                ReadQuery::StatsTube(tube) => stats_tube(&context, &running, tube, timestamp).await,
-                ReadQuery::BeforePause(tube) if is_unused(&context, &running, tube).await => {
-                    SessionReply::NotFound
-                }
-                _ => {
-                    let now = time::now();
-                    return context.with_sessions(|table| table.submit_after_read(&pending, now));
-                }
-            };
-            complete_reads(&context, [(pending, reply)]);
+            let _permit = context.reads.member_queries.acquire().await;
+            context.with_sessions(|table| reads.retain(|pending| table.is_read_pending(pending)));
+            if !reads.is_empty() {
+                // Boxing the future saves its memory while the task waits for a permit.
+                Box::pin(query.execute(&context, &running, reads, timestamp)).await;
+            }
         });
+    }
+}
+
+/// A read that needs the other members. Equal reads of one batch share a query.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum MemberQuery {
+    ListTubes,
+    Stats,
+    StatsTube(TubeName),
+    BeforePause(TubeName),
+}
+
+impl MemberQuery {
+    fn of(read: &ReadQuery) -> Option<Self> {
+        match read {
+            ReadQuery::ListTubes => Some(Self::ListTubes),
+            ReadQuery::Stats => Some(Self::Stats),
+            ReadQuery::StatsTube(tube) => Some(Self::StatsTube(tube.clone())),
+            ReadQuery::BeforePause(tube) => Some(Self::BeforePause(tube.clone())),
+            ReadQuery::Poll(_)
+            | ReadQuery::Peek(_)
+            | ReadQuery::PeekReady(_)
+            | ReadQuery::PeekDelayed(_)
+            | ReadQuery::PeekBuried(_)
+            | ReadQuery::StatsJob(_)
+            | ReadQuery::Rights(_)
+            | ReadQuery::Holder(..) => None,
+        }
+    }
+
+    async fn execute(
+        self,
+        context: &Arc<NodeContext>,
+        running: &RunningParts,
+        reads: Vec<PendingRead>,
+        timestamp: Timestamp,
+    ) {
+        match self {
+            Self::ListTubes => list_tubes(context, running, reads).await,
+            Self::Stats => server_stats(context, running, reads).await,
+            Self::StatsTube(tube) => {
+                let stats = stats_tube(context, running, &tube, timestamp).await;
+                let reply = || match &stats {
+                    Some(stats) => SessionReply::TubeStats(Box::new(stats.clone())),
+                    None => SessionReply::NotFound,
+                };
+                complete_reads(context, reads.into_iter().map(|read| (read, reply())));
+            }
+            Self::BeforePause(tube) if is_unused(context, running, &tube).await => {
+                let replies = reads.into_iter().map(|read| (read, SessionReply::NotFound));
+                complete_reads(context, replies);
+            }
+            Self::BeforePause(_) => {
+                for pending in reads {
+                    context.with_sessions(|table| table.submit_after_read(&pending, time::now()));
+                }
+            }
+        }
     }
 }
 
@@ -254,8 +301,8 @@ fn read_machine(
     }
 }
 
-async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec<PendingRead>) {
-    let unused = find_unused_tubes(&context, &running, None).await;
+async fn list_tubes(context: &Arc<NodeContext>, running: &RunningParts, reads: Vec<PendingRead>) {
+    let unused = find_unused_tubes(context, running, None).await;
     // Each reply lists every tube, and only the reply budget limits their total size, so they are
     // built and delivered one at a time.
     for pending in reads {
@@ -269,58 +316,57 @@ async fn list_tubes(context: Arc<NodeContext>, running: RunningParts, reads: Vec
             });
             tokio::task::yield_now().await;
         }
-        complete_reads(&context, [(pending, SessionReply::Tubes(tubes))]);
+        complete_reads(context, [(pending, SessionReply::Tubes(tubes))]);
     }
 }
 
 async fn is_unused(context: &NodeContext, running: &RunningParts, tube: &TubeName) -> bool {
     let unused = find_unused_tubes(context, running, Some(tube)).await;
-    let consensus = &running.consensus;
+    let consensus = running.consensus;
     consensus.with_machine(|machine| unused.hides(machine, tube))
 }
 
 /// Executes `stats`, which combines the state machine with the counters of all members.
-async fn server_stats(context: Arc<NodeContext>, running: RunningParts, reads: Vec<PendingRead>) {
+async fn server_stats(context: &Arc<NodeContext>, running: &RunningParts, reads: Vec<PendingRead>) {
     let (counters, unused) = tokio::join!(
-        stats::collect_counters(&context, &running, None),
-        find_unused_tubes(&context, &running, None),
+        stats::collect_counters(context, running, None),
+        find_unused_tubes(context, running, None),
     );
     let view = running.consensus.with_machine(|machine| {
         let mut view = machine.server();
         view.tubes -= unused.count(machine);
         view
     });
-    let stats = Box::new(counters.into_server_stats(&context, &running, view));
+    let stats = Box::new(counters.into_server_stats(context, running, view));
     let replies = reads
         .into_iter()
         .map(|read| (read, SessionReply::ServerStats(stats.clone())));
-    complete_reads(&context, replies);
+    complete_reads(context, replies);
 }
 
 /// Executes `stats-tube`, which combines the state machine with the counters of all members.
+/// Returns `None` if the tube does not exist.
 async fn stats_tube(
     context: &Arc<NodeContext>,
     running: &RunningParts,
     tube: &TubeName,
     timestamp: Timestamp,
-) -> SessionReply {
+) -> Option<TubeStats> {
     let view = |machine: &Machine| machine.tube(tube, timestamp.max(machine.now()));
-    if running.consensus.with_machine(view).is_none() {
-        return SessionReply::NotFound;
-    }
+    running.consensus.with_machine(view)?;
     let (counters, is_unused) = tokio::join!(
         stats::collect_counters(context, running, Some(tube)),
         is_unused(context, running, tube),
     );
     match running.consensus.with_machine(view) {
-        Some(view) if !is_unused => SessionReply::TubeStats(Box::new(TubeStats {
+        Some(view) if !is_unused => Some(TubeStats {
             view: TubeView {
                 waiting: view.waiting.saturating_add(counters.waiting),
                 ..view
             },
             using: counters.using,
             watching: counters.watching,
-        })),
-        _ => SessionReply::NotFound,
+        }),
+        _ => None,
     }
 }

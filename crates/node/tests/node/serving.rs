@@ -182,3 +182,27 @@ async fn stats_sum_all_nodes_and_list_the_unresponsive_ones() {
     );
     cluster.shutdown().await;
 }
+
+/// There are more tubes than concurrent queries, and the clients of each tube share one.
+#[tokio::test(start_paused = true)]
+async fn each_client_of_a_crowd_gets_the_stats_of_its_own_tube() {
+    let mut cluster = Cluster::new(3).await;
+    let clients: Vec<_> = (0..600)
+        .map(|index| (cluster.client(1), format!("tube-{:03}", index / 2)))
+        .collect();
+    for (client, name) in &clients {
+        client.send([Request::Use(tube(name))]);
+    }
+    for (client, _) in &clients {
+        client.receive().await;
+    }
+    for (client, name) in &clients {
+        client.send([Request::StatsTube(tube(name))]);
+    }
+    for (client, name) in &clients {
+        let stats = client.receive().await;
+        assert!(stats.contains(name), "{stats}");
+        assert!(stats.contains("using: 2,"), "{stats}");
+    }
+    cluster.shutdown().await;
+}
