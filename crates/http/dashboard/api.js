@@ -1,33 +1,21 @@
 // The client for the `/v1` API of the node that served the page.
 
 import { exact } from './json.js';
+import { needsToken, token } from './token.js';
 import { signal } from './vendor/signals.js';
 
 /** Exceeds the 10 s that one bulk delete request can take. */
 const TIMEOUT_MS = 30_000;
 
-const TOKEN = 'trellis-token';
-
-/** The browser may deny access to session storage. */
-function store() {
-  try {
-    return window.sessionStorage;
-  } catch {
-    return null;
-  }
-}
-
-/** The API token, kept until the tab closes. */
-export const token = signal(store()?.getItem(TOKEN) ?? '');
-
-/** Set by a 401 response. */
-export const needsToken = signal(false);
+/** Whether a reverse proxy asks the user to sign in again. */
+export const hasSignInEnded = signal(false);
 
 /** When the node stopped responding; 0 while it responds. */
 export const downSince = signal(0);
 
 /** The denied permissions, as `permissionFor` formats them. */
 const forbidden = signal(/** @type {ReadonlySet<string>} */ (new Set()));
+token.subscribe(() => (forbidden.value = new Set()));
 
 /**
  * True unless the node has denied this permission.
@@ -40,15 +28,6 @@ export const may = (right, queue) => !forbidden.value.has(`${right} ${encodeURIC
 let aheadMs = 0;
 
 export const now = () => Date.now() + aheadMs;
-
-/** @param {string} text */
-export function setToken(text) {
-  token.value = text;
-  needsToken.value = false;
-  forbidden.value = new Set();
-  if (text) store()?.setItem(TOKEN, text);
-  else store()?.removeItem(TOKEN);
-}
 
 /** An API error, or a request that got no response. */
 export class Problem extends Error {
@@ -119,19 +98,33 @@ function permissionFor(method, path) {
 export async function request(method, path, { json, text, headers = {}, signal: stop, bodies = 0, patience } = {}) {
   const body = text ?? (json === undefined ? undefined : JSON.stringify(json));
   if (body !== undefined) headers = { ...headers, 'content-type': 'application/json' };
-  if (token.value) headers = { ...headers, authorization: `Bearer ${token.value}` };
+  const sentToken = token.value;
+  if (sentToken) headers = { ...headers, authorization: `Bearer ${sentToken}` };
   const timeout = AbortSignal.timeout(patience ?? TIMEOUT_MS);
   const either = stop ? AbortSignal.any([stop, timeout]) : timeout;
   let response, data;
   try {
-    // A relative URL also works under a proxy's path prefix.
-    response = await fetch(`v1${path}`, { method, body, headers, signal: either, cache: 'no-store' });
+    // A relative URL also works under a proxy's path prefix. Following a redirect to a sign-in
+    // page would fail in the same way as a request to an unreachable node.
+    response = await fetch(`v1${path}`, {
+      method,
+      body,
+      headers,
+      signal: either,
+      cache: 'no-store',
+      redirect: 'manual',
+    });
     data = await response.text();
   } catch {
     if (!stop?.aborted && (!timeout.aborted || patience)) downSince.value ||= Date.now();
     throw unanswered(method);
   }
-  const isApi = response.headers.get('content-type')?.includes('json') || response.status === 204;
+  const isApi = isFromApi(response, data);
+  hasSignInEnded.value = !isApi && isChallenge(response);
+  if (hasSignInEnded.value) {
+    downSince.value = 0;
+    throw new Problem({ code: 'sign_in_ended', title: 'Your sign-in has ended', detail: 'Reload the page.' });
+  }
   if (!isApi) {
     // A proxy responded in place of an unreachable node.
     downSince.value ||= Date.now();
@@ -143,11 +136,28 @@ export async function request(method, path, { json, text, headers = {}, signal: 
   aheadMs = Math.abs(date - Date.now()) > 2_000 ? date - Date.now() : 0;
   if (response.ok) return data ? JSON.parse(exact(data, bodies)) : null;
   const problem = new Problem(JSON.parse(data));
+  // Another tab may have supplied a token meanwhile, to which this refusal does not apply.
+  if (sentToken !== token.value) throw problem;
   if (problem.status === 401) needsToken.value = true;
   const right = permissionFor(method, path);
   if (problem.status === 403 && token.value && right) forbidden.value = new Set([...forbidden.value, right]);
   throw problem;
 }
+
+/** Some proxies also report errors in JSON. @param {Response} response @param {string} body */
+function isFromApi({ ok, status, headers }, body) {
+  if (!headers.get('content-type')?.includes('json')) return status === 204;
+  if (ok) return true;
+  try {
+    const { code, title } = JSON.parse(body);
+    return Boolean(code && title);
+  } catch {
+    return false;
+  }
+}
+
+/** A sign-in proxy redirects a request, refuses it, or serves its form. @param {Response} response */
+const isChallenge = ({ type, status }) => type === 'opaqueredirect' || [200, 401, 403].includes(status);
 
 /**
  * A GET that needs read permission on all queues. It is not repeated after a 403.

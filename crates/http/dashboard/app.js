@@ -1,15 +1,16 @@
 // The application shell: navigation, sign-in and node status banners.
 
-import { request, getGlobal, problemOf, setToken, downSince, token, needsToken } from './api.js';
+import { request, getGlobal, problemOf, downSince, hasSignInEnded } from './api.js';
 import './focus.js';
 import { live, useLive } from './live.js';
 import { clusterName, otherNodes } from './nodes.js';
-import { Act, Fault, Field, ManualLink, notice, notify } from './parts.js';
+import { Act, Fault, Field, ManualLink, notice, notify, withCode } from './parts.js';
 import { Losses, loadActivity } from './pages/activity.js';
 import { clusterConcerns } from './pages/health.js';
 import { OverviewPage } from './pages/overview.js';
 import { route, to } from './route.js';
 import { sentence, span } from './text.js';
+import { forgetToken, needsToken, signIn, token } from './token.js';
 import { html, render, signal, useEffect, useLayoutEffect, useState } from './ui.js';
 
 /** @typedef {import('./types.js').Cluster} Cluster */
@@ -62,12 +63,12 @@ function Lazy({ its, title, ...props }) {
   return html`<h1>${title}</h1><${Fault} problem=${loadError.value} again=${() => location.reload()} />`;
 }
 
-/** @param {{cluster?: Cluster, activity?: import('./pages/activity.js').Activity}} props */
-function Page({ cluster, activity }) {
+/** @param {{cluster?: Cluster, activity?: import('./pages/activity.js').Activity, isStale: boolean}} props */
+function Page({ cluster, activity, isStale }) {
   const [page, ...rest] = route.value.path;
   const [name] = rest;
   if (page === undefined)
-    return html`<${OverviewPage} activity=${activity} cluster=${cluster} Names=${lazyPages.value.JobNames} />`;
+    return html`<${OverviewPage} activity=${activity} cluster=${cluster} isClusterStale=${isStale} Names=${lazyPages.value.JobNames} />`;
   if (page === 'failed') return html`<${Lazy} its="FailedQueuesPage" title="Failed jobs" />`;
   if (page === 'find') return html`<${Lazy} its="FindPage" title="Find" cluster=${cluster} />`;
   if (page === 'search') return html`<${Lazy} its="SearchAllPage" title="Search" cluster=${cluster} />`;
@@ -75,7 +76,7 @@ function Page({ cluster, activity }) {
   if (page === 'queues')
     return html`<${Lazy} key=${name} its="QueuePage" title=${name} name=${name} rest=${rest.slice(1)} cluster=${cluster} />`;
   if (page === 'messages' && name)
-    return html`<${Lazy} key=${name} its="MessageByIdPage" title="Message" id=${name} cluster=${cluster} />`;
+    return html`<${Lazy} key=${name} its="MessageByIdPage" title="Job" id=${name} cluster=${cluster} />`;
   if (page === 'busy') return html`<${Lazy} its="BusyPage" title="In flight" cluster=${cluster} />`;
   if (page === 'schedules') return html`<${Lazy} its="SchedulesPage" title="Schedules" />`;
   if (page === 'cluster') return html`<${Lazy} its="ClusterPage" title="Cluster" cluster=${cluster} />`;
@@ -86,12 +87,12 @@ function TokenPage() {
   const [text, setText] = useState('');
   const enter = (/** @type {Event} */ event) => {
     event.preventDefault();
-    setToken(text.trim());
+    signIn(text.trim());
   };
   return html`<h1>Sign in</h1>
     <p>This cluster requires an API token${token.value && '. The token you entered is invalid or has expired'}.</p>
     <form class="narrow" onSubmit=${enter}>
-      <${Field} label="API token" hint="The token is stored only in this tab, until you close it.">
+      <${Field} label="API token" hint="The dashboard’s tabs share the token, until you close the last one.">
         <input type="password" required autocomplete="off" autofocus value=${text}
           onInput=${(/** @type {any} */ event) => setText(event.target.value)} />
       <//>
@@ -125,10 +126,16 @@ function Banner({ cluster, problem }) {
       <strong>${name} is not responding.</strong> Showing data from ${long} ago. <${Others} cluster=${cluster} />
     </div>`;
   }
-  if (!cluster) return null;
+  if (hasSignInEnded.value) {
+    return html`<div class="trouble" role="alert">
+      <strong>Your sign-in has ended.</strong> This page is no longer updated.${' '}
+      <button type="button" class="small" onClick=${() => location.reload()}>Reload to sign in</button>
+    </div>`;
+  }
+  if (!cluster || needsToken.value) return null;
   if (!cluster.ready) {
     return html`<div class="trouble" role="alert">
-      <strong>${cluster.node} is not ready.</strong> ${cluster.not_ready.map(sentence).join(' ')}
+      <strong>${cluster.node} is not ready.</strong> ${withCode(cluster.not_ready.map(sentence).join(' '))}
       <${ManualLink} page="docs/operations/troubleshooting.md">Troubleshooting<//> <${Others} cluster=${cluster} />
     </div>`;
   }
@@ -215,14 +222,14 @@ function App() {
       <nav>${Object.entries(NAMES).map(([page, name]) => link(page, name))}</nav>
       <span class="node" title="The cluster, and the node serving this page"><strong>${clusterName(data)}</strong> ${data?.node}</span>
       <${ManualLink}>Manual<//>
-      ${token.value && html`<button type="button" class="small" onClick=${() => setToken('')}>Forget token</button>`}
-      <${LiveButton} isStale=${data?.ready === false} />
+      ${token.value && html`<button type="button" class="small" onClick=${forgetToken}>Forget token</button>`}
+      <${LiveButton} isStale=${data?.ready === false || hasSignInEnded.value} />
     </header>
     <${Banner} cluster=${data} problem=${problem} />
     <${Losses} activity=${activity} />
     <${Outgoing} />
-    <main id="main" tabindex="-1">${needsToken.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} activity=${activity} />`}</main>
-    <div class="said" role="status">${notice.value}</div>`;
+    <main id="main" tabindex="-1">${needsToken.value ? html`<${TokenPage} />` : html`<${Page} cluster=${data} isStale=${Boolean(problem)} activity=${activity} />`}</main>
+    <div class="said" role="status">${withCode(notice.value)}</div>`;
 }
 
 /** Moves the focus directly, because the router owns the URL fragment. */

@@ -1,6 +1,7 @@
 // Polling. Each request waits for the previous response, so slow requests never pile up.
 
-import { problemOf, token } from './api.js';
+import { problemOf } from './api.js';
+import { token } from './token.js';
 import { signal, useEffect, useRef, useState } from './ui.js';
 
 /** Whether automatic refresh is on. */

@@ -1,6 +1,6 @@
 // Shared components.
 
-import { may, now } from './api.js';
+import { hasSignInEnded, may, now } from './api.js';
 import { route } from './route.js';
 import { DASH, span } from './text.js';
 import { html, signal, useId, useLayoutEffect, useRef } from './ui.js';
@@ -47,11 +47,16 @@ export function Tile({ label, value, href, hint, tone = '' }) {
   return html`<li class=${`tile ${tone}`} title=${hint}>${href ? html`<a href=${href}>${inner}</a>` : inner}</li>`;
 }
 
+/** Renders the `quoted` parts of a server's sentence as code. @param {string} text */
+export const withCode = (text) =>
+  text.split(/`([^`\s](?:[^`]*[^`\s])?)`/).map((part, i) => (i % 2 ? html`<code>${part}</code>` : part));
+
 /** @param {{problem?: import('./api.js').Problem, again?: () => void}} props */
 export function Fault({ problem, again }) {
-  if (!problem) return null;
+  // A request that loads a page can be repeated, and the banner already explains this failure.
+  if (!problem || (again && problem.code === 'sign_in_ended' && hasSignInEnded.value)) return null;
   return html`<div class="fault" role="alert">
-    <strong>${problem.title}${problem.detail ? ':' : '.'}</strong> ${problem.detail}
+    <strong>${problem.title}${problem.detail ? ':' : '.'}</strong> ${withCode(problem.detail)}
     ${problem.status > 0 && html`<${ManualLink} page="docs/errors/api.md" anchor=${problem.code}>(about this error)<//>`}
     ${again && html` <button type="button" onClick=${again}>Try again</button>`}
   </div>`;
@@ -146,6 +151,21 @@ export function Dialog({ title, close, busy = false, children }) {
  */
 export function Field({ label, hint, children }) {
   return html`<label class="field"><span>${label}</span>${children}${hint && html`<small>${hint}</small>`}</label>`;
+}
+
+/**
+ * A group that is collapsed unless it is in use. Only the user closes it again.
+ * @param {{title: string, isSet: boolean, children?: Content}} props
+ */
+export function Group({ title, isSet, children }) {
+  const wasSet = useRef(isSet);
+  wasSet.current ||= isSet;
+  // The browser cannot point out an invalid field that is hidden.
+  const reveal = (/** @type {any} */ event) => (event.currentTarget.open = true);
+  return html`<details class="group" open=${wasSet.current} onInvalidCapture=${reveal}>
+    <summary>${title}${!isSet && html` <small>not set</small>`}</summary>
+    ${children}
+  </details>`;
 }
 
 /** @param {string} text */

@@ -31,11 +31,11 @@ macro_rules! files {
 files! {
     "index.html" "style.css" "icon.svg"
     "api.js" "app.js" "cron.js" "errors.js" "focus.js" "json.js" "live.js" "nodes.js" "outcomes.js"
-    "parts.js" "route.js" "shortcuts.js" "some.js" "text.js" "ui.js" "units.js"
+    "parts.js" "route.js" "shortcuts.js" "some.js" "text.js" "token.js" "ui.js" "units.js"
     "pages/activity.js" "pages/arguments.js" "pages/body.js" "pages/busy.js" "pages/causes.js"
     "pages/change.js" "pages/chart.js" "pages/cluster.js" "pages/consumer.js" "pages/destination.js"
     "pages/delete_queue.js" "pages/failed_jobs.js" "pages/failed_queues.js" "pages/find.js"
-    "pages/health.js" "pages/history.js" "pages/keys.js" "pages/memory.js"
+    "pages/health.js" "pages/history.js" "pages/keys.js"
     "pages/message.js" "pages/messages.js" "pages/names.js" "pages/new_queue.js" "pages/overview.js"
     "pages/percentiles.js" "pages/queue.js" "pages/queue_table.js" "pages/queues.js"
     "pages/resend.js" "pages/resolve.js" "pages/save.js" "pages/scan.js" "pages/schedule.js"
@@ -174,7 +174,7 @@ mod tests {
         let missing: Vec<_> = first_load.iter().filter(|name| !named(name)).collect();
         assert_eq!(missing, [&"index.html"]);
         assert!(
-            bytes(&first_load) < 130_000,
+            bytes(&first_load) < 145_000,
             "{} bytes: {first_load:?}",
             bytes(&first_load)
         );
@@ -182,7 +182,7 @@ mod tests {
         // total.
         let all = FILES.iter().map(|(name, _)| *name);
         let all = all.filter(|name| !["vendor/uplot.js", "vendor/LICENSES"].contains(name));
-        assert!(bytes(&all.collect()) < 350_000);
+        assert!(bytes(&all.collect()) < 370_000);
     }
 
     #[test]

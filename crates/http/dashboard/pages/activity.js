@@ -47,8 +47,8 @@ export async function listByFailedJobs(totals, limit, signal) {
   return queues.filter((queue) => queue.failed_jobs);
 }
 
-/** @param {Series | undefined} series @param {'dropped' | 'expired'} part */
-const sum = (series, part) => (series?.steps ?? []).reduce((total, step) => total + step[part], 0);
+/** @param {Series | undefined} series @param {'sent' | 'dropped' | 'expired'} part */
+export const sum = (series, part) => (series?.steps ?? []).reduce((total, step) => total + step[part], 0);
 
 /** @param {AbortSignal} signal @returns {Promise<Activity>} */
 export async function loadActivity(signal) {
@@ -102,7 +102,7 @@ export function Losses({ activity: { losses, dropped } = { failing: [], losses: 
     const parts = [loss.dropped && `${count(loss.dropped)} dropped`, loss.expired && `${count(loss.expired)} expired`];
     return html`${i > 0 && '; '}${parts.filter(Boolean).join(' and ')} in <a href=${to(['queues', loss.name])}>${loss.name}</a>`;
   };
-  return html`<section class="trouble bad" aria-label="Lost messages">
-    <strong>Messages lost in the last hour:</strong> ${named.length > 0 ? named.map(item) : `${count(dropped)} dropped`}${hasMore && '; and more in other queues'}.
+  return html`<section class="trouble bad" aria-label="Lost jobs">
+    <strong>Jobs lost in the last hour:</strong> ${named.length > 0 ? named.map(item) : `${count(dropped)} dropped`}${hasMore && '; and more in other queues'}.
   </section>`;
 }

@@ -19,7 +19,7 @@ export function BusyPage({ cluster }) {
   const isWorkers = route.value.path[1] === 'workers';
   return html`<h1>In flight</h1>
     <nav class="tabs" aria-label="In flight">
-      <a href=${to(['busy'])} aria-current=${isWorkers ? undefined : 'page'}>Messages</a>
+      <a href=${to(['busy'])} aria-current=${isWorkers ? undefined : 'page'}>Jobs</a>
       <a href=${to(['busy', 'workers'])} aria-current=${isWorkers ? 'page' : undefined}>Workers</a>
     </nav>
     ${isWorkers ? html`<${WorkersPage} />` : html`<${InFlight} cluster=${cluster} />`}`;
@@ -35,16 +35,16 @@ function InFlight({ cluster }) {
     'in-flight',
   );
   const messages = data?.messages ?? [];
-  return html`<p>Messages that workers are processing, longest-running first. A message that times out returns to its queue.</p>
+  return html`<p>Jobs that workers are processing, longest-running first. A job that times out returns to its queue.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
-    ${data && messages.length === 0 && html`<${Empty}>No messages are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
+    ${data && messages.length === 0 && html`<${Empty}>No jobs are in flight. <a href=${to(['queues'], { sort: 'oldest' })}>Show the oldest backlogs</a><//>`}
     ${
       messages.length > 0 &&
       html`<table class="list busy">
       <thead>
         <tr>
-          <th scope="col">Message</th><th scope="col">Queue</th><th scope="col">Worker</th>
+          <th scope="col">Job</th><th scope="col">Queue</th><th scope="col">Worker</th>
           <th scope="col" class="number">Duration</th><th scope="col" class="number">Time left</th><th scope="col">Earlier attempts</th>
         </tr>
       </thead>

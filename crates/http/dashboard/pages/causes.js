@@ -16,6 +16,9 @@ const REFRESH_MS = 15_000;
 
 const NAMES_SHOWN = 5;
 
+/** On a phone, more causes would push the list of jobs off the first screen. */
+const CAUSES_SHOWN = matchMedia('(max-width: 700px)').matches ? 2 : 5;
+
 /**
  * @param {object} props
  * @param {string} props.name
@@ -42,7 +45,7 @@ export function Causes({ name, state, total, failedAt, changes, act, isNested })
   const isCurrent = counted.current === total && countedUntil.current === failedAt;
   const { data, problem, again } = useLive(load, path, { every: REFRESH_MS, hold: isCurrent });
   useEffect(() => void (changes && again()), [changes]);
-  const [causes, more] = useShowMore(data?.causes ?? [], 5);
+  const [causes, more] = useShowMore(data?.causes ?? [], CAUSES_SHOWN);
   if (!data?.causes.length) return problem?.status !== 404 && html`<${Fault} problem=${problem} again=${again} />`;
   const link = (/** @type {Record<string, string>} */ filter) =>
     to(['queues', name, 'messages'], { state: isFailed ? 'failed' : 'dead', ...filter });

@@ -32,17 +32,17 @@ const WORDS = {
 
 /** @param {Plan} plan */
 function consequence({ verb, state }) {
-  if (verb === 'move') return 'The messages are appended to another queue or tube. There is no automatic undo.';
+  if (verb === 'move') return 'The jobs are appended to another queue or tube. There is no automatic undo.';
   if (verb === 'redrive')
-    return 'Dead letters return to their source queues with their failure counts reset. Other messages stay here.';
+    return 'Dead letters return to their source queues with their failure counts reset. Other jobs stay here.';
   if (verb === 'retry') {
     return state === 'dead'
-      ? 'The messages become ready with their failure counts reset, including those in the dead-letter queue.'
-      : 'The messages become ready immediately, with their failure counts reset.';
+      ? 'The jobs become ready with their failure counts reset, including those in the dead-letter queue.'
+      : 'The jobs become ready immediately, with their failure counts reset.';
   }
   if (state === 'in_flight')
-    return 'Workers are not interrupted, but messages that fail will not be retried. This cannot be undone.';
-  return 'The messages will not be delivered. This cannot be undone.';
+    return 'Workers are not interrupted, but jobs that fail will not be retried. This cannot be undone.';
+  return 'The jobs will not be delivered. This cannot be undone.';
 }
 
 /** Converts the filter of a URL to that of a request body. @param {Record<string, string>} filter */
@@ -100,7 +100,7 @@ function Outcome({ queue, before }) {
   const done = Math.max(0, succeeded(data.totals) - succeeded(before.totals));
   const failed = Math.max(0, failedAttempts(data.totals) - failedAttempts(before.totals));
   const { ready, delayed, in_flight: held } = data.queue;
-  return html`<p>Since the retry, ${queue} has finished ${plural(done, 'message')} with${' '}
+  return html`<p>Since the retry, ${queue} has finished ${plural(done, 'job')} with${' '}
     <strong>${plural(failed, 'failed attempt')}</strong>. Remaining: ${count(ready + delayed + held)}.</p>`;
 }
 
@@ -126,7 +126,7 @@ export function Change({ plan, closed }) {
     if (!chosen) select(plan).then(setSelection, (error) => setProblem(problemOf(error)));
   }, []);
   const words = WORDS[verb];
-  const all = selection && `${selection.at_least ? 'at least ' : ''}${plural(selection.count, 'message')}`;
+  const all = selection && `${selection.at_least ? 'at least ' : ''}${plural(selection.count, 'job')}`;
 
   const execute = async (/** @type {Event} */ event) => {
     event.preventDefault();
@@ -169,9 +169,9 @@ export function Change({ plan, closed }) {
   if (step === 'over') {
     const left = selection && !isStopped.current ? selection.count - done : 0;
     // The new key remounts the dialog, so that its button gets the focus.
-    return html`<${Dialog} key="over" title=${`${words.past} ${plural(done, 'message')}`} close=${close}>
-      ${left > 0 && html`<p>Skipped ${plural(left, 'message')} that had changed or did not qualify.</p>`}
-      ${isStopped.current && html`<p>Stopped. The remaining messages are unchanged.</p>`}
+    return html`<${Dialog} key="over" title=${`${words.past} ${plural(done, 'job')}`} close=${close}>
+      ${left > 0 && html`<p>Skipped ${plural(left, 'job')} that had changed or did not qualify.</p>`}
+      ${isStopped.current && html`<p>Stopped. The remaining jobs are unchanged.</p>`}
       ${before && html`<${Outcome} queue=${queue} before=${before} />`}
       <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
     <//>`;
@@ -182,11 +182,11 @@ export function Change({ plan, closed }) {
     ${
       mayMatchFewer &&
       html`<p>This action matches only full job names and the stored body. The list also matches short names and decoded
-      arguments, such as User#3. To act on those messages, select them in the list.</p>`
+      arguments, such as User#3. To act on those jobs, select them in the list.</p>`
     }
     ${
       selection?.count === 0 && !selection.at_least
-        ? html`<p>${mayMatchFewer ? 'This action matches no messages.' : 'No matching messages remain.'}</p>
+        ? html`<p>${mayMatchFewer ? 'This action matches no jobs.' : 'No matching jobs remain.'}</p>
           <div class="buttons"><button type="button" class="first" onClick=${close}>Close</button></div>`
         : html`<form onSubmit=${execute}>
           ${!chosen && html`<${Criteria} filter=${plan.filter} />`}

@@ -1,7 +1,7 @@
 // The chart of messages over time.
 
 import { failedAttempts, succeeded } from '../outcomes.js';
-import { count } from '../text.js';
+import { count, span } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').Series} Series */
@@ -169,16 +169,16 @@ function Chart({ series, kinds, isGauge = false }) {
   return html`<div class="chart-box">
     <div ref=${place}></div>
     ${series && isBlank && html`<p class="chart-note">${note}</p>`}
-    ${steps.some(hasActivity) && html`<${Legend} steps=${steps} step=${step} kinds=${kinds} isGauge=${isGauge} />`}
+    ${steps.some(hasActivity) && html`<${Legend} period=${periodOf(series)} steps=${steps} step=${step} kinds=${kinds} isGauge=${isGauge} />`}
   </div>`;
 }
 
 /**
  * Shows the values of the step (time interval) under the pointer. Without one, it shows the values
  * of the whole period, including the last step, which is still in progress.
- * @param {{steps: Step[], step?: Step, kinds: Lines, isGauge: boolean}} props
+ * @param {{period: string, steps: Step[], step?: Step, kinds: Lines, isGauge: boolean}} props
  */
-function Legend({ steps, step, kinds, isGauge }) {
+function Legend({ period, steps, step, kinds, isGauge }) {
   // A job's deletion and its failure report can fall into different steps, so the counters are
   // summed before the outcomes are derived from them.
   const total = steps.reduce(addSteps);
@@ -188,8 +188,11 @@ function Legend({ steps, step, kinds, isGauge }) {
     return html`<li><span class="swatch" style=${{ background: `var(${color})` }}></span>${label} <strong>${count(step ? value(step) : overall)}</strong></li>`;
   });
   const moment = step && `${days.format(new Date(step.at))}, ${minutes.format(new Date(step.at))}`;
-  return html`<ul class="legend"><li class="quiet">${moment ?? (isGauge ? 'Peak' : 'Total')}</li>${items}</ul>`;
+  return html`<ul class="legend"><li class="quiet">${moment ?? `${isGauge ? 'Peak' : 'Total'} in the last ${period}`}</li>${items}</ul>`;
 }
+
+/** @param {Series} [series] */
+const periodOf = (series) => span(series && series.step_s * series.steps.length, 1);
 
 /** @param {Step} sum @param {Step} step @returns {Step} */
 function addSteps(sum, step) {

@@ -1,11 +1,10 @@
 // The cluster page: node health and recovery advice.
 
 import { clusterName, otherNodes } from '../nodes.js';
-import { Command } from '../parts.js';
+import { Command, withCode } from '../parts.js';
 import { DASH, bytes, count, sentence } from '../text.js';
 import { html } from '../ui.js';
-import { memberProblem, warningConcerns, whyUnknown } from './health.js';
-import { MemoryLine } from './memory.js';
+import { describeMemory, isMemoryLow, memberProblem, warningConcerns, whyUnknown } from './health.js';
 
 /** @typedef {import('../types.js').Assessment} Assessment */
 /** @typedef {import('../types.js').Cluster} Cluster */
@@ -42,12 +41,17 @@ function owned({ group: number, queues }) {
   return html`Owns all queues not assigned to another shard${queues.length > 0 && html`, and ${names}`}.`;
 }
 
+/** Earlier releases do not report memory. @param {{memory?: import('../types.js').Memory}} props */
+const MemoryLine = ({ memory }) =>
+  memory && html`<p class=${isMemoryLow(memory) ? 'health bad' : 'health'}>${describeMemory(memory)}</p>`;
+
 /** @param {{assessment?: Assessment}} props */
 function Tolerance({ assessment }) {
   const reason = whyUnknown(assessment);
-  if (!assessment || reason) return html`<p class="health warn">The failure tolerance is unknown: ${reason}.</p>`;
+  if (!assessment || reason)
+    return html`<p class="health warn">The failure tolerance is unknown: ${withCode(reason ?? '')}.</p>`;
   const { failure_tolerance: spare, voters, note } = assessment;
-  const caveat = note && ` ${sentence(note)}`;
+  const caveat = note && withCode(` ${sentence(note)}`);
   if (spare)
     return html`<p class="health good">Can tolerate ${spare === 1 ? 'one node failure' : `${spare} node failures`}.${caveat}</p>`;
   if (voters.length === 1) return html`<p>A single node tolerates no failures. Three nodes tolerate one.</p>`;
@@ -60,7 +64,7 @@ function Nodes({ shard: { members, assessment }, cluster }) {
   const sorted = members.toSorted((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
   const absent = members.filter((member) => !member.present && !member.activity);
   return html`<${Tolerance} assessment=${assessment} />
-    ${warningConcerns(assessment).map(({ name, tag, detail }) => html`<p><span class="tag warn">${tag}</span> <b>${name}</b>: ${detail}</p>`)}
+    ${warningConcerns(assessment).map(({ name, tag, detail }) => html`<p><span class="tag warn">${tag}</span> <b>${name}</b>: ${withCode(detail)}</p>`)}
     <table class="list">
       <thead>
         <tr>
@@ -84,7 +88,7 @@ function Row({ member, assessment, cluster, href }) {
       ${href ? html`<a href=${href} title="Open this page on that node">${name}</a>` : name}
       ${name === cluster.node && html` <span class="tag">this node</span>`}
     </th>
-    <td>${problem ? html`<span class="tag warn">${problem.tag}</span> ${sentence(problem.detail)}` : role}</td>
+    <td>${problem ? html`<span class="tag warn">${problem.tag}</span> ${withCode(sentence(problem.detail))}` : role}</td>
     <td class="number" data-label="entries behind" title=${member.lag === null ? 'Available only on the leader' : undefined}>${count(member.lag)}</td>
     <td class="number" data-label="free disk">${free}</td>
     <td data-label="version">${member.version ?? DASH}</td>

@@ -1,7 +1,7 @@
 // The consumer settings of a queue: pulling workers, WebSocket workers or a webhook.
 
 import { request, at, problemOf } from '../api.js';
-import { Act, Copy, Dialog, Fault, Field, notify } from '../parts.js';
+import { Act, Copy, Dialog, Fault, Field, Group, notify, withCode } from '../parts.js';
 import { to } from '../route.js';
 import { span } from '../text.js';
 import { html, useState } from '../ui.js';
@@ -25,11 +25,11 @@ function graceText({ outage_grace_s: grace }) {
 /** Explains why a webhook is not receiving messages. @param {{consumer: Consumer}} props */
 function DeliveryWarning({ consumer: { stopped, rests_s: rests } }) {
   if (stopped) {
-    return html`<p class="health warn"><strong>Delivery has stopped:</strong> ${stopped}. Messages wait until you resume delivery.</p>`;
+    return html`<p class="health warn"><strong>Delivery has stopped:</strong> ${withCode(stopped)}. Jobs wait until you resume delivery.</p>`;
   }
   if (!rests) return null;
   return html`<p class="health warn"><strong>The receiver is unavailable.</strong> This node will send a trial
-    message in ${span(rests)}. Other messages wait, and lose no retries during the outage grace period.</p>`;
+    job in ${span(rests)}. Other jobs wait, and lose no retries during the outage grace period.</p>`;
 }
 
 /** Names the consumer on the queue's overview, unless workers pull. @param {{queue: Queue}} props */
@@ -37,8 +37,8 @@ export function ConsumerLine({ queue: { name, consumer } }) {
   if (!consumer || consumer.kind === 'pull') return null;
   const who =
     consumer.kind === 'url'
-      ? html`Each message is sent to <code>${consumer.url}</code>.`
-      : 'Messages are delivered to WebSocket workers on /v1/work.';
+      ? html`Each job is sent to <code>${consumer.url}</code>.`
+      : 'Jobs are delivered to WebSocket workers on /v1/work.';
   return html`<p>${who} <a href=${to(['queues', name, 'settings'])}>Change consumer</a></p><${DeliveryWarning} consumer=${consumer} />`;
 }
 
@@ -61,14 +61,13 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
     }
     again();
   };
-  return html`<section class="consumer" aria-labelledby="consumer">
-    <h2 id="consumer">Consumer</h2>
+  return html`<${Group} title="Webhook or WebSocket consumer" isSet=${Boolean(consumer)}>
     ${
       isUrl
-        ? html`<p>Each message is sent to <code>${consumer.url}</code> as a signed <code>POST</code> (a webhook). A 2xx response acknowledges it. ${graceText(consumer)}</p>`
+        ? html`<p>Each job is sent to <code>${consumer.url}</code> as a signed <code>POST</code> (a webhook). A 2xx response acknowledges it. ${graceText(consumer)}</p>`
         : consumer?.kind === 'function'
-          ? html`<p>WebSocket workers on <code>/v1/work</code> receive messages in batches. beanstalkd clients can also reserve them.</p>`
-          : html`<p>Workers pull messages over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`
+          ? html`<p>WebSocket workers on <code>/v1/work</code> receive jobs in batches. beanstalkd clients can also reserve them.</p>`
+          : html`<p>Workers pull jobs over HTTP or the beanstalkd protocol. A webhook can deliver them to a URL instead.</p>`
     }
     ${consumer && html`<${DeliveryWarning} consumer=${consumer} />`}
     <${Fault} problem=${problem} />
@@ -81,7 +80,7 @@ export function ConsumerSettings({ queue: { name, consumer }, again }) {
     ${open === 'address' && html`<${WebhookForm} name=${name} consumer=${consumer} close=${close} />`}
     ${open === 'secret' && html`<${Rotate} name=${name} close=${close} />`}
     ${open === 'remove' && html`<${Remove} name=${name} isUrl=${isUrl} close=${close} />`}
-  </section>`;
+  <//>`;
 }
 
 /** Shows a signing secret, which cannot be viewed again. @param {{text: string, close: () => void}} props */
@@ -115,7 +114,7 @@ function WebhookForm({ name, consumer, close }) {
       const response = await request('PUT', at`/queues/${name}/consumer`, { json });
       const isKept = !response.secret && !own;
       notify(
-        `Messages in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`,
+        `Jobs in ${name} are now sent to ${url}${isKept ? '. The secret is unchanged; use “Rotate secret…” to replace it' : ''}`,
       );
       if (response.secret) setSecret(response.secret);
       else close();
@@ -128,7 +127,7 @@ function WebhookForm({ name, consumer, close }) {
     set(event.target.value.trim());
   return html`<${Dialog} title=${`Webhook for ${name}`} close=${close}>
     <form onSubmit=${save}>
-      <p>Waiting messages are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
+      <p>Waiting jobs are sent immediately.${!consumer?.url && ' HTTP workers can no longer pull from this queue.'}</p>
       <${Field} label="URL" hint="Must be public and use https, unless the push_allow setting includes its network.">
         <input type="url" required autofocus maxlength="2048" placeholder="https://" value=${url} onInput=${input(setUrl)} />
       <//>
@@ -192,7 +191,7 @@ function Remove({ name, isUrl, close }) {
   };
   return html`<${Dialog} title=${`Remove the consumer of ${name}`} close=${close}>
     <form onSubmit=${remove}>
-      <p>Messages stay in the queue until a worker pulls them.${isUrl && ' The URL and its secret are deleted; a new webhook gets a new secret.'}</p>
+      <p>Jobs stay in the queue until a worker pulls them.${isUrl && ' The URL and its secret are deleted; a new webhook gets a new secret.'}</p>
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove consumer</button></div>
     </form>

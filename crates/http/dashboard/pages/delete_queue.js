@@ -13,7 +13,7 @@ export function DeleteSection({ queue }) {
   const [isOpen, setOpen] = useState(false);
   return html`<section>
     <h2>Delete this queue</h2>
-    <p>Its messages, failed jobs, history and settings are deleted with it.</p>
+    <p>Its jobs, failed jobs, history and settings are deleted with it.</p>
     <${Act} kind="danger" does=${() => setOpen(true)}>Delete queue…<//>
     ${isOpen && html`<${DeleteQueue} queue=${queue} close=${() => setOpen(false)} />`}
   </section>`;
@@ -45,9 +45,9 @@ function DeleteQueue({ queue, close }) {
   };
   return html`<${Dialog} title=${`Delete ${name}`} close=${close} busy=${isBusy}>
     <form onSubmit=${drop}>
-      <p>This deletes the queue’s settings, statistics and message history${
+      <p>This deletes the queue’s settings, statistics and job history${
         total > 0 &&
-        html`, and <strong>${plural(total, 'message')}</strong>, including
+        html`, and <strong>${plural(total, 'job')}</strong>, including
         any in flight`
       }. <strong>This cannot be undone.</strong> It remains a plain tube while beanstalkd clients use or watch it.</p>
       <${Field} label=${`Type ${name} to confirm`}>

@@ -2,7 +2,7 @@
 
 import { request } from '../api.js';
 import { useLive } from '../live.js';
-import { Act, Empty, Fault, Missing } from '../parts.js';
+import { Act, Empty, Fault, Missing, withCode } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { count, plural } from '../text.js';
@@ -68,7 +68,7 @@ export function FailedQueuesPage() {
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
     <div>${data?.expired.map((queue) => html`<${ExpiredJobs} key=${queue.name} queue=${queue} open=${setPlan} />`)}</div>
-    <div>${data?.unrecorded.map(({ name, status }) => html`<p key=${name} class="health bad"><a href=${to(['queues', name])}>${name}</a>: ${status?.detail}</p>`)}</div>
+    <div>${data?.unrecorded.map(({ name, status }) => html`<p key=${name} class="health bad"><a href=${to(['queues', name])}>${name}</a>: ${withCode(status?.detail ?? '')}</p>`)}</div>
     ${
       isEmpty &&
       html`<${Empty}>

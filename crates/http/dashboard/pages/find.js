@@ -52,7 +52,7 @@ export function FindPage({ cluster }) {
       ${searchesFor(text).map(({ title, query }) => html`<${MessageMatches} title=${title} query=${query} cluster=${cluster} />`)}
     </div>`
     }
-    <p class="quiet">Finished messages can be found only in queues that keep history.</p>`;
+    <p class="quiet">Finished jobs can be found only in queues that keep history.</p>`;
 }
 
 /** @param {{title: string, matches?: number, isPartial?: boolean, href?: string, problem?: import('../api.js').Problem, children?: unknown}} props */
@@ -92,7 +92,7 @@ function IdMatch({ id, cluster }) {
   };
   const { data, problem } = useLive(load, id, { hold: true });
   const [timeline] = data ?? [];
-  return html`<${Section} title="Message ID" matches=${data?.length} problem=${problem}>
+  return html`<${Section} title="Job ID" matches=${data?.length} problem=${problem}>
     ${timeline?.message && html`<${Results} name="" messages=${[timeline.message]} cluster=${cluster} />`}
     ${timeline && !timeline.message && html`<p>The outcome of <a href=${to(['messages', id])}>${timeline.id}</a> is unknown.</p>`}
   <//>`;

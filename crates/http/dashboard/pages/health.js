@@ -8,8 +8,17 @@ import { bytes, sentence } from '../text.js';
 /** @typedef {import('./status.js').Concern} Concern */
 /** @typedef {import('../types.js').Assessment} Assessment */
 /** @typedef {import('../types.js').Member} Member */
+/** @typedef {import('../types.js').Memory} Memory */
 
 const DISK_FREE_SHARE_MIN = 0.1;
+const MEMORY_SHARE_MAX = 0.8;
+
+/** @param {Memory} memory */
+export const isMemoryLow = ({ used, allowed }) => used >= Math.max(allowed, 1) * MEMORY_SHARE_MAX;
+
+/** @param {Memory} memory */
+export const describeMemory = ({ used, allowed }) =>
+  `Jobs use ${bytes(used)} of ${bytes(allowed)} of memory. At the limit, new jobs are refused.`;
 
 /** @type {(name: string, tag: string, tone: string, detail: string) => Concern[]} */
 const concern = (name, tag, tone, detail) => [{ name, tag, tone, detail: sentence(detail), href: to(['cluster']) }];
@@ -51,12 +60,17 @@ function nodeConcerns(member, assessment) {
     : [];
 }
 
-/** @param {string} name @param {{members: Member[], assessment?: Assessment}} shard */
-function shardConcerns(name, { members, assessment }) {
+/** @param {string} name @param {{members: Member[], assessment?: Assessment, memory?: Memory}} shard */
+function shardConcerns(name, { members, assessment, memory }) {
+  const hasLostTolerance = assessment?.failure_tolerance === 0 && assessment.voters.length >= 3;
   const reason = whyUnknown(assessment);
   return [
     ...(reason ? concern(name, 'tolerance unknown', 'warn', reason) : []),
     ...members.flatMap((member) => nodeConcerns(member, assessment)),
+    ...(hasLostTolerance
+      ? concern(name, 'no failure tolerance', 'warn', 'if another node fails, the queues may become unavailable')
+      : []),
+    ...(memory && isMemoryLow(memory) ? concern(name, 'low memory', 'bad', describeMemory(memory)) : []),
     ...warningConcerns(assessment),
   ];
 }

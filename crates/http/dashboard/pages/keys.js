@@ -46,7 +46,7 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
   const order = (/** @type {string} */ its) =>
     html`<a href=${to(['queues', name, 'keys'], { sort: its })} aria-current=${its === data?.sort ? 'true' : undefined}>Sort by ${its}</a>`;
   if (data?.keys.length === 0 && !cursor) {
-    return html`<${Empty}>No messages have a key. Use keys, such as customer IDs, for FIFO ordering
+    return html`<${Empty}>No jobs have a key. Use keys, such as customer IDs, for FIFO ordering
       or fair scheduling. The queue’s settings can take them from the bodies.<//>`;
   }
   const messages = (/** @type {string} */ key, /** @type {string} */ state) =>
@@ -59,7 +59,7 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
       <thead>
         <tr>
           <th scope="col">Key</th><th scope="col" class="number">Ready</th><th scope="col" class="number">Share of backlog</th>
-          <th scope="col" class="number">In flight</th><th scope="col">Next message</th><th scope="col"><span class="hidden">Actions</span></th>
+          <th scope="col" class="number">In flight</th><th scope="col">Next job</th><th scope="col"><span class="hidden">Actions</span></th>
         </tr>
       </thead>
       <tbody>
@@ -69,10 +69,10 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
             <td class="number" data-label="ready">${count(key.waiting)}</td>
             <td class="number" data-label="of backlog">${Math.round((100 * key.waiting) / Math.max(ready, key.waiting, 1))}%</td>
             <td class="number" data-label="in flight"><a href=${messages(key.key, 'in_flight')}>${count(key.in_flight)}</a></td>
-            <td>${key.blocked ? html`<span class="tag">${LIMITS[key.blocked_by ?? ''] ?? 'blocked by an earlier message'}</span>` : key.waiting ? 'can start' : 'none ready'}</td>
+            <td>${key.blocked ? html`<span class="tag">${LIMITS[key.blocked_by ?? ''] ?? 'blocked by an earlier job'}</span>` : key.waiting ? 'can start' : 'none ready'}</td>
             <td class="actions">
               ${Boolean(failedJobs) && html`<a href=${messages(key.key, 'failed')}>Failed jobs</a>`}
-              <a href=${to(['queues', name, 'search'], { key: key.key })}>All messages</a>
+              <a href=${to(['queues', name, 'search'], { key: key.key })}>All jobs</a>
             </td>
           </tr>`,
         )}

@@ -76,7 +76,7 @@ const seenFrom = (message, name) =>
 /** For an ID without a queue. @param {{id: string, cluster?: Cluster}} props */
 export function MessageByIdPage({ id, cluster }) {
   return html`<p class="way"><a href=${to(['queues'])}>Queues</a></p>
-    <div class="title"><h1>Message</h1></div>
+    <div class="title"><h1>Job</h1></div>
     <${MessagePage} id=${id} cluster=${cluster} />`;
 }
 
@@ -115,7 +115,7 @@ export function MessagePage({ name, id, cluster, managed }) {
       ? 'Failed jobs'
       : message && isDeadLetter(message)
         ? 'Dead letters'
-        : 'Messages';
+        : 'Jobs';
   const plan = (/** @type {import('./change.js').Verb} */ verb) =>
     setChange(message && state && { queue, verb, state, chosen: [message], filter: new URLSearchParams() });
   const closed = (/** @type {boolean} */ isChanged) => {

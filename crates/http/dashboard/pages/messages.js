@@ -13,7 +13,7 @@ import { preview } from './body.js';
 import { Causes } from './causes.js';
 import { Change } from './change.js';
 import { Save } from './save.js';
-import { backlog, deadLetters } from './status.js';
+import { backlog, deadLetters, showsDeadLetters, showsFailedJobs } from './status.js';
 import { messageLink, useRows } from './triage.js';
 import { holder } from './worker.js';
 
@@ -116,7 +116,8 @@ export function StateTabs({ name, queue, current, hidesReady }) {
     failed: queue.failed_jobs,
     dead: deadLetters(queue),
   };
-  const hidden = [hidesReady && 'ready', !queue?.managed && 'failed'];
+  const hasFailedTab = queue && (showsFailedJobs(queue) || queue.expired_failed_jobs);
+  const hidden = [hidesReady && 'ready', !hasFailedTab && 'failed', queue && !showsDeadLetters(queue) && 'dead'];
   const tab = (/** @type {[Tab, string]} */ [state, text]) =>
     html`<a href=${tabLink(name, state)} aria-current=${state === current ? 'true' : undefined}>${text} <span class="count">${count(counts?.[state])}</span></a>`;
   return html`<nav class="states" aria-label="State">${STATES.filter(([state]) => state === current || !hidden.includes(state)).map(tab)}</nav>`;
@@ -161,9 +162,9 @@ export function MessagesPage({ name, cluster, queue }) {
     setChosen(new Map());
     again();
   };
-  const whose = chosen.size ? plural(chosen.size, 'selected message') : filter.size ? 'all matches' : 'all messages';
+  const whose = chosen.size ? plural(chosen.size, 'selected job') : filter.size ? 'all matches' : 'all jobs';
   return html`<${StateTabs} name=${name} queue=${queue} current=${tab} hidesReady=${holdsOnly} />
-    ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${tabLink(name, 'ready')}>ready messages</a>.</p>`}
+    ${held > 0 && !holdsOnly && html`<p class="quiet">${plural(held, 'dead letter')} of other queues can be found among the <a href=${tabLink(name, 'ready')}>ready jobs</a>.</p>`}
     <div>${tab === 'dead' && filter.size === 0 && html`<${Causes} name=${name} state=${state} changes=${changes} act=${planCause} />`}</div>
     <${Filter} name=${name} tab=${tab} asked=${asked} messages=${data?.messages ?? []} />
     <${Fault} problem=${problem} again=${again} />
@@ -186,7 +187,7 @@ export function MessagesPage({ name, cluster, queue }) {
       ${data.next && html`<a href=${to(['queues', name, 'messages'], { ...Object.fromEntries(asked), cursor: data.next })}>Next page</a>`}
       ${data.note && html`<span>${data.note}</span>`}
       <small class="shortcuts">Keys: j and k move, x selects, X selects a range, r retries, m moves, d deletes, / filters</small>
-      ${filter.size > 0 && html`<span>${plural(data.examined, 'message')} scanned for this page</span>`}
+      ${filter.size > 0 && html`<span>${plural(data.examined, 'job')} scanned for this page</span>`}
     </p>`
     }</div>
     ${change && html`<${Change} plan=${change} closed=${closed} />`}`;
@@ -227,7 +228,12 @@ export function Filter({ name, tab, asked, messages }) {
     return to(['queues', name, 'messages'], next);
   };
   const minimumAge = asked.get('older_s') ? formatDuration(Number(asked.get('older_s'))) : '';
-  return html`<${QueryForm} submit=${filter}>
+  const active = [...asked.keys()].filter((part) => !['state', 'cursor'].includes(part)).length;
+  const [isExpanded, setExpanded] = useState(false);
+  return html`<button type="button" class="small filter-toggle" aria-expanded=${isExpanded} onClick=${() => setExpanded(!isExpanded)}>
+    Filters${active > 0 && ` (${active} active)`}
+  </button>
+  <${QueryForm} submit=${filter}>
     <label>Job name <input name="name" size="16" list="names" maxlength="200" aria-keyshortcuts="/" defaultValue=${asked.get('name') ?? ''} /></label>
     <datalist id="names">${[...new Set(messages.flatMap((message) => message.name ?? []))].map((its) => html`<option value=${its} />`)}</datalist>
     <label>Body contains <input name="text" size="12" maxlength="1000" defaultValue=${asked.get('text') ?? ''} /></label>
@@ -269,7 +275,7 @@ export function List({ name, state, messages, cluster, chosen, choose }) {
     <thead>
       <tr>
         <th scope="col"><input type="checkbox" aria-label="Select all on this page" checked=${isAll} onChange=${all} /></th>
-        <th scope="col">Message</th>
+        <th scope="col">Job</th>
         <th scope="col">Sent</th>
         <th scope="col">${HEADINGS[state]}</th>
       </tr>
@@ -281,7 +287,7 @@ export function List({ name, state, messages, cluster, chosen, choose }) {
           <th scope="row">
             <${Name} message=${message} /><a href=${messageLink(name, message.id)}>${message.id}</a>
             <${Tags} name=${name} state=${state} message=${message} within=${route.value.query} />
-            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; open the message to view it`}</code>
+            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; open the job to view it`}</code>
           </th>
           <td class="sent"><${Moment} at=${message.sent_at} /></td>
           <td><${StateDetails} message=${message} cluster=${cluster} /></td>
@@ -391,16 +397,15 @@ export function Since({ message: { held_since: since } }) {
 
 /** @param {{state: State, data: Messages, filter: URLSearchParams, name: string, managed?: boolean}} props */
 function Nothing({ state, data, filter, name, managed }) {
-  if (data.next)
-    return html`<${Empty}>No matches in the first ${count(data.examined)} messages. Try the next page.<//>`;
+  if (data.next) return html`<${Empty}>No matches in the first ${count(data.examined)} jobs. Try the next page.<//>`;
   if (filter.size)
-    return html`<${Empty}>No matching messages. <a href=${to(['queues', name, 'messages'], { state })}>Show all</a><//>`;
+    return html`<${Empty}>No matching jobs. <a href=${to(['queues', name, 'messages'], { state })}>Show all</a><//>`;
   const texts = {
-    ready: managed ? 'No ready messages. Use “Send a message” to add one.' : 'No ready messages.',
-    delayed: 'No delayed messages.',
-    in_flight: 'No messages are in flight.',
-    dead: 'No dead letters. Messages appear here when they are buried or exhaust their retries.',
+    ready: managed ? 'No ready jobs. Use “Send a job” to add one.' : 'No ready jobs.',
+    delayed: 'No delayed jobs.',
+    in_flight: 'No jobs are in flight.',
+    dead: 'No dead letters. Jobs appear here when they are buried or exhaust their retries.',
   };
   const later = html` <a href=${to(['queues', name, 'messages'], { state: 'delayed' })}>Show pending retries</a>`;
-  return html`<${Empty}>${texts[state] ?? 'No messages.'}${state === 'dead' && managed && later}<//>`;
+  return html`<${Empty}>${texts[state] ?? 'No jobs.'}${state === 'dead' && managed && later}<//>`;
 }

@@ -1,10 +1,10 @@
 // The jobs of some queues, grouped by their class or task.
 
-import { request, at, problemOf } from '../api.js';
+import { request, at, now, problemOf } from '../api.js';
 import { brief } from '../errors.js';
 import { useLive } from '../live.js';
 import { failedAttemptsOfName } from '../outcomes.js';
-import { Act, Fault } from '../parts.js';
+import { Act, Fault, Moment } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { DASH, count, millis, span } from '../text.js';
@@ -27,6 +27,7 @@ const QUEUES_MAX = 200;
  * @property {string} label
  * @property {(row: Row) => number | null | undefined} value
  * @property {[string, string]} [link] The page and state that list these jobs.
+ * @property {string} [period] By default, the period that history covers.
  * @property {boolean} [needsHistory]
  * @property {boolean} [isOptional] Whether the column is hidden while all its values are zero.
  * @property {(value: number) => string} [format]
@@ -34,14 +35,20 @@ const QUEUES_MAX = 200;
 
 /** @type {Column[]} */
 const COLUMNS = [
-  { label: 'Ready', value: (row) => row.ready, link: ['messages', 'ready'] },
+  { label: 'Ready', period: 'now', value: (row) => row.ready, link: ['messages', 'ready'] },
   { label: 'Succeeded', value: (row) => row.done, link: ['search', 'done'], needsHistory: true },
-  { label: 'Failed jobs', value: (row) => row.failed_jobs, link: ['messages', 'failed'], needsHistory: true },
-  { label: 'Dead', value: (row) => row.dead, link: ['messages', 'dead'], isOptional: true },
+  {
+    label: 'Failed jobs',
+    period: 'unresolved',
+    value: (row) => row.failed_jobs,
+    link: ['messages', 'failed'],
+    needsHistory: true,
+  },
+  { label: 'Dead', period: 'now', value: (row) => row.dead, link: ['messages', 'dead'], isOptional: true },
   { label: 'Failed attempts', value: failedAttemptsOfName, needsHistory: true },
   { label: 'Postponed', value: (row) => row.postponed, needsHistory: true, isOptional: true },
-  { label: 'Median time', value: (row) => row.run_p50_ms, format: millis },
-  { label: '95th percentile', value: (row) => row.run_p95_ms, format: millis },
+  { label: 'Median run time', value: (row) => row.run_p50_ms, format: millis, needsHistory: true },
+  { label: '95th percentile', value: (row) => row.run_p95_ms, format: millis, needsHistory: true },
 ];
 
 /** The jobs that wait for an operator. @param {Row} row */
@@ -63,7 +70,7 @@ async function load(some, signal) {
       if (problemOf(error).status !== 404) throw error;
     }
   }
-  return { rows, scanned: queues.length, coversAll: !some && wanted.length === queues.length };
+  return { rows, at: now(), scanned: queues.length, coversAll: !some && wanted.length === queues.length };
 }
 
 /** @param {{queues: string[], total?: number}} props `total` is the number of queues that `queues` were chosen from. */
@@ -90,6 +97,7 @@ export function JobNames({ queues, total = 1 }) {
       html`<section class="block" aria-label="Jobs by name">
       <div class="title">
         <h2>Jobs by name</h2>
+        ${data && html`<small>counted <${Moment} at=${data.at} /></small>`}
         ${isPartial && html`<small>Covers ${count(data.scanned)} of ${count(total)} queues${!wantsAll && ': those that fail or are longest'}</small>`}
         ${isPartial && !wantsAll && html`<button type="button" class="small" onClick=${() => setWantsAll(true)}>Scan all queues</button>`}
         ${wantsAll && html`<button type="button" class="small" disabled=${!data} onClick=${again}>${data ? 'Scan again' : 'Scanning…'}</button>`}
@@ -106,26 +114,28 @@ export function JobNames({ queues, total = 1 }) {
 /** @param {{all: Row[]} & LineOptions} props */
 function Table({ all, ...options }) {
   const [order, setOrder] = useState(/** @type {Column | undefined} */ (undefined));
-  const rank = (/** @type {Row} */ row) => (order ? (order.value(row) ?? -1) : unresolved(row));
+  const rank = (/** @type {Row} */ row) => (order ? (order.value(row) ?? -1) : row.ready + unresolved(row));
   const [rows, more] = useShowMore(
     all.toSorted((a, b) => rank(b) - rank(a) || b.done - a.done),
     20,
   );
-  const columns = COLUMNS.filter(({ isOptional, value }) => !isOptional || all.some(value));
   const periods = all.flatMap(({ scan }) => scan.history_s ?? []);
   const [shortest, longest] = [span(Math.min(...periods), 1), span(Math.max(...periods), 1)];
+  const covered = `last ${shortest === longest ? longest : `${shortest} to ${longest}`}`;
+  const columns = COLUMNS.filter(({ needsHistory }) => !needsHistory || periods.length > 0)
+    .filter(({ isOptional, value }) => !isOptional || all.some(value))
+    .map((column) => ({ period: covered, ...column }));
   const heading = (
     /** @type {Column} */ column,
-  ) => html`<th scope="col" class="number" aria-sort=${column === order ? 'descending' : undefined}>
-    <button type="button" class="sort" onClick=${() => setOrder(column)}>${column.label}</button></th>`;
-  return html`<table class="list names">
+  ) => html`<th scope="col" class="number" aria-sort=${column.label === order?.label ? 'descending' : undefined}>
+    <button type="button" class="sort" onClick=${() => setOrder(column)}>${column.label}</button> <small>${column.period}</small></th>`;
+  return html`<div class="scrolls"><table class="list names">
       <thead><tr><th scope="col">Job</th>${columns.map(heading)}<th scope="col"><span class="hidden">Actions</span></th></tr></thead>
       <tbody>${rows.map((row) => html`<${Line} key=${`${row.queue} ${row.name}`} row=${row} columns=${columns} ...${options} />`)}</tbody>
-    </table>
+    </table></div>
     <p class="pages">
       ${more}
       <small>
-        ${periods.length > 0 && `Attempts and times cover the last ${shortest === longest ? longest : `${shortest} to ${longest}`}. `}
         ${periods.length < all.length && 'Plain tubes and queues without history have no attempts and times. '}
         ${all.some(({ scan }) => scan.at_least || scan.other_names) && 'A scan stopped at its limit, so the table is incomplete.'}
       </small>
@@ -135,23 +145,23 @@ function Table({ all, ...options }) {
 /** @param {{row: Row, columns: Column[]} & LineOptions} props */
 function Line({ row, columns, showsQueue, open, close }) {
   const { queue, name, last_error: last, scan } = row;
-  const cell = (/** @type {Column} */ { label, value, link, needsHistory, format = count }) => {
+  const cell = (/** @type {Column} */ { label, period, value, link, needsHistory, format = count }) => {
     const number = needsHistory && scan.history_s === undefined ? undefined : value(row);
     const text = typeof number === 'number' ? format(number) : DASH;
     const [page, state = ''] = link ?? [];
     const tone = !number ? 'nothing' : state === 'failed' ? 'error' : '';
-    return html`<td class=${`number ${tone}`} data-label=${label.toLowerCase()}>
+    return html`<td class=${`number ${tone}`} data-label=${label.toLowerCase()} data-period=${period}>
       ${number && page ? html`<a href=${to(['queues', queue, page], { state, name })}>${text}</a>` : text}
     </td>`;
   };
   const plan = { queue, verb: 'retry', filter: new URLSearchParams({ name }) };
   const retryDead = () => open(html`<${Change} plan=${{ ...plan, state: 'dead' }} closed=${close} />`);
   const retryFailed = () => open(html`<${Resolve} plan=${plan} closed=${close} />`);
-  return html`<tr class=${unresolved(row) ? undefined : 'settled'}>
+  return html`<tr>
     <th scope="row">
       <a href=${to(['queues', queue, 'search'], { name })}>${name}</a>
       ${showsQueue && html` <a class="tag" href=${to(['queues', queue])}>${queue}</a>`}
-      ${last && html`<a class="error" href=${to(['queues', queue, 'messages', last.id])} title=${last.error}>${brief(last.error) || 'no error text'}</a>`}
+      ${last && unresolved(row) > 0 && html`<a class="error" href=${to(['queues', queue, 'messages', last.id])} title=${last.error}>${brief(last.error) || 'no error text'}</a>`}
     </th>
     ${columns.map(cell)}
     <td class="actions">

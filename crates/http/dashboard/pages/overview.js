@@ -1,75 +1,132 @@
-// The first page: what needs attention, throughput, recent failures and the longest queues.
+// The first page: what needs attention, and the length, workers and wait of each queue. Job names
+// and throughput follow.
 
-import { request } from '../api.js';
+import { at, request } from '../api.js';
 import { useLive } from '../live.js';
-import { failedAttemptsLastHour } from '../outcomes.js';
-import { Command, Fault, Missing, Moment, Tile } from '../parts.js';
-import { brief } from '../errors.js';
+import { Command, Fault, Missing, Tile } from '../parts.js';
 import { to } from '../route.js';
-import { count, plural, rate } from '../text.js';
-import { html, useRef, useState } from '../ui.js';
-import { loadTrend } from './activity.js';
+import { DASH, count, plural } from '../text.js';
+import { html, useState } from '../ui.js';
+import { loadTrend, sum } from './activity.js';
 import { Throughput } from './chart.js';
 import { clusterConcerns, useScheduleConcerns } from './health.js';
-import { MemoryTile } from './memory.js';
 import { ByName, FindForm, QueueTable } from './queue_table.js';
-import { Attention, backlog, failuresLink, isSettled } from './status.js';
+import { Attention, backlog, showsFailedJobs, useAttention } from './status.js';
 
+/** @typedef {import('../types.js').Cluster} Cluster */
 /** @typedef {import('../types.js').Queues} Queues */
+/** @typedef {import('../types.js').Summary} Summary */
 /** @typedef {import('./activity.js').Activity} Activity */
 
 const QUEUES_SHOWN = 10;
-const FAILURES_SHOWN = 5;
 
-/** The send rate is averaged over this many responses: a minute at one every 2 s. */
-const SAMPLES = 30;
+/** Statistics take a request for each queue, so they are refreshed less often than the list. */
+const STATS_REFRESH_MS = 15_000;
 
-/** @param {{activity?: Activity, cluster?: import('../types.js').Cluster, Names?: unknown}} props `Names` is loaded later. */
-export function OverviewPage({ activity, cluster, Names }) {
-  const samples = useRef(/** @type {{at: number, sent: number}[]} */ ([]));
-  const { data, problem, again } = useLive(async (stop) => {
-    const found = /** @type {Queues} */ (
-      await request('GET', `/queues?sort=backlog&limit=${QUEUES_SHOWN}`, { signal: stop })
-    );
-    samples.current = [...samples.current.slice(1 - SAMPLES), { at: Date.now(), sent: found.totals.sent }];
-    return found;
-  }, 'overview');
+/** @param {{activity?: Activity, cluster?: Cluster, isClusterStale: boolean, Names?: unknown}} props `Names` is loaded later. */
+export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
+  const { data, problem, again } = useLive(
+    (signal) =>
+      /** @type {Promise<Queues>} */ (request('GET', `/queues?sort=backlog&limit=${QUEUES_SHOWN}`, { signal })),
+    'overview',
+  );
+  const attention = useAttention();
+  const others = useScheduleConcerns();
+  const queues = data ? chooseQueues(attention.data?.queues ?? [], data.queues) : [];
+  const stats = useStats(queues);
   const totals = data?.totals;
-  const dead = totals && totals.buried + (totals.ready_dead_letters ?? 0);
-  const notable = [...new Set([...(activity?.failing ?? []), ...(data?.queues ?? [])].map(({ name }) => name))]
+  const isPartial = queues.length < (totals?.queues ?? 0);
+  const mayHaveFailedJobs = isPartial || [...stats.values()].some(({ queue }) => showsFailedJobs(queue));
+  const notable = [...new Set([...(activity?.failing ?? []), ...queues].map(({ name }) => name))]
     .slice(0, QUEUES_SHOWN)
     .sort();
-  const others = useScheduleConcerns();
+  const failure = problem ?? attention.problem;
   return html`<div class="title"><h1>Overview</h1><${FindForm} /></div>
-    <${Fault} problem=${problem} again=${again} />
+    <${Fault} problem=${failure} again=${problem ? again : attention.again} />
     <${Missing} shards=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
-    <${Attention} nodes=${clusterConcerns(cluster)} others=${others} />
+    <${Attention} data=${attention.data} nodes=${clusterConcerns(cluster)} others=${others}>
+      <${Verdict} list=${attention.data && data} hasFailed=${Boolean(failure)} cluster=${isClusterStale ? undefined : cluster} />
+    <//>
     ${totals?.sent === 0 && html`<${First} />`}
-    <ul class="tiles">
-      <${Tile} label="ready" value=${count(totals && backlog(totals))} hint="Waiting for a worker" />
-      <${Tile} label="delayed" value=${count(totals?.delayed)} hint="Scheduled for later delivery" />
-      <${Tile} label="in flight" value=${count(totals?.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
-      <${Tile} label="failed jobs" value=${count(totals?.failed_jobs)} href=${to(['failed'])} tone=${totals?.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and unresolved. Plain tubes are not counted." />
-      ${Boolean(totals?.expired_failed_jobs) && html`<${Tile} label="expired failed jobs" value=${count(totals?.expired_failed_jobs)} href=${to(['failed'])} tone="bad" />`}
-      <${Tile} label="dead letters" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
-      <${Tile} label="sent per second" value=${rate(sendRate(samples.current))} hint="Queues and plain tubes, over at most a minute" />
-      <${MemoryTile} cluster=${cluster} />
-    </ul>
-    <div class="panels"><${Trend} activity=${activity} /><${Failures} activity=${activity} /></div>
-    <div>${Names && data && activity && html`<${Names} queues=${notable} total=${data.totals.queues} />`}</div>
     ${
-      data &&
-      html`<div class="title block"><h2>Longest queues</h2><a class="end" href=${to(['queues'])}>All queues and tubes (${count(data.totals.queues)})</a></div>
-      <${QueueTable} queues=${data.queues.toSorted((a, b) => backlog(b) - backlog(a))} />`
-    }`;
+      totals &&
+      html`<${Tiles} totals=${totals} trend=${activity?.trend} mayHaveFailedJobs=${mayHaveFailedJobs} />
+      <section aria-label="Queues">
+        <${QueueTable} queues=${queues.map((queue) => ({ ...queue, wait: stats.get(queue.name)?.wait }))} />
+        ${isPartial && html`<p class="pages"><small>These queues need attention or are longest. <a href=${to(['queues'])}>Show all ${count(totals.queues)}</a></small></p>`}
+      </section>`
+    }
+    <div>${Names && totals && activity && html`<${Names} queues=${notable} total=${totals.queues} />`}</div>
+    <${Trend} activity=${activity} />`;
 }
 
-/** Messages sent per second; undefined without enough samples. @param {{at: number, sent: number}[]} samples */
-function sendRate(samples) {
-  const [first, last] = [samples[0], samples.at(-1)];
-  if (!first || !last || last.at - first.at < 1_000 || last.sent < first.sent) return undefined;
-  return ((last.sent - first.sent) * 1_000) / (last.at - first.at);
+/**
+ * Queues that need attention come first. The others are sorted by name, so that they keep their
+ * places while their counts change.
+ * @param {Summary[]} troubled
+ * @param {Summary[]} longest
+ */
+function chooseQueues(troubled, longest) {
+  const candidates = [...troubled.slice(0, QUEUES_SHOWN / 2), ...longest];
+  const rank = (/** @type {Summary} */ queue) =>
+    troubled.some(({ name }) => name === queue.name) ? backlog(queue) : -1;
+  return [...new Map(candidates.map((queue) => [queue.name, queue])).values()]
+    .slice(0, QUEUES_SHOWN)
+    .sort((a, b) => rank(b) - rank(a) || a.name.localeCompare(b.name));
+}
+
+/**
+ * Polls the statistics of managed queues. A queue whose request fails has no entry.
+ * @param {Summary[]} queues
+ * @returns {Map<string, import('../types.js').Stats>}
+ */
+function useStats(queues) {
+  const managed = queues.filter((queue) => queue.managed);
+  const load = (/** @type {AbortSignal} */ signal) =>
+    Promise.allSettled(managed.map(async ({ name }) => request('GET', at`/queues/${name}/stats`, { signal })));
+  const { data = [] } = useLive(load, managed.length > 0 ? 'some' : 'none', { every: STATS_REFRESH_MS });
+  return new Map(
+    data.flatMap((result) => (result.status === 'fulfilled' ? [[result.value.queue.name, result.value]] : [])),
+  );
+}
+
+/**
+ * Shown while no concern is known. It is green only if both queues and nodes have been checked.
+ * @param {{list?: Queues, hasFailed: boolean, cluster?: Cluster}} props
+ */
+function Verdict({ list, hasFailed, cluster }) {
+  const box = (/** @type {string} */ tone, /** @type {string} */ title, detail = '') =>
+    html`<p class=${`health verdict ${tone}`}><strong>${title}</strong> ${detail}</p>`;
+  if (hasFailed || list?.silent_groups || list?.queues.some((queue) => !queue.status))
+    return box('neutral', 'The status of the queues is unknown.');
+  if (!list) return box('neutral', 'Checking the queues…');
+  const { queues, totals } = list;
+  const areNodesKnown = Boolean(cluster?.ready && cluster.leader);
+  const hasNoWorkers = queues.length === totals.queues && queues.every((queue) => queue.workers === 0);
+  const caveats = [
+    !areNodesKnown && 'The status of the nodes is unknown.',
+    hasNoWorkers && 'No workers are connected.',
+    totals.failed_jobs && `Still unresolved: ${plural(totals.failed_jobs, 'failed job')}.`,
+  ].filter(Boolean);
+  const scope = queues.some((queue) => !queue.managed) ? ['Plain tubes record no failures.'] : [];
+  const title = areNodesKnown ? 'No queue or node needs attention.' : 'No queue needs attention.';
+  return box(caveats.length > 0 ? 'neutral' : 'good', title, [...caveats, ...scope].join(' '));
+}
+
+/** @param {{totals: import('../types.js').Totals, trend?: Queues, mayHaveFailedJobs: boolean}} props */
+function Tiles({ totals, trend, mayHaveFailedJobs }) {
+  const { failed_jobs: failed, expired_failed_jobs: expired } = totals;
+  const dead = totals.buried + (totals.ready_dead_letters ?? 0);
+  const sent = trend?.series && !trend.silent_groups ? count(sum(trend.series, 'sent')) : DASH;
+  return html`<ul class="tiles totals">
+    <${Tile} label="ready now" value=${count(backlog(totals))} hint="Waiting for a worker" />
+    <${Tile} label="in flight now" value=${count(totals.in_flight)} href=${to(['busy'])} hint="Being processed by workers" />
+    <${Tile} label="sent in the last hour" value=${sent} />
+    ${(mayHaveFailedJobs || Boolean(failed)) && html`<${Tile} label="failed jobs, unresolved" value=${count(failed)} href=${to(['failed'])} tone=${failed ? 'bad' : ''} hint="Given up by their framework. Only queues with history count them." />`}
+    ${Boolean(expired) && html`<${Tile} label="expired failed jobs" value=${count(expired)} href=${to(['failed'])} tone="bad" />`}
+    ${dead > 0 && html`<${Tile} label="dead letters now" value=${count(dead)} href=${to(['search'], { state: 'dead' })} tone="warn" hint="Buried, or in a dead-letter queue" />`}
+  </ul>`;
 }
 
 /** @param {{activity?: Activity}} props */
@@ -80,7 +137,7 @@ function Trend({ activity }) {
   });
   const trend = range === '1h' ? activity?.trend : longer.data;
   const missing = trend?.silent_groups ?? [];
-  return html`<div>
+  return html`<div class="block">
     <${Throughput} series=${trend?.series} range=${range} setRange=${setRange} />
     <${Fault} problem=${longer.problem} again=${longer.again} />
     <small>${activity && !activity.trend && 'This node runs an earlier release, which has no chart of all queues.'}
@@ -88,44 +145,13 @@ function Trend({ activity }) {
   </div>`;
 }
 
-/** The latest failure of each queue, newest first. @param {{activity?: Activity}} props */
-function Failures({ activity }) {
-  const failing = activity?.failing ?? [];
-  return html`<section class="failures" aria-label="Recent failures">
-    <div class="title">
-      <h2>Recent failures</h2>
-      ${failing.length > FAILURES_SHOWN && html`<a class="end" href=${to(['queues'], { sort: 'failures' })}>More queues</a>`}
-    </div>
-    <ul>
-      ${activity && failing.length === 0 && html`<li class="quiet">No failure was recorded in the last hour. Plain tubes record none.</li>`}
-      ${failing.slice(0, FAILURES_SHOWN).map((queue) => {
-        const { name, last_failure: last } = queue;
-        const attempts = failedAttemptsLastHour(queue);
-        const summary = queue.failed_jobs
-          ? plural(queue.failed_jobs, 'failed job')
-          : attempts
-            ? `${plural(attempts, 'failed attempt')} in 1 h`
-            : '';
-        return html`<li key=${name} class=${isSettled(queue) ? 'settled' : undefined}>
-          <div class="line">
-            <a href=${failuresLink(queue)}>${name}</a>
-            <small>${summary}</small>
-            ${last && html`<small class="end"><${Moment} at=${last.at} /></small>`}
-          </div>
-          ${last && html`<div class="line"><a class="error" href=${to(['queues', name, 'messages', last.message_id])} title=${last.error}>${brief(last.error) || 'no error text'}</a></div>`}
-        </li>`;
-      })}
-    </ul>
-  </section>`;
-}
-
 /** Shown until the first message is sent. */
 function First() {
   const url = new URL('v1/queues/example', location.href.split('#')[0]).href;
   return html`<section class="empty">
-    <h2>No messages yet</h2>
+    <h2>No jobs yet</h2>
     <p>Put a job with any beanstalkd client (port 11300 by default), and its tube appears here. Or create a
-      managed queue, which retries a failed message and then keeps it as a dead letter, and send it a message:</p>
+      managed queue, which retries a failed job and then keeps it as a dead letter, and send it a job:</p>
     <${Command} text=${`curl -X PUT ${url} -H 'content-type: application/json' -d '{"exhausted": "bury"}'\ncurl ${url}/messages -H 'content-type: application/json' -d '{"body": {"to": "ann"}}'`} />
   </section>`;
 }

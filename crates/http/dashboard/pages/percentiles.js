@@ -20,7 +20,7 @@ export function Percentiles({ wait, run }) {
     <table class="figures">
       <thead><tr><th scope="col">Time</th><th scope="col" class="number">Median</th><th scope="col" class="number">95th percentile</th></tr></thead>
       <tbody>
-        <${Row} label="Wait" times=${wait} hint="From when a message is due until its first delivery" />
+        <${Row} label="Wait" times=${wait} hint="From when a job is due until its first delivery" />
         <${Row} label="Run" times=${run} hint="From a delivery until it completes, fails or times out" />
       </tbody>
     </table>`;

@@ -3,7 +3,7 @@
 import { request, at, problemOf } from '../api.js';
 import { BriefError, brief } from '../errors.js';
 import { useLive } from '../live.js';
-import { Act, Dialog, Fault, Field, Moment, Tile, notify } from '../parts.js';
+import { Act, Dialog, Fault, Field, Moment, Tile, notify, withCode } from '../parts.js';
 import { route, to } from '../route.js';
 import { bytes, count, pauseLeft, span } from '../text.js';
 import { html, useState } from '../ui.js';
@@ -20,7 +20,17 @@ import { setPaused } from './queue_table.js';
 import { SearchPage } from './search.js';
 import { Send } from './send.js';
 import { Plain, SettingsPage } from './settings_form.js';
-import { StatusTag, backlog, deadLetters, isSettled, tone, workerCount } from './status.js';
+import {
+  StatusTag,
+  backlog,
+  deadLetters,
+  isSettled,
+  longestWait,
+  showsDeadLetters,
+  showsFailedJobs,
+  tone,
+  workerCount,
+} from './status.js';
 import { WorkersPage } from './workers.js';
 
 /** @typedef {import('../types.js').Stats} Stats */
@@ -47,7 +57,7 @@ export function QueuePage({ name, rest, cluster }) {
       problem?.code === 'queue_not_found' && !queue
         ? html`<${Fault} problem=${problem} again=${again} />`
         : html`<nav class="tabs" aria-label=${name}>
-          ${tab('', 'Overview')}${tab('messages', 'Messages', { state: firstState })}${tab('search', 'Search')}
+          ${tab('', 'Overview')}${tab('messages', 'Jobs', { state: firstState })}${tab('search', 'Search')}
           ${tab('workers', 'Workers')}${queue?.managed && tab('keys', 'Keys')}${tab('settings', 'Settings')}
         </nav>
         <${Fault} problem=${problem} again=${again} />
@@ -86,7 +96,7 @@ function Heading({ name, queue, again }) {
       ${
         queue &&
         html`<span class="buttons">
-        <${Act} needs="produce" does=${() => setOpen('send')}>Send a message<//>
+        <${Act} needs="produce" does=${() => setOpen('send')}>Send a job<//>
         ${isPaused ? html`<${Act} does=${resume}>Resume<//>` : html`<${Act} does=${() => setOpen('pause')}>Pause<//>`}
       </span>`
       }
@@ -105,20 +115,20 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
   </dl>`;
   const lost = (/** @type {'dropped' | 'expired'} */ state, /** @type {string} */ hint) =>
     Boolean(totals?.[state]) &&
-    html`<${Tile} label=${`${state} in all`} value=${count(totals?.[state])} tone="bad" hint=${hint} href=${settings?.history_s && to(['queues', name, 'search'], { state })} />`;
+    html`<${Tile} label=${`${state} since creation`} value=${count(totals?.[state])} tone="bad" hint=${hint} href=${settings?.history_s && to(['queues', name, 'search'], { state })} />`;
   const keysLink = status?.flooding_key && html` <a href=${to(['queues', name, 'keys'])}>Show keys</a>`;
-  return html`${status && html`<p class=${`health ${tone(status)}`}>${brief(status.detail, Infinity)}${keysLink}</p>`}
+  return html`${status && html`<p class=${`health ${tone(status)}`}>${withCode(brief(status.detail, Infinity))}${keysLink}</p>`}
     <ul class="tiles">
       ${lost('dropped', 'Discarded after their last failure, since the queue was created')}
       ${lost('expired', 'Discarded by retention, since the queue was created')}
-      <${Tile} label="ready" value=${count(backlog(queue))} href=${inState('ready')} hint="Waiting for a worker" />
-      <${Tile} label="delayed" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
-      <${Tile} label="in flight" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
-      ${queue.managed && html`<${Tile} label="failed jobs" value=${count(queue.failed_jobs)} href=${inState('failed')} tone=${queue.failed_jobs ? 'bad' : ''} hint="Given up by their framework, and unresolved" />`}
+      <${Tile} label="ready now" value=${count(backlog(queue))} href=${inState('ready')} hint="Waiting for a worker" />
+      <${Tile} label="workers now" value=${workerCount(queue)} hint="Waiting, polling or working, on all nodes" />
+      <${Tile} label="longest wait now" value=${span(longestWait(queue))} hint="How long a ready job has been waiting" />
+      <${Tile} label="delayed now" value=${count(queue.delayed)} href=${inState('delayed')} hint="Scheduled for later delivery" />
+      <${Tile} label="in flight now" value=${count(queue.in_flight)} href=${inState('in_flight')} hint="Being processed by workers" />
+      ${showsFailedJobs(queue) && html`<${Tile} label="failed jobs, unresolved" value=${count(queue.failed_jobs)} href=${inState('failed')} tone=${queue.failed_jobs ? 'bad' : ''} hint="Given up by their framework" />`}
       ${Boolean(queue.expired_failed_jobs) && html`<${Tile} label="expired failed jobs" value=${count(queue.expired_failed_jobs)} href=${inState('failed')} tone="bad" />`}
-      <${Tile} label="dead letters" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />
-      <${Tile} label="longest wait" value=${span(backlog(queue) ? queue.oldest_age_s : null)} hint="How long a ready message has been waiting" />
-      <${Tile} label="workers" value=${workerCount(queue)} hint="Waiting, polling or working, on all nodes" />
+      ${showsDeadLetters(queue) && html`<${Tile} label="dead letters now" value=${count(dead)} href=${inState('dead')} tone=${dead ? 'warn' : ''} hint="Buried, or in a dead-letter queue" />`}
     </ul>
     ${
       last &&
@@ -128,7 +138,7 @@ function Overview({ stats: { queue, totals, per_minute: rates, wait, run }, agai
     <${ConsumerLine} queue=${queue} />
     ${
       settings?.dead_letter_queue &&
-      html`<p>Messages that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
+      html`<p>Jobs that exhaust their retries move to <a href=${to(['queues', settings.dead_letter_queue])}>${settings.dead_letter_queue}</a>.${' '}
       <a href=${inState('dead')}>View dead letters</a></p>`
     }
     <${JobNames} key=${queue.managed} queues=${[name]} />
@@ -157,7 +167,7 @@ function Pause({ name, close }) {
   };
   return html`<${Dialog} title=${`Pause ${name}`} close=${close}>
     <form onSubmit=${pause}>
-      <p>A paused queue accepts messages but delivers none. Messages in flight are unaffected.</p>
+      <p>A paused queue accepts jobs but delivers none. Jobs in flight are unaffected.</p>
       <${Field} label="Duration" hint="Such as 15 min. Leave empty to pause until resumed.">
         <input ...${DURATION_INPUT} autofocus value=${duration}
           onInput=${(/** @type {any} */ event) => setDuration(event.target.value)} />

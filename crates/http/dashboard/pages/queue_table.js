@@ -4,9 +4,9 @@ import { request, at, problemOf } from '../api.js';
 import { failedAttemptsLastHour } from '../outcomes.js';
 import { Act, Field, notify } from '../parts.js';
 import { go, to } from '../route.js';
-import { count, pauseLeft, span } from '../text.js';
+import { count, millis, pauseLeft, span } from '../text.js';
 import { html, useState } from '../ui.js';
-import { StatusTag, backlog, deadLetters, failuresLink, workerCount } from './status.js';
+import { StatusTag, backlog, deadLetters, failuresLink, longestWait, workerCount } from './status.js';
 
 /** @typedef {import('../types.js').Summary} Summary */
 
@@ -16,7 +16,7 @@ import { StatusTag, backlog, deadLetters, failuresLink, workerCount } from './st
  */
 export async function setPaused(name, pause) {
   await request('POST', pause ? at`/queues/${name}/pause` : at`/queues/${name}/resume`);
-  notify(pause ? `Paused ${name}: it accepts messages but delivers none` : `Resumed ${name}`);
+  notify(pause ? `Paused ${name}: it accepts jobs but delivers none` : `Resumed ${name}`);
 }
 
 /** For a token that can read some queues but not list them. */
@@ -48,84 +48,163 @@ export function FindForm() {
     go(ID.test(text) ? to(['messages', text]) : to(['find'], { q: text }));
   };
   return html`<form class="lookup end" onSubmit=${open}>
-    <input name="message" required aria-label="Message ID, UUID, queue, error or text" placeholder="ID, queue, error or text" size="20" maxlength="1000" aria-keyshortcuts="/" />
+    <input name="message" required aria-label="Job ID, UUID, queue, error or text" placeholder="ID, queue, error or text" size="20" maxlength="1000" aria-keyshortcuts="/" />
     <button>Find</button>
   </form>`;
 }
 
+/** @typedef {Summary & {wait?: import('../types.js').Percentiles}} Row */
+
 /**
- * @param {{queues: Summary[], again?: () => void}} props `again` reloads the list. Without it, rows
- * have no pause button, which is safer in a table whose rows change places.
+ * @typedef {object} Column
+ * @property {string} label
+ * @property {string} period
+ * @property {(queue: Row) => number | null | undefined} value
+ * @property {(queue: Row) => string} [text] By default, the value is shown as a count.
+ * @property {(queue: Row) => string} [link]
+ * @property {(queue: Row) => unknown} [isAlarming]
+ * @property {(queue: Row) => unknown} [isNeeded] The column is hidden unless a queue needs it.
+ */
+
+/** @param {string} state */
+const inState = (state) => (/** @type {Row} */ queue) => to(['queues', queue.name, 'messages'], { state });
+
+/** @param {string[]} codes */
+const hasProblem =
+  (...codes) =>
+  (/** @type {Row} */ { status }) =>
+    status?.needs_attention && codes.includes(status.code);
+
+/**
+ * A count that plain tubes lack. It is hidden only while it is known to be zero in all other queues.
+ * @param {Column['value']} value
+ * @returns {Pick<Column, 'value' | 'isNeeded'>}
+ */
+const managedCount = (value) => ({
+  value: (queue) => (queue.managed ? value(queue) : undefined),
+  isNeeded: (queue) => queue.managed && value(queue) !== 0,
+});
+
+/** In a queue that needs attention, a wait of at least this long is highlighted. */
+const LONG_WAIT_S = 10;
+
+/** @type {Column[]} */
+const COLUMNS = [
+  {
+    label: 'Ready',
+    period: 'now',
+    value: backlog,
+    link: inState('ready'),
+    isAlarming: hasProblem('flooded', 'backlog_growing'),
+  },
+  {
+    label: 'Workers',
+    period: 'now',
+    value: (queue) => queue.workers ?? (queue.workers_found || null),
+    text: workerCount,
+    link: (queue) => to(['queues', queue.name, 'workers']),
+    isAlarming: (queue) => queue.status?.needs_attention && queue.workers === 0 && backlog(queue) > 0,
+  },
+  {
+    label: 'Longest wait',
+    period: 'now',
+    value: longestWait,
+    text: (queue) => span(longestWait(queue)),
+    isAlarming: (queue) => queue.status?.needs_attention && (longestWait(queue) ?? 0) >= LONG_WAIT_S,
+  },
+  {
+    label: 'Median wait',
+    period: 'last 5–10 min',
+    value: (queue) => queue.wait?.p50_ms,
+    text: (queue) => millis(queue.wait?.p50_ms),
+    isNeeded: (queue) => queue.wait,
+  },
+  { label: 'In flight', period: 'now', value: (queue) => queue.in_flight, link: inState('in_flight') },
+  { label: 'Delayed', period: 'now', value: (queue) => queue.delayed, link: inState('delayed') },
+  {
+    label: 'Failed jobs',
+    period: 'unresolved',
+    ...managedCount((queue) => queue.failed_jobs),
+    link: inState('failed'),
+    isAlarming: (queue) => queue.failed_jobs,
+  },
+  {
+    label: 'Expired failed jobs',
+    period: 'unresolved',
+    ...managedCount((queue) => queue.expired_failed_jobs),
+    link: inState('failed'),
+    isAlarming: (queue) => queue.expired_failed_jobs,
+  },
+  { label: 'Dead', period: 'now', value: deadLetters, link: inState('dead'), isNeeded: deadLetters },
+  { label: 'Failed attempts', period: 'last hour', ...managedCount(failedAttemptsLastHour), link: failuresLink },
+  {
+    label: 'Dropped',
+    period: 'last hour',
+    ...managedCount((queue) => queue.dropped_last_hour),
+    link: (queue) => to(['queues', queue.name]),
+    isAlarming: (queue) => queue.dropped_last_hour,
+  },
+];
+
+/** A phone shows the first this many columns even where they are zero. */
+const STEADY_COLUMNS = 3;
+
+/**
+ * @param {{queues: Row[], again?: () => void}} props `again` reloads the list. Without it, rows
+ * have no actions, which is safer in a table whose rows change places.
  */
 export function QueueTable({ queues, again }) {
-  return html`<table class="list queues">
+  const columns = COLUMNS.filter(({ isNeeded }) => !isNeeded || queues.some(isNeeded));
+  const row = (/** @type {Row} */ queue) => html`<tr key=${queue.name}>
+    <th scope="row">
+      <a href=${to(['queues', queue.name])}>${queue.name}</a>
+      ${!queue.managed && html` <span class="tag" title="A plain beanstalkd tube, which records no failures">tube</span>`}
+      ${queue.pause_left_s > 0 && html` <span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
+      <${StatusTag} status=${queue.status} />
+    </th>
+    ${columns.map((column, i) => html`<${Cell} key=${column.label} queue=${queue} column=${column} isSteady=${i < STEADY_COLUMNS} />`)}
+    ${again && html`<${Actions} queue=${queue} again=${again} />`}
+  </tr>`;
+  return html`<div class="scrolls"><table class="list queues">
     <thead>
       <tr>
-        <th scope="col">Name</th>
-        <th scope="col" class="number">Ready</th>
-        <th scope="col" class="number">Delayed</th>
-        <th scope="col" class="number">In flight</th>
-        <th scope="col" class="number">Failed jobs</th>
-        <th scope="col" class="number">Dead</th>
-        <th scope="col" class="number">Failed attempts <br />in 1 h</th>
-        <th scope="col" class="number">Dropped <br />in 1 h</th>
-        <th scope="col" class="number">Workers</th>
-        <th scope="col" class="number">Longest wait</th>
-        <th scope="col"><span class="hidden">Actions</span></th>
+        <th scope="col">Queue</th>
+        ${columns.map(({ label, period }) => html`<th scope="col" class="number">${label} <small>${period}</small></th>`)}
+        ${again && html`<th scope="col"><span class="hidden">Actions</span></th>`}
       </tr>
     </thead>
-    <tbody>${queues.map((queue) => html`<${Row} key=${queue.name} queue=${queue} again=${again} />`)}</tbody>
-  </table>`;
+    <tbody>${queues.map(row)}</tbody>
+  </table></div>
+  ${queues.some((queue) => typeof queue.workers !== 'number') && html`<small>Not all workers could be counted. A dash means unknown, and + marks a lower bound.</small>`}`;
 }
 
-/** @param {{queue: Summary, again?: () => void}} props */
-function Row({ queue, again }) {
-  const { name, dropped_last_hour: dropped, expired_failed_jobs: expired } = queue;
-  const failures = failedAttemptsLastHour(queue);
-  const failedJobs = queue.managed ? queue.failed_jobs : undefined;
+/** @param {{queue: Row, column: Column, isSteady: boolean}} props */
+function Cell({ queue, column: { label, period, value, text, link, isAlarming }, isSteady }) {
+  const number = value(queue);
+  const shown = text?.(queue) ?? count(number);
+  const emptyTone = isSteady || number !== 0 ? 'quiet' : 'nothing';
+  const tone = isAlarming?.(queue) ? 'error' : number ? '' : emptyTone;
+  return html`<td class=${`number ${tone}`} data-label=${label.toLowerCase()} data-period=${period}>
+    ${number && link ? html`<a href=${link(queue)}>${shown}</a>` : shown}
+  </td>`;
+}
+
+/** @param {{queue: Summary, again: () => void}} props */
+function Actions({ queue, again }) {
+  const { name } = queue;
   const isPaused = queue.pause_left_s > 0;
-  const inState = (/** @type {string} */ state) => to(['queues', name, 'messages'], { state });
   const toggle = async () => {
     try {
       await setPaused(name, !isPaused);
     } catch (error) {
       notify(`${problemOf(error).title}. ${problemOf(error).detail}`);
     }
-    again?.();
+    again();
   };
-  const number = (/** @type {string} */ label, /** @type {number} */ value, /** @type {string} */ state) =>
-    html`<td class=${value ? 'number' : 'number nothing'} data-label=${label}>${value ? html`<a href=${inState(state)}>${count(value)}</a>` : '0'}</td>`;
-  return html`<tr>
-    <th scope="row">
-      <a href=${to(['queues', name])}>${name}</a>
-      ${!queue.managed && html` <span class="tag" title="A plain beanstalkd tube, without a queue policy">tube</span>`}
-      ${isPaused && html` <span class="tag warn">${pauseLeft(queue.pause_left_s)}</span>`}
-      <${StatusTag} status=${queue.status} />
-    </th>
-    ${number('ready', backlog(queue), 'ready')}
-    ${number('delayed', queue.delayed, 'delayed')}
-    ${number('in flight', queue.in_flight, 'in_flight')}
-    <td class=${`number ${failedJobs || expired ? 'error' : 'nothing'}`} data-label="failed jobs">
-      ${failedJobs ? html`<a href=${inState('failed')}>${count(failedJobs)}</a>` : count(failedJobs)}
-      ${Boolean(expired) && html` + <a href=${inState('failed')}>${count(expired)} expired</a>`}
-    </td>
-    ${number('dead', deadLetters(queue), 'dead')}
-    <td class=${`number ${failures ? '' : 'nothing'}`} data-label="failed attempts" title="Failed attempts in the last hour">
-      ${failures ? html`<a href=${failuresLink(queue)}>${count(failures)}</a>` : count(failures)}
-    </td>
-    <td class=${`number ${dropped ? 'error' : 'nothing'}`} data-label="dropped" title="Messages dropped in the last hour">
-      ${dropped ? html`<a href=${to(['queues', name])}>${count(dropped)}</a>` : count(dropped)}
-    </td>
-    <td class="number" data-label="workers">${workerCount(queue)}</td>
-    <td class=${backlog(queue) ? 'number' : 'number nothing'} data-label="longest wait">${span(backlog(queue) ? queue.oldest_age_s : null)}</td>
-    <td class="actions">
-      <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
-      ${
-        again &&
-        html`<${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting messages'}>
-        ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
-      <//>`
-      }
-    </td>
-  </tr>`;
+  return html`<td class="actions">
+    <a href=${to(['queues', name, 'search'])} aria-label=${`Search ${name}`}>Search</a>
+    <${Act} kind="small" queue=${name} does=${toggle} hint=${isPaused ? 'Resume delivery' : 'Stop delivery, but keep accepting jobs'}>
+      ${isPaused ? 'Resume' : 'Pause'}<span class="hidden"> ${name}</span>
+    <//>
+  </td>`;
 }

@@ -9,7 +9,7 @@ import { count } from '../text.js';
 import { html, useState } from '../ui.js';
 import { NewQueue } from './new_queue.js';
 import { ByName, FindForm, QueueTable } from './queue_table.js';
-import { Attention, backlog, hasName } from './status.js';
+import { Attention, backlog, hasName, useAttention } from './status.js';
 
 /** @typedef {import('../types.js').Queues} Queues */
 /** @typedef {import('../types.js').Summary} Summary */
@@ -68,6 +68,7 @@ export function QueuesPage() {
   const { data, problem, again } = useLive((stop) => loadQueues(query, stop), route.value.query.toString(), {
     every: name ? 5_000 : 2_000,
   });
+  const attention = useAttention(prefix);
   // Earlier releases refuse this order, and count no failed jobs.
   const offersFailedJobs = sort === 'failed_jobs' || Boolean(data?.totals.failed_jobs);
   const sorts = offersFailedJobs ? { ...SORTS, failed_jobs: 'most failed jobs first' } : SORTS;
@@ -78,7 +79,7 @@ export function QueuesPage() {
       <${Act} kind="first" does=${() => setNew(true)}>New queue<//>
     </div>
     <${Missing} shards=${data?.silent_groups} />
-    <${Attention} prefix=${prefix} name=${name} />
+    <${Attention} data=${attention.data} name=${name} />
     <div class="filters">
       <${QueryForm} submit=${(/** @type {Record<string, string>} */ fields) => go(link(fields))}>
         <label>Name contains <input type="search" name="name" defaultValue=${name} /></label>

@@ -33,7 +33,7 @@ export function Resend({ name, id, close }) {
     }
   };
   return html`<${Dialog} title=${`Send ${id} again`} close=${close} busy=${isBusy}>
-    <p>This sends a new message with the same body, key, labels and priority to ${name}. Workers process it even if the original succeeded.</p>
+    <p>This sends a new job with the same body, key, labels and priority to ${name}. Workers process it even if the original succeeded.</p>
     <${Fault} problem=${problem} />
     <div class="buttons">
       <button type="button" disabled=${isBusy} onClick=${close}>Cancel</button>
@@ -116,14 +116,14 @@ export function ResendMatches({ name, query, close }) {
     setBusy(false);
   };
   if (handled > 0 && handled === wanted.length) {
-    return html`<${Dialog} key="finished" title=${`Sent ${plural(tally.done, 'message')} again`} close=${close}>
+    return html`<${Dialog} key="finished" title=${`Sent ${plural(tally.done, 'job')} again`} close=${close}>
       <${Skipped} progress=${skipped} />
       <div class="buttons"><button type="button" class="first" autofocus onClick=${close}>Close</button></div>
     <//>`;
   }
-  return html`<${Dialog} title=${matches ? `Send ${plural(wanted.length, 'message')} of ${name} again` : 'Counting…'} close=${close}>
+  return html`<${Dialog} title=${matches ? `Send ${plural(wanted.length, 'job')} of ${name} again` : 'Counting…'} close=${close}>
     <${Criteria} filter=${query} />
-    <p>${matches?.length === 0 ? 'No match is left that has finished in this way and has not been sent again.' : 'Each becomes a new message with the same body. Those that were already sent again are skipped.'}</p>
+    <p>${matches?.length === 0 ? 'No match is left that has finished in this way and has not been sent again.' : 'Each becomes a new job with the same body. Those that were already sent again are skipped.'}</p>
     <${Skipped} progress=${skipped} />
     ${(isBusy || handled > 0) && html`<p><progress max=${wanted.length} value=${handled} aria-label="Progress"></progress> ${count(handled)} of ${count(wanted.length)}</p>`}
     <${Fault} problem=${problem} />

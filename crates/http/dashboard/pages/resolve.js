@@ -1,7 +1,7 @@
 // The dialog that retries or dismisses failed jobs. The service decides which of them still need to run.
 
 import { request, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault } from '../parts.js';
+import { Act, Dialog, Fault, withCode } from '../parts.js';
 import { count, plural, sentence } from '../text.js';
 import { html, useEffect, useRef, useState } from '../ui.js';
 import { Criteria, filterJson } from './change.js';
@@ -116,7 +116,7 @@ export function Skipped({ progress }) {
 function Unchecked({ progress: { unchecked, unchecked_reason: reason = '' }, children }) {
   if (unchecked === 0) return null;
   return html`<div class="health warn">
-    <strong>${plural(unchecked, 'job')} may have run again already.</strong> ${sentence(reason)} ${children}
+    <strong>${plural(unchecked, 'job')} may have run again already.</strong> ${withCode(sentence(reason))} ${children}
   </div>`;
 }
 

@@ -1,6 +1,7 @@
 // Runs a search. The server bounds the work of each request, so a page can be empty and still have a successor.
 
-import { request, at, problemOf, token } from '../api.js';
+import { request, at, problemOf } from '../api.js';
+import { token } from '../token.js';
 import { useEffect, useRef, useState } from '../ui.js';
 
 /** @typedef {import('../types.js').SearchResults} SearchResults */

@@ -3,7 +3,7 @@
 import { request, at, problemOf } from '../api.js';
 import { inWords } from '../cron.js';
 import { isJson, spread } from '../json.js';
-import { Act, Dialog, Fault, Field, Moment, notify } from '../parts.js';
+import { Act, Dialog, Fault, Field, Moment, notify, withCode } from '../parts.js';
 import { html, useEffect, useState } from '../ui.js';
 import { Secret } from './consumer.js';
 import { POLICIES, createQueue } from './new_queue.js';
@@ -170,10 +170,10 @@ export function ScheduleForm({ schedule, close }) {
             : html`<${Field} label="Queue"><input required maxlength="200" ...${input('queue')} /><//>`
         }
       </div>
-      <${Field} label="Message body" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
+      <${Field} label="Job body" hint=${hint}><textarea rows="4" spellcheck="false" ...${input('body')}></textarea><//>
       <${Field} label="Missed runs" hint="A run is missed if the cluster has no majority or the queue is full.">
         <select ...${input('missed')}>
-          <option value="once">send one message for all missed runs</option>
+          <option value="once">send one job for all missed runs</option>
           <option value="skip">skip them</option>
         </select>
       <//>
@@ -213,7 +213,7 @@ function Preview({ form }) {
   }, [kind, cron, zone, once]);
   return html`<div class="preview" role="status">
     ${isEmpty && html`<small>The next runs will appear here.</small>`}
-    ${!isEmpty && response.problem && html`<span class="error">${response.problem.detail || response.problem.title}</span>`}
+    ${!isEmpty && response.problem && html`<span class="error">${withCode(response.problem.detail || response.problem.title)}</span>`}
     ${!isEmpty && response.next && html`Next: <${Next} times=${response.next} zone=${kind === 'once' ? undefined : zone} />`}
   </div>`;
 }

@@ -96,7 +96,7 @@ function Row({ schedule, again, edit, remove }) {
     <td><span class="before">last: </span><${Last} schedule=${schedule} />
       <div><${BriefError} error=${schedule.error} /></div></td>
     <td class="actions">
-      ${button('Run now', run, { hint: 'Send the message now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', togglePause)}
+      ${button('Run now', run, { hint: 'Send the job now, without changing the schedule' })}${button(paused ? 'Resume' : 'Pause', togglePause)}
       ${button('Edit…', edit)}${button('Remove…', remove, { kind: 'minor' })}
     </td>
   </tr>`;
@@ -137,7 +137,7 @@ function Last({ schedule: { last_at: when, last_status: status, last_missed: mis
 function First() {
   return html`<section class="empty">
     <h2>No schedules yet</h2>
-    <p>A schedule sends a message to a queue once or on a cron schedule. Each run sends exactly one message, even if a node fails.
+    <p>A schedule sends a job to a queue once or on a cron schedule. Each run sends exactly one job, even if a node fails.
       Choose “New schedule”, or run:</p>
     <${Command} text=${'trellis schedules create report --cron "30 9 * * MON-FRI" --queue reports --body \'{"kind": "daily"}\''} />
   </section>`;
@@ -158,7 +158,7 @@ function Remove({ schedule: { name, queue }, close }) {
   };
   return html`<${Dialog} title=${`Remove ${name}`} close=${close}>
     <form onSubmit=${remove}>
-      <p>Messages already sent stay in ${queue}. <strong>This cannot be undone.</strong> To stop the schedule temporarily, pause it.</p>
+      <p>Jobs already sent stay in ${queue}. <strong>This cannot be undone.</strong> To stop the schedule temporarily, pause it.</p>
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="danger" autofocus>Remove</button></div>
     </form>

@@ -41,7 +41,7 @@ export function SearchPage({ name, cluster, isPlain }) {
     else go(address);
   };
   const hasVanished = isPlain && problem?.code === 'queue_not_found';
-  const nothing = found?.next ? 'No matches so far. The search is not complete.' : 'No matching messages.';
+  const nothing = found?.next ? 'No matches so far. The search is not complete.' : 'No matching jobs.';
   return html`<${Form} query=${query} search=${search} />
     ${hasVanished ? html`<${Empty}>This plain tube is empty, and keeps no finished jobs.<//>` : html`<${Fault} problem=${problem} again=${resume} />`}
     <${Missing} shards=${silent} />
@@ -55,7 +55,7 @@ export function SearchPage({ name, cluster, isPlain }) {
     <p class="pages" role="status">
       ${isRunning && html`<span>Searching…</span>`}
       ${found && html`<span>${count(found.messages.length)} found${found.next && ' so far'}, ${plural(found.examined, 'record')} scanned</span>`}
-      ${found?.without_body ? html`<span>${plural(found.without_body, 'message')} not searched, because the body was not kept</span>` : ''}
+      ${found?.without_body ? html`<span>${plural(found.without_body, 'job')} not searched, because the body was not kept</span>` : ''}
       ${found?.next && !isRunning && !problem && html`<button type="button" onClick=${resume}>Continue search</button>`}
     </p>`;
 }
@@ -80,7 +80,7 @@ function Form({ query, search }) {
     <label>Label <input name="label" size="14" placeholder="name=value" pattern="[^=]+=.+" defaultValue=${label ?? ''} /></label>
     <label>Key <input name="key" size="10" defaultValue=${text('key')} /></label>
     <label>Error contains <input name="error" size="14" maxlength="200" defaultValue=${text('error')} /></label>
-    <label>Message ID <input name="id" size="10" defaultValue=${text('id')} /></label>
+    <label>Job ID <input name="id" size="10" defaultValue=${text('id')} /></label>
     <${QuerySelect} label="State" name="state" options=${STATES} />
     <button class="first">Search</button>
   <//>`;
@@ -91,10 +91,10 @@ function Form({ query, search }) {
  * @param {{name: string, history: import('../types.js').Coverage}} props
  */
 export function Coverage({ name, history: { complete_since: since, suspended } }) {
-  if (!name) return 'Finished messages can be found only in queues that keep history.';
-  if (suspended) return 'History is suspended for lack of disk space, so finished messages are not being kept.';
-  if (since) return `History is complete since ${dateTime(since)}. Messages that finished earlier may be missing.`;
-  return html`${name} keeps no history, so finished messages cannot be found. <a href=${to(['queues', name, 'settings'])}>Turn on history</a>`;
+  if (!name) return 'Finished jobs can be found only in queues that keep history.';
+  if (suspended) return 'History is suspended for lack of disk space, so finished jobs are not being kept.';
+  if (since) return `History is complete since ${dateTime(since)}. Jobs that finished earlier may be missing.`;
+  return html`${name} keeps no history, so finished jobs cannot be found. <a href=${to(['queues', name, 'settings'])}>Turn on history</a>`;
 }
 
 /**
@@ -136,7 +136,7 @@ function Actions({ name, messages, query, changed }) {
 export function Results({ name, messages, cluster }) {
   const rows = useRows(messages);
   return html`<table class="list messages">
-    <thead><tr><th scope="col">Message</th><th scope="col">State</th><th scope="col">Sent</th><th scope="col">Details</th></tr></thead>
+    <thead><tr><th scope="col">Job</th><th scope="col">State</th><th scope="col">Sent</th><th scope="col">Details</th></tr></thead>
     <tbody ...${rows}>
       ${messages.map(
         (message) => html`<tr key=${message.id}>
@@ -144,7 +144,7 @@ export function Results({ name, messages, cluster }) {
             <${Name} message=${message} /><a href=${messageLink(message.queue ?? name, message.id)}>${message.id}</a>
             ${!name && html` <span class="tag">${message.queue}</span>`}
             <${Tags} name=${message.queue ?? name} message=${message} within=${route.value.query} />
-            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; ${message.finished?.has_body === false ? 'not kept' : 'open the message to view it'}`}</code>
+            <code class="body">${preview(message) ?? `${bytes(message.body_bytes)}; ${message.finished?.has_body === false ? 'not kept' : 'open the job to view it'}`}</code>
           </th>
           <td class="state"><${StateTag} message=${message} /></td>
           <td class="sent"><${Moment} at=${message.sent_at} /></td>

@@ -49,7 +49,7 @@ export function Send({ name, close, isTube, like }) {
     : body === '' || isJson(body)
       ? 'JSON'
       : 'Not valid JSON. It will be sent as a JSON string.';
-  return html`<${Dialog} title=${`Send a message to ${name}`} close=${close}>
+  return html`<${Dialog} title=${`Send a job to ${name}`} close=${close}>
     <form onSubmit=${send}>
       <${Field} label="Body" hint=${hint}>
         <textarea rows="8" required autofocus spellcheck="false" value=${body} onInput=${input(setBody)}></textarea>
@@ -59,7 +59,7 @@ export function Send({ name, close, isTube, like }) {
         ${!isTube && html`<${Field} label="Key" hint="Ordering and fairness apply per key."><input maxlength="128" value=${key} onInput=${input(setKey)} /><//>`}
       </div>
       ${!isTube && html`<${Field} label="Labels" hint="One name=value pair per line"><textarea rows="2" spellcheck="false" value=${labels} onInput=${input(setLabels)}></textarea><//>`}
-      ${like && !like.finished && html`<p>The original, ${like.id}, is kept. Delete it if this message replaces it.</p>`}
+      ${like && !like.finished && html`<p>The original, ${like.id}, is kept. Delete it if this job replaces it.</p>`}
       <${Fault} problem=${problem} />
       <div class="buttons"><button type="button" onClick=${close}>Cancel</button><button class="first">Send</button></div>
     </form>

@@ -64,12 +64,27 @@ const choice = (options) => ({ control: 'select', format: String, parse: String,
 
 /** The fields under each heading. A new setting needs only a row here. @type {Record<string, SettingField[]>} */
 export const SECTIONS = {
+  History: [
+    { path: 'history_s', label: 'Keep history for', kind: DURATION, hint: historyHint },
+    {
+      path: 'failed_history_s',
+      label: 'Keep failed jobs for',
+      kind: DURATION,
+      hint: 'Unless they are resolved. Leave empty for the same period as other records.',
+    },
+    {
+      path: 'history_bytes',
+      label: 'Maximum history size',
+      kind: SIZE,
+      hint: 'Failed jobs are deleted last. Leave empty for 1 GiB.',
+    },
+  ],
   Retries: [
     {
       path: 'max_retries',
       label: 'Maximum retries',
       kind: COUNT_FROM_ZERO,
-      hint: 'Leave empty if the framework decides when to give up.',
+      hint: 'Leave empty for Laravel, Symfony and other frameworks that decide when to give up.',
     },
     { path: 'retry_delay_s', label: 'Initial backoff', kind: DURATION, hint: backoffHint, required: true },
     { path: 'retry_delay_max_s', label: 'Maximum backoff', kind: DURATION, required: true },
@@ -77,11 +92,11 @@ export const SECTIONS = {
       path: 'dead_letter_queue',
       label: 'Dead-letter queue',
       kind: NAME,
-      hint: 'Receives messages that exhaust their retries. Optional.',
+      hint: 'Receives jobs that exhaust their retries. Optional.',
     },
     {
       path: 'exhausted',
-      label: 'Otherwise, exhausted messages are',
+      label: 'Otherwise, exhausted jobs are',
       kind: choice({ bury: 'buried, and can be retried', drop: 'dropped permanently' }),
     },
   ],
@@ -93,7 +108,7 @@ export const SECTIONS = {
       hint: 'A worker can override it. beanstalkd jobs use their own TTR.',
       required: true,
     },
-    { path: 'concurrency', label: 'Maximum messages in flight', kind: COUNT },
+    { path: 'concurrency', label: 'Maximum jobs in flight', kind: COUNT },
     { path: 'rate.starts', label: 'Rate limit, in deliveries', kind: COUNT },
     { path: 'rate.per_s', label: 'Rate period', kind: DURATION, hint: 'Such as 1 s or 5 min.' },
     { path: 'rate.burst', label: 'Burst size', kind: COUNT },
@@ -104,10 +119,10 @@ export const SECTIONS = {
     { path: 'per_key.rate.starts', label: 'Deliveries per key and period', kind: COUNT },
     { path: 'per_key.rate.per_s', label: 'Period per key', kind: DURATION, hint: 'Such as 1 s or 5 min.' },
     { path: 'per_key.rate.burst', label: 'Burst per key', kind: COUNT },
-    { path: 'per_key.ordered', label: 'FIFO: deliver each key’s messages one at a time, in order', kind: FLAG },
-    { path: 'per_key.fair', label: 'Fair: serve the key with the fewest messages in flight first', kind: FLAG },
+    { path: 'per_key.ordered', label: 'FIFO: deliver each key’s jobs one at a time, in order', kind: FLAG },
+    { path: 'per_key.fair', label: 'Fair: serve the key with the fewest jobs in flight first', kind: FLAG },
   ],
-  'From the JSON body of new messages': [
+  'From the JSON body of new jobs': [
     { path: 'from_body.key', label: 'Key', kind: POINTERS, hint: 'One JSON Pointer per line, such as /tenant_id.' },
     { path: 'from_body.labels', label: 'Labels', kind: LABELS, hint: 'One per line, such as job=/displayName.' },
     {
@@ -128,29 +143,14 @@ export const SECTIONS = {
       hint: 'Such as 5 min. Each duplicate restarts the delay.',
     },
   ],
-  'Message history': [
-    { path: 'history_s', label: 'Keep history for', kind: DURATION, hint: historyHint },
-    {
-      path: 'failed_history_s',
-      label: 'Keep failed jobs for',
-      kind: DURATION,
-      hint: 'Unless they are resolved. Leave empty for the same period as other records.',
-    },
-    {
-      path: 'history_bytes',
-      label: 'Maximum history size',
-      kind: SIZE,
-      hint: 'Failed jobs are deleted last. Leave empty for 1 GiB.',
-    },
-  ],
   Limits: [
-    { path: 'max_messages', label: 'Maximum messages', kind: COUNT },
+    { path: 'max_messages', label: 'Maximum jobs', kind: COUNT },
     { path: 'max_bytes', label: 'Maximum total body size', kind: SIZE, hint: 'Such as 500 MB.' },
     {
       path: 'retention_s',
       label: 'Retention',
       kind: DURATION,
-      hint: 'Such as 4 d. Messages that wait longer are discarded.',
+      hint: 'Such as 4 d. Jobs that wait longer are discarded.',
     },
     {
       path: 'ops_per_day',
@@ -158,7 +158,7 @@ export const SECTIONS = {
       kind: COUNT,
       hint: 'Counts sends, deliveries and settlements. Exceeding it blocks only sends.',
     },
-    { path: 'closed', label: 'Closed: reject new messages', kind: FLAG },
+    { path: 'closed', label: 'Closed: reject new jobs', kind: FLAG },
   ],
 };
 
@@ -180,6 +180,18 @@ export function formOf(settings) {
   });
   return Object.fromEntries(entries);
 }
+
+/** The values in a converted tube of the fields that cannot be empty. @type {Values} */
+const UNSET = {
+  retry_delay_s: 0,
+  retry_delay_max_s: 43_200,
+  exhausted: 'bury',
+  processing_timeout_s: 30,
+  'from_body.dedup.mode': 'latest',
+};
+
+/** @param {SettingField} field @param {Form} form */
+export const isSet = ({ path, kind }, form) => Boolean(form[path]) && kind.parse(form[path]) !== UNSET[path];
 
 /** @param {Form} form @returns {Values} */
 export function valuesOf(form) {
@@ -216,13 +228,13 @@ export function patchOf(paths, values) {
 function historyHint({ history_s: seconds }) {
   return seconds
     ? 'Shortening or clearing it deletes records.'
-    : 'Off: finished messages and failed jobs are not kept. Enter 1 d for one day.';
+    : 'Off: finished and failed jobs are not kept. Enter 1 d for one day.';
 }
 
 /** @param {Values} values */
 function backoffHint({ retry_delay_s: first, retry_delay_max_s: longest, max_retries: limit }) {
   const retries = limit ?? Infinity;
-  if (retries === 0) return 'Failed messages are not retried.';
+  if (retries === 0) return 'A failed attempt is not retried.';
   if (first === 0 || longest === 0) return 'No backoff: only a delay that the worker asks for applies.';
   if (!first || !longest) return 'Such as 30 s or 5 min.';
   if (first >= longest) return `About ${span(longest)} each time.`;

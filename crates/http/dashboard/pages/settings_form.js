@@ -1,13 +1,13 @@
 // The settings form of a queue. It sends only the changed fields, with If-Match to detect concurrent edits.
 
 import { request, at, problemOf } from '../api.js';
-import { Act, Dialog, Fault, Field, notify } from '../parts.js';
+import { Act, Dialog, Fault, Field, Group, notify } from '../parts.js';
 import { bytes, plural, span } from '../text.js';
 import { html, useEffect, useState } from '../ui.js';
 import { ConsumerSettings } from './consumer.js';
 import { DeleteSection } from './delete_queue.js';
 import { POLICIES, createQueue } from './new_queue.js';
-import { SECTIONS, formOf, patchOf, valuesOf } from './settings.js';
+import { SECTIONS, formOf, isSet, patchOf, valuesOf } from './settings.js';
 
 /** @typedef {import('../types.js').Settings} Settings */
 /** @typedef {import('../types.js').Queue} Queue */
@@ -18,8 +18,8 @@ const HISTORY_BYTES_DEFAULT = 2 ** 30;
 /** @param {{queue: Queue, again: () => void}} props */
 export function SettingsPage({ queue, again }) {
   if (!queue.settings) return html`<${Plain} name=${queue.name} again=${again} />`;
-  return html`<${ConsumerSettings} queue=${queue} again=${again} />
-    <${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} again=${again} />
+  return html`<${Managed} name=${queue.name} version=${queue.version ?? 0} settings=${queue.settings} again=${again} />
+    <${ConsumerSettings} queue=${queue} again=${again} />
     <${DeleteSection} queue=${queue} />`;
 }
 
@@ -114,7 +114,7 @@ function Managed({ name, version, settings, again }) {
     <//>`;
   };
   return html`<form class="settings" onSubmit=${save}>
-    ${Object.entries(SECTIONS).map(([title, fields]) => html`<fieldset><legend>${title}</legend><div class="fields">${fields.map(input)}</div></fieldset>`)}
+    ${Object.entries(SECTIONS).map(([title, fields]) => html`<${Group} title=${title} isSet=${fields.some((field) => isSet(field, form))}><div class="fields">${fields.map(input)}</div><//>`)}
     ${
       isStale &&
       changed.length > 0 &&
@@ -130,7 +130,7 @@ function Managed({ name, version, settings, again }) {
   </form>
   ${
     loss &&
-    html`<${Dialog} title=${`Discard messages in ${name}?`} close=${() => setLoss('')}>
+    html`<${Dialog} title=${`Discard jobs in ${name}?`} close=${() => setLoss('')}>
     <p>${loss} <strong>This cannot be undone.</strong></p>
     <div class="buttons">
       <button type="button" autofocus onClick=${() => setLoss('')}>Cancel</button>
@@ -152,14 +152,14 @@ async function retentionWarning(name, seconds) {
       json: { settings: { retention_s: seconds } },
     });
     const parts = [
-      discards && `${plural(discards, 'message')} now`,
-      soon && `${plural(soon, 'message')} within a minute unless delivered`,
+      discards && `${plural(discards, 'job')} now`,
+      soon && `${plural(soon, 'job')} within a minute unless delivered`,
     ];
     return discards || soon ? `${start} ${parts.filter(Boolean).join(', and ')}.` : '';
   } catch (error) {
     // During an upgrade, the queue's shard may not have this route yet.
     if (['unanswered', 'route_not_found'].includes(problemOf(error).code))
-      return `${start} all older messages, which could not be counted.`;
+      return `${start} all older jobs, which could not be counted.`;
     throw error;
   }
 }
@@ -171,7 +171,7 @@ async function retentionWarning(name, seconds) {
  */
 function historyWarning(from, to) {
   if (!from.history_s) return '';
-  if (!to.history_s) return 'Turning history off deletes all records of finished messages, failed jobs and attempts.';
+  if (!to.history_s) return 'Turning history off deletes all records of finished jobs, including failed ones.';
   const size = (/** @type {Values} */ form) => Number(form.history_bytes || HISTORY_BYTES_DEFAULT);
   const failedPeriod = (/** @type {Values} */ form) => Math.max(form.history_s, form.failed_history_s ?? 0);
   const parts = [
@@ -192,7 +192,7 @@ function historyWarning(from, to) {
 function droppingWarning(from, to) {
   const drops = (/** @type {Values} */ form) =>
     form.max_retries !== null && !form.dead_letter_queue && form.exhausted === 'drop';
-  return drops(to) && !drops(from) ? 'Messages that exhaust their retries will be discarded instead of kept.' : '';
+  return drops(to) && !drops(from) ? 'Jobs that exhaust their retries will be discarded instead of kept.' : '';
 }
 
 /** @param {{count: number}} props */

@@ -3,6 +3,7 @@
 import { request } from '../api.js';
 import { brief } from '../errors.js';
 import { useLive } from '../live.js';
+import { withCode } from '../parts.js';
 import { to } from '../route.js';
 import { useShowMore } from '../some.js';
 import { count } from '../text.js';
@@ -35,6 +36,18 @@ export const backlog = ({ ready, ready_dead_letters: dead = 0 }) => ready - dead
 /** Its own dead letters, wherever they are, and those that it holds for other queues. @param {Summary} queue */
 export const deadLetters = ({ dead = 0, buried, ready_dead_letters: held = 0 }) => Math.max(dead, buried) + held;
 
+/** An empty queue has no wait, which differs from an unknown one. @param {Summary} queue */
+export const longestWait = (queue) => (backlog(queue) ? queue.oldest_age_s : 0);
+
+/** Without history, failed jobs are not counted. @param {import('../types.js').Queue} queue */
+export const showsFailedJobs = (queue) => Boolean(queue.settings?.history_s || queue.failed_jobs);
+
+/** A converted tube has dead letters only if a worker buries a job. @param {import('../types.js').Queue} queue */
+export const showsDeadLetters = ({ settings, ...queue }) =>
+  deadLetters(queue) > 0 ||
+  Boolean(settings?.dead_letter_queue) ||
+  (settings?.exhausted === 'bury' && settings.max_retries !== null);
+
 /** If the number is unknown, the workers that were found are a lower bound. @param {Summary} queue */
 export const workerCount = ({ workers, workers_found: found }) =>
   typeof workers !== 'number' && found ? `${count(found)}+` : count(workers);
@@ -66,7 +79,7 @@ export const tone = ({ code, needs_attention: needsAttention }) =>
 
 /** @param {{status: Status}} props */
 const Tag = ({ status }) =>
-  html`<span class=${`tag ${tone(status)}`} title=${status.detail}>${status.code.replaceAll('_', ' ')}</span>`;
+  html`<span class=${`tag ${tone(status)}`} title=${status.detail.replaceAll('`', '')}>${status.code.replaceAll('_', ' ')}</span>`;
 
 /** A pause has a tag of its own. @param {{status?: Status}} props */
 export const StatusTag = ({ status }) =>
@@ -87,39 +100,51 @@ function concernsOf({ name, status }) {
   return [{ name, href, tag: status.code.replaceAll('_', ' '), tone: tone(status), detail: status.detail }];
 }
 
-/** @param {Concern} concern */
-const line = (concern) => html`<li key=${`${concern.name} ${concern.tag}`} class="line">
-  <a href=${concern.href}>${concern.name}</a><span class=${`tag ${concern.tone}`}>${concern.tag}</span>
-  <span title=${concern.detail}>${brief(concern.detail, Infinity)}</span>
-</li>`;
+/** Lists concerns. Those with the same text, as when all workers stop, share a line. @param {Concern[]} concerns */
+function lines(concerns) {
+  /** @type {Map<string, Concern[]>} */
+  const groups = new Map();
+  for (const concern of concerns) {
+    const text = `${concern.tag} ${concern.detail}`;
+    groups.set(text, [...(groups.get(text) ?? []), concern]);
+  }
+  return [...groups.values()].map((group) => {
+    const [first] = group;
+    const links = group.map(({ name, href }, i) => html`${i > 0 && ', '}<a href=${href}>${name}</a>`);
+    return html`<li key=${`${first.name} ${first.tag}`}>
+      ${links} <span class=${`tag ${first.tone}`}>${first.tag}</span> ${withCode(brief(first.detail, Infinity))}
+    </li>`;
+  });
+}
+
+/** Polls the queues that need attention, sorted by severity and then by wait. */
+export function useAttention(prefix = '') {
+  const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', prefix });
+  return useLive(async (signal) => {
+    const found = /** @type {import('../types.js').Queues} */ (await request('GET', `/queues?${query}`, { signal }));
+    found.queues.sort((a, b) => rank(a) - rank(b));
+    return found;
+  }, prefix);
+}
 
 /**
- * What needs attention, in one line each. Queues are sorted by severity and then by wait. Each kind of concern has its
- * own limit, so that many failing queues cannot hide a node or a tenant.
- * @param {{prefix?: string, name?: string, nodes?: Concern[], others?: Concern[]}} props
+ * Shows what needs attention, or else `children`. Each kind of concern has its own limit, so that
+ * many failing queues cannot hide a node or a tenant.
+ * @param {{data?: import('../types.js').Queues, name?: string, nodes?: Concern[], others?: Concern[], children?: unknown}} props
  */
-export function Attention({ prefix = '', name = '', nodes = [], others = [] }) {
-  const query = new URLSearchParams({ needs_attention: 'true', sort: 'oldest', prefix });
-  const { data } = useLive(
-    (stop) =>
-      /** @type {Promise<import('../types.js').Queues>} */ (request('GET', `/queues?${query}`, { signal: stop })),
-    prefix,
-  );
-  const all = (data?.queues ?? []).filter(hasName(name)).sort((a, b) => rank(a) - rank(b));
+export function Attention({ data, name = '', nodes = [], others = [], children }) {
+  const all = (data?.queues ?? []).filter(hasName(name));
   const floods = all.filter(isListedAsFlood).flatMap(concernsOf);
-  const [queues, more] = useShowMore(
-    all.filter((queue) => !isListedAsFlood(queue)),
-    SHOWN,
-  );
+  const [queues, more] = useShowMore(all.filter((queue) => !isListedAsFlood(queue)).flatMap(concernsOf), SHOWN);
   const [someOthers, moreOthers] = useShowMore([...floods, ...others], SHOWN);
-  const first = [...nodes, ...queues.flatMap(concernsOf)];
-  if (!first.length && !someOthers.length && !data?.silent_groups) return null;
-  return html`<section class=${`health attention ${first.some((concern) => concern.tone === 'bad') ? 'bad' : 'warn'}`} aria-label="Needs attention">
+  const isSevere = (/** @type {Concern} */ concern) => concern.tone === 'bad';
+  // A flood precedes the milder concerns, because it often causes them.
+  const concerns = [...nodes, ...queues.filter(isSevere), ...someOthers, ...queues.filter((its) => !isSevere(its))];
+  if (concerns.length === 0 && !data?.silent_groups) return children;
+  return html`<section class=${`health attention ${concerns.some(isSevere) ? 'bad' : 'warn'}`} aria-label="Needs attention">
     <h2>Needs attention</h2>
-    <ul>${first.map(line)}</ul>
-    ${more || (data?.queues.length === 100 && html`<small>Only the 100 with the longest wait are listed.</small>`)}
-    <ul>${someOthers.map(line)}</ul>
-    ${moreOthers}
+    <ul>${lines(concerns)}</ul>
+    ${more || moreOthers || (data?.queues.length === 100 && html`<small>Only the 100 with the longest wait are listed.</small>`)}
     ${data?.silent_groups?.map((shard) => html`<p>Shard ${shard} did not report the status of its queues.</p>`)}
   </section>`;
 }

@@ -27,10 +27,10 @@ export function WorkersPage({ queue }) {
     path,
   );
   const workers = data?.workers ?? [];
-  return html`<p>Workers that hold, await or poll for messages, longest-running first.</p>
+  return html`<p>Workers that hold, await or poll for jobs, longest-running first.</p>
     <${Fault} problem=${problem} again=${again} />
     <${Missing} shards=${data?.silent_groups} />
-    ${data && workers.length === 0 && !data.more && !data.silent_groups?.length && html`<${Empty}>No worker holds, awaits or polls for a message.<//>`}
+    ${data && workers.length === 0 && !data.more && !data.silent_groups?.length && html`<${Empty}>No worker holds, awaits or polls for a job.<//>`}
     ${
       workers.length > 0 &&
       html`<table class="list">
@@ -54,7 +54,7 @@ function Row({ active: { worker, queues, waiting, polling, in_flight: inFlight, 
     <th scope="row">${workerName(worker)}${worker.token && html`<span class="tag">token ${worker.token}</span>`}</th>
     <td>${PROTOCOLS[worker.protocol] ?? worker.protocol}</td>
     <td class="wrap">${queues.map((name, i) => html`${i > 0 && ', '}<a href=${to(['queues', name])}>${name}</a>`)}</td>
-    <td class="number" data-label="waiting" title="Connections that wait for a message">${count(waiting)}</td>
+    <td class="number" data-label="waiting" title="Connections that wait for a job">${count(waiting)}</td>
     <td class="number" data-label="polling" title="Connections that have polled in the last minute">${count(polling)}</td>
     <td class="number" data-label="in flight">${count(inFlight)}</td>
     <td class=${inFlight ? '' : 'nothing'}>
