@@ -71,6 +71,7 @@ pub enum Code {
     QueueClosed,
     NotPull,
     NotKept,
+    ConversionLimit,
     TooLarge,
     BatchTooLarge,
     UnsupportedEncoding,
@@ -112,6 +113,7 @@ impl Code {
             Self::QueueClosed => (StatusCode::CONFLICT, "Queue is closed"),
             Self::NotPull => (StatusCode::CONFLICT, "Queue has another type of consumer"),
             Self::NotKept => (StatusCode::CONFLICT, "Message is not in history"),
+            Self::ConversionLimit => (StatusCode::CONFLICT, "Too many queues to convert a tube"),
             Self::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Content too large"),
             Self::BatchTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "Batch too large"),
             Self::UnsupportedEncoding => (

@@ -11,6 +11,7 @@ pub mod bulk;
 pub mod causes;
 pub mod cluster;
 pub mod consumer;
+pub mod conversion;
 pub mod delivery;
 mod error;
 pub mod exit;

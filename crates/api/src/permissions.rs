@@ -37,7 +37,7 @@ enum QueuePattern {
 }
 
 /// The syntax of a permission, for error messages.
-const SYNTAX: &str = "admin (everything), backup, or read, produce, consume or admin with an optional :QUEUE or :PREFIX*";
+const SYNTAX: &str = "admin (everything), backup, or read, produce, consume, convert or admin with an optional :QUEUE or :PREFIX*";
 
 impl Permissions {
     /// Parses permissions such as `admin`, `backup`, `read`, `produce:mail` and `consume:mail-*`.
@@ -63,6 +63,15 @@ impl Permissions {
     /// The inverse of [`Self::parse`]. Forwarded requests carry these strings between groups.
     pub fn names(&self) -> Vec<String> {
         self.0.iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns the permissions that every release knows, and then the `convert` permissions.
+    /// Releases before 0.6.0 reject a whole list if it contains one of the latter.
+    pub fn split_convert(&self) -> (Self, Self) {
+        let grants = self.0.iter().cloned();
+        let (convert, others) =
+            grants.partition(|grant| matches!(grant, Grant::Queues(Access::Convert, _)));
+        (Self(others), Self(convert))
     }
 
     /// Returns the names and prefixes on which `access` is granted, such as `mail` or `shop-*`.
@@ -106,6 +115,7 @@ impl Grant {
             "read" => Access::Read,
             "produce" => Access::Produce,
             "consume" => Access::Consume,
+            "convert" => Access::Convert,
             "admin" => Access::Admin,
             _ => return None,
         };
@@ -168,6 +178,7 @@ mod tests {
                 Access::Read,
                 Access::Produce,
                 Access::Consume,
+                Access::Convert,
                 Access::Admin,
             ] {
                 all.push(Permission::Queue(access, queue));
@@ -185,6 +196,7 @@ mod tests {
                 &["read:*", "read:mail", "read:mail-eu", "read:other"],
             ),
             ("produce:mail", &["produce:mail"]),
+            ("convert:mail", &["convert:mail"]),
             ("consume:mail*", &["consume:mail", "consume:mail-eu"]),
             (
                 "admin:other",
@@ -192,6 +204,7 @@ mod tests {
                     "read:other",
                     "produce:other",
                     "consume:other",
+                    "convert:other",
                     "admin:other",
                 ],
             ),

@@ -12,6 +12,7 @@ use crate::{
     causes::{CauseQuery, Causes},
     cluster::{Cluster, Outgoing},
     consumer::{Consumer, NewConsumer, Rotation},
+    conversion::{Conversion, ConversionQuery},
     delivery::{Pull, PulledMessages, Settle, Settled},
     error::ProblemBody,
     failed_jobs::{FailedJobProgress, FailedJobSelection},
@@ -146,6 +147,17 @@ routes! {
         patch "/v1/queues/{queue}", Admin on Queue at QueueOwner as Command, is_conditional;
         patch_queue(tag = "queues", params(QueuePath), request_body = Option<ChangedSettings>)
         200 (body = Queue, headers(("ETag" = String, description = "The version of the settings")))
+    }
+
+    /// Convert a tube with the default settings
+    ///
+    /// Works like `trellis tubes convert`, but never changes an existing queue. The tube need not
+    /// exist. Fails with `conversion_limit` if the shard has too many queues. Requires feature
+    /// level 7 and does not raise the level.
+    ConvertTube(TubeName, ConversionQuery, ()) -> Conversion {
+        post "/v1/queues/{queue}/convert", Convert on Queue at QueueOwner as Command;
+        convert_tube(tag = "queues", params(QueuePath, ConversionQuery))
+        200 (body = Conversion)
     }
 
     /// Delete a queue

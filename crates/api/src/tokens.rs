@@ -14,6 +14,8 @@ pub enum Access {
     Produce,
     /// Pull and settle messages.
     Consume,
+    /// Convert a tube to a queue with the default settings.
+    Convert,
     /// Configure and purge the queue. Includes the other permissions.
     Admin,
 }
@@ -30,6 +32,7 @@ impl Access {
             Self::Read => "read",
             Self::Produce => "produce",
             Self::Consume => "consume",
+            Self::Convert => "convert",
             Self::Admin => "admin",
         }
     }
@@ -53,8 +56,8 @@ pub struct NewToken {
     /// A name that identifies the token's owner.
     #[schema(min_length = 1, max_length = 100, pattern = "^[ -~]+$")]
     pub name: String,
-    /// Permissions: `read`, `produce`, `consume` or `admin`, on all queues, on one (`read:emails`)
-    /// or on a prefix (`read:mail-*`).
+    /// Permissions: `read`, `produce`, `consume`, `convert` or `admin`, on all queues, on one
+    /// (`read:emails`) or on a prefix (`read:mail-*`).
     #[schema(min_items = 1)]
     pub rights: Vec<String>,
     /// Days until the token expires. Default: never.

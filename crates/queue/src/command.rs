@@ -159,7 +159,10 @@ impl Command {
                 let levels = send.messages.iter().map(Message::level);
                 levels.fold(Feature::ManagedQueues.level(), u32::max)
             }
-            Self::SetQueue(set) => set.policy.level(),
+            Self::SetQueue(set) => {
+                let uses = [(Feature::AutomaticConversion, set.queues_max.is_some())];
+                managed_level(uses).max(set.policy.level())
+            }
             Self::DropQueue(drop) => {
                 managed_level([(Feature::PurgeOnDelete, drop.purge.is_some())])
             }

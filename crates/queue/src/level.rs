@@ -197,6 +197,9 @@ features! {
     RetainedFailedJobs = 7,
     /// History keeps the start of a body that is too large to keep whole (ADR 0040).
     BodyPrefixes = 7,
+    /// Tokens can have the permission `convert`, and a command that creates a queue can carry a
+    /// limit on the number of queues (ADR 0042).
+    AutomaticConversion = 7,
 }
 
 /// Returns the level of a command of managed queues, given which newer features it uses.

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use trellis_api::{
     Code, Params, PathParams, Problem, RawRequest, RawResponse,
     bulk::Progress,
+    conversion::Conversion,
     failed_jobs::FailedJobProgress,
     fields::{message_id, parse_id, parse_json},
     routes::OperationId,
@@ -111,6 +112,10 @@ impl<'a> AuditEntry<'a> {
 
     /// Writes the line for an API request, with the result taken from its response.
     pub(crate) fn finish_response(mut self, id: OperationId, response: &RawResponse) {
+        if id == OperationId::ConvertTube && is_routine_conversion(response) {
+            self.result = None;
+            return;
+        }
         let messages = self.messages;
         let count = self.policy.count;
         if id == OperationId::ResendMessage
@@ -150,6 +155,15 @@ impl Drop for AuditEntry<'_> {
             "{}",
             self.operation
         );
+    }
+}
+
+/// Whether a conversion found a queue, as every starting worker does, or a name that is moving to
+/// another group, for which the request is repeated many times a second.
+fn is_routine_conversion(response: &RawResponse) -> bool {
+    match problem_of(response) {
+        Some(problem) => problem.code() == Code::QueueNotFound,
+        None => parse_json::<Conversion>(response.body()).is_ok_and(|result| !result.converted),
     }
 }
 

@@ -1,8 +1,8 @@
 //! What the audit log records about each operation of the API.
 
 use trellis_api::{
-    QueryParams as _, RawRequest, failed_jobs::FailedJobSelection, fields::parse_json,
-    routes::OperationId, schedules::DryRun,
+    QueryParams as _, RawRequest, conversion::ConversionQuery, failed_jobs::FailedJobSelection,
+    fields::parse_json, routes::OperationId, schedules::DryRun,
 };
 
 /// What the audit log records about one request.
@@ -66,6 +66,12 @@ impl AuditPolicy {
                     Only(&["ids", "filter", "since", "until", "all", "force", "expired"]),
                     CountSource::FailedJobProgress,
                 )
+            }
+            Id::ConvertTube => {
+                if ConversionQuery::decode(raw.query()).is_ok_and(|query| query.dry_run) {
+                    return None;
+                }
+                logged(LoggedFields::None, CountSource::None)
             }
             Id::PutSchedule => {
                 if DryRun::decode(raw.query()).is_ok_and(|query| query.dry_run) {
@@ -135,7 +141,7 @@ mod tests {
             let is_logged = AuditPolicy::of(*id, &RawRequest::default()).is_some();
             assert_eq!(
                 is_logged,
-                is_change && route.access == Access::Admin,
+                is_change && matches!(route.access, Access::Admin | Access::Convert),
                 "{id:?}"
             );
         }

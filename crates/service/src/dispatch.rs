@@ -35,6 +35,7 @@ pub(crate) fn execute<'a>(
         ShowQueue => queues::settings::show,
         PutQueue => queues::settings::put,
         PatchQueue => queues::settings::patch,
+        ConvertTube => queues::convert::convert,
         DeleteQueue => queues::delete::delete,
         PreviewQueue => queues::preview::preview,
         PauseQueue => queues::settings::pause,

@@ -82,7 +82,7 @@ async fn handle(service: QueueService, caller: Caller, raw: RawRequest) -> RawRe
         return service.call_raw(&caller, &raw).await;
     };
     match find_entry(service.local(), id).await {
-        Ok(entry) => json_response(&TokenEntry { entry }),
+        Ok(entry) => json_response(&TokenEntry::new(entry)),
         Err(problem) => problem.into(),
     }
 }

@@ -80,6 +80,14 @@ pub const KICK_CHUNK_JOBS: u32 = 250;
 /// with a full week of statistics.
 pub const QUEUES_MAX: u64 = 20_000;
 
+/// Automatic conversion stops when a shard has this many queues whose names the client may convert.
+/// An application with more probably has a tube for each customer, and a queue never disappears.
+pub const CONVERSION_CLIENT_QUEUES_MAX: u64 = 1_000;
+
+/// Automatic conversion stops for all clients when a shard has this many queues, which leaves the
+/// rest of [`QUEUES_MAX`] to operators.
+pub const CONVERSION_SHARD_QUEUES_MAX: u64 = 5_000;
+
 /// A client that may use only certain tube names is limited to `1 / TUBE_SHARES` of a shard's
 /// maximum number of tubes. Otherwise, a client that creates a tube for each user or order could
 /// leave none for other clients.

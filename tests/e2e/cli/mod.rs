@@ -7,6 +7,7 @@ mod bodies;
 mod changes;
 mod checkouts;
 mod commands;
+mod conversion;
 mod failed_jobs;
 mod failover;
 mod guesses;

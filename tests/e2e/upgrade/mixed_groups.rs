@@ -94,8 +94,41 @@ fn check_upgrade_of(release: Release, upgraded: usize) {
         }
     }
     check_both_directions(apis, &routes, "unfinished");
+    check_conversion_is_refused(user_at(apis[upgraded]), upgraded);
     user_at(group.admin_address(0)).expect_ok("POST", "/upgrade/finish", Value::Null);
     check_both_directions(apis, &routes, "finished");
+    if upgraded == 0 {
+        check_convert_permission(apis);
+    }
+}
+
+/// Neither a conversion nor its permission may raise the level of the `upgraded` group.
+fn check_conversion_is_refused(client: User<'_>, upgraded: usize) {
+    let code = |path: &str, body| client.expect_error("POST", path, body).1;
+    let convert = |group: usize| code(&format!("/queues/g{group}.plain/convert"), Value::Null);
+    assert_eq!(convert(upgraded), "upgrade_unfinished");
+    assert_eq!(convert(1 - upgraded), "route_not_found");
+    if upgraded == 0 {
+        let token = json!({"name": "worker", "rights": ["convert"]});
+        assert_eq!(code("/tokens", token), "upgrade_unfinished");
+    }
+}
+
+/// Group 1 does not know `convert`, and must honor the other permissions of such a token.
+fn check_convert_permission(apis: [SocketAddr; 2]) {
+    let token = json!({"name": "worker", "rights": ["read", "convert"]});
+    let created = user_at(apis[0]).expect_ok("POST", "/tokens", token);
+    let bearer = format!("Bearer {}", text(&created["token"]));
+    let headers = [("Via", "1.1 proxy"), ("Authorization", &bearer)];
+    for (api, method, path) in [
+        (apis[0], "GET", "/queues/g1.retried"),
+        (apis[1], "GET", "/queues/g1.retried"),
+        (apis[0], "POST", "/queues/g0.plain/convert"),
+    ] {
+        let (status, body) =
+            user_at(api).request_with_headers(method, path, &headers, &Value::Null);
+        assert_eq!(status, 200, "{path} at {api}: {body}");
+    }
 }
 
 fn check_both_directions(apis: [SocketAddr; 2], routes: &BTreeSet<String>, stage: &str) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trellis_api::{
     Code, Operation as _,
+    conversion::{FAILED_HISTORY_DEFAULT_S, HISTORY_DEFAULT_S},
     queues::{ProposedChange, Queue},
     routes::DeleteQueue,
     settings::{ChangedSettings, Exhausted, Settings},
@@ -25,11 +26,6 @@ use crate::{
     preflight::{Impact, all_settings, dead_letter_order, preview, supports_failed_history},
     sqs_attributes::SQS,
 };
-
-/// The default history retention that `trellis tubes convert` sets: one day.
-const HISTORY_DEFAULT_S: u32 = 86_400;
-/// Failed jobs then stay for a week, so that those of a weekend are still there afterwards.
-const FAILED_HISTORY_DEFAULT_S: u32 = 7 * 86_400;
 
 /// Runs `trellis queues create`.
 pub(crate) fn create(

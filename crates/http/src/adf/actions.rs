@@ -104,6 +104,7 @@ pub(super) async fn create_queue(local: &LocalQueues, queue: &TubeName) -> Resul
             ..Policy::default()
         },
         salt: rand::random(),
+        queues_max: None,
         annotations: Bytes::new(),
     };
     match local.execute(command).await {

@@ -177,7 +177,8 @@ fn misplaced_tube_error(table: &RoutingTable, tube: &MisplacedTube, group: Group
     AdminError::permanent(if *is_queue {
         format!(
             "{name} is a queue in shard {group}, and queues cannot be moved: when it is empty, delete it (`trellis \
-             queues delete {name}`), place it, and create it again"
+             queues delete {name}`), place it, and create it again; if workers convert it automatically, delete it \
+             while `trellis tubes place --wait 20s` is running"
         )
     } else {
         format!(

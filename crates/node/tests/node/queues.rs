@@ -38,6 +38,7 @@ async fn with_queue(cluster: Cluster) -> Cluster {
         version: None,
         policy,
         salt: 1,
+        queues_max: None,
         annotations: Bytes::new(),
     };
     let set = Command::SetQueue(Box::new(set));

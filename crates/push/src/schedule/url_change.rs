@@ -61,6 +61,7 @@ async fn try_url_change(data_plane: &DataPlane, name: &str) -> Result<(), Comman
                 version: Some(queue.version),
                 policy: queue.policy,
                 salt: 0,
+                queues_max: None,
                 annotations: annotations.to_bytes().into(),
             };
             data_plane.execute(set).await?;

@@ -24,6 +24,8 @@ pub struct SetQueue {
     /// A random value for [`QueueConfig::salt`](super::QueueConfig::salt). An existing queue keeps
     /// its own.
     pub salt: u64,
+    /// A new queue is refused if the group already has this many (level 7).
+    pub queues_max: Option<u64>,
     /// See [`QueueConfig::annotations`](super::QueueConfig::annotations).
     pub annotations: Bytes,
 }

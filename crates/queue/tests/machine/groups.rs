@@ -108,6 +108,7 @@ fn only_the_owning_group_creates_a_queue() {
             version: None,
             policy: Policy::default(),
             salt: 0,
+            queues_max: None,
             annotations: bytes::Bytes::new(),
         }))
     };

@@ -418,14 +418,15 @@ impl Caller {
 
     /// Encodes the caller and its permissions for a request that is forwarded to another group.
     pub(crate) fn to_peer(&self) -> ForwardedCaller {
-        let permissions = match &self.token {
-            _ if self.is_trusted => Permissions::all().names(),
-            Ok(token) => token.permissions.names(),
-            Err(_) => Vec::new(),
+        let (permissions, convert) = match &self.token {
+            _ if self.is_trusted => Permissions::all().split_convert(),
+            Ok(token) => token.permissions.split_convert(),
+            Err(_) => Default::default(),
         };
         ForwardedCaller {
             name: self.name().to_owned(),
-            permissions,
+            permissions: permissions.names(),
+            convert_permissions: convert.names(),
             address: self.address().to_string(),
             identity: self.identity.clone(),
             worker_name: self.worker_name.clone(),
@@ -463,7 +464,9 @@ impl Caller {
 
     /// The inverse of [`Self::to_peer`].
     pub(crate) fn from_peer(caller: ForwardedCaller) -> Option<Self> {
-        let permissions = Permissions::parse(&caller.permissions).ok()?;
+        let mut names = caller.permissions;
+        names.extend(caller.convert_permissions);
+        let permissions = Permissions::parse(&names).ok()?;
         Some(Self {
             control: PEER_ACCESS.clone(),
             endpoints: Endpoints::remote(caller.address.parse().ok()?),

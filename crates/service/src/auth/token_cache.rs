@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use trellis_api::{Code, Problem, RawRequest};
 use trellis_node::ForwardError;
 
-use super::{access::Caller, tokens::find_entry};
+use super::{access::Caller, token_file::without_convert, tokens::find_entry};
 use crate::{
     error::forward_problem,
     local::LocalQueues,
@@ -77,7 +77,26 @@ impl CachedToken {
 /// the secret.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TokenEntry {
-    pub(crate) entry: Option<String>,
+    /// The entry as every release can parse it.
+    entry: Option<String>,
+    /// The entry with its `convert` permissions, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    full_entry: Option<String>,
+}
+
+impl TokenEntry {
+    pub(crate) fn new(entry: Option<String>) -> Self {
+        match entry.as_deref().and_then(without_convert) {
+            Some(reduced) => Self {
+                entry: Some(reduced),
+                full_entry: entry,
+            },
+            None => Self {
+                entry,
+                full_entry: None,
+            },
+        }
+    }
 }
 
 impl TokenCache {
@@ -211,7 +230,7 @@ async fn fetch(local: &LocalQueues, id: &str) -> Result<Option<String>, Problem>
     };
     let result = timeout(FETCH_TIMEOUT, result).await;
     let result = result.unwrap_or_else(|_| Err(unavailable(ForwardError::Unreachable)));
-    result.map(|found| found.entry)
+    result.map(|found| found.full_entry.or(found.entry))
 }
 
 /// Extracts the token ID from the path that [`fetch`] requests. The path is served only to other

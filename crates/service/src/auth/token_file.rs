@@ -200,6 +200,21 @@ pub(super) fn expiry_in(entry: &str) -> Option<Timestamp> {
     until?.parse().ok()
 }
 
+/// Returns `entry` without its `convert` permissions, or `None` if it has none. The entry must come
+/// from a [`GeneratedToken`].
+pub(super) fn without_convert(entry: &str) -> Option<String> {
+    let line = entry
+        .lines()
+        .find(|line| line.starts_with("rights = ") && line.contains("convert"))?;
+    let token = parse(entry.as_bytes()).ok()?.into_values().next()?;
+    let (others, _) = token.permissions.split_convert();
+    if others == token.permissions {
+        return None;
+    }
+    let rights = toml::Value::from(others.names());
+    Some(entry.replace(&format!("\n{line}"), &format!("\nrights = {rights}")))
+}
+
 fn earliest_expiry(tokens: &Tokens) -> Option<Timestamp> {
     tokens.values().filter_map(|token| token.expires_at).min()
 }

@@ -10,7 +10,7 @@ use trellis_api::{
     tokens::{MadeToken, Token, TokenKind, Tokens},
 };
 use trellis_node::DataPlane;
-use trellis_queue::{Machine, managed::DocumentKind};
+use trellis_queue::{Feature, Machine, managed::DocumentKind};
 
 use super::token_file::{AccessFile, GeneratedToken, expiry_in};
 use crate::{
@@ -101,12 +101,17 @@ pub(crate) async fn create(
     let Request { body, .. } = request;
     let days = body.days.map(|days| check_range("days", days, 1..=36_500));
     let days = days.transpose()?;
-    Permissions::parse(&body.rights).map_err(|reason| Problem::contradiction("rights", &reason))?;
+    let permissions = Permissions::parse(&body.rights)
+        .map_err(|reason| Problem::contradiction("rights", &reason))?;
+    let (_, convert) = permissions.split_convert();
+    if convert != Permissions::default() {
+        cx.local
+            .require(Feature::AutomaticConversion, "the permission convert")
+            .await?;
+    }
     let kind = body.kind.filter(|kind| *kind == TokenKind::Sqs);
     if kind.is_some() {
-        cx.local
-            .require(trellis_queue::Feature::Sqs, "an SQS access key")
-            .await?;
+        cx.local.require(Feature::Sqs, "an SQS access key").await?;
     }
     let token = GeneratedToken::of_kind(kind.unwrap_or_default(), &body.name, &body.rights, days)
         .map_err(|reason| Problem::contradiction("name", &reason))?;

@@ -146,6 +146,7 @@ async fn remove_in_steps(
                     ..managed.policy
                 },
                 salt: 0,
+                queues_max: None,
                 annotations: managed.annotations,
             };
             version = local.execute(close).await?;

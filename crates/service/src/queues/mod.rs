@@ -2,6 +2,7 @@
 
 mod change;
 pub(crate) mod consumer;
+pub(crate) mod convert;
 pub(crate) mod delete;
 pub(crate) mod list;
 pub(crate) mod page;

@@ -66,6 +66,7 @@ pub(crate) async fn preview(
             ..policy.clone()
         },
         salt: 0,
+        queues_max: None,
         annotations,
     };
     let (checked, is_lazy) = cx.local.read_local(|replica| {

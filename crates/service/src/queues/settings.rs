@@ -216,6 +216,7 @@ pub async fn update_queue<E: From<Problem>>(
             version: Some(managed.map_or(0, |managed| managed.version)),
             policy,
             salt: rand::random(),
+            queues_max: None,
             annotations,
         };
         match local.execute(set).await {

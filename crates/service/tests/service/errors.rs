@@ -93,7 +93,9 @@ fn errors_are_the_same_in_every_group() {
             for body in ["{}", r#"{"unknown": 1}"#] {
                 // These would succeed and change what the other routes find.
                 let exists = matches!(name, "near" | "far");
-                if (route.method == "PUT" && body == "{}") || (route.method == "DELETE" && exists) {
+                let creates =
+                    (route.method == "PUT" && body == "{}") || route.path.ends_with("/convert");
+                if creates || (route.method == "DELETE" && exists) {
                     continue;
                 }
                 let [first, second] = groups

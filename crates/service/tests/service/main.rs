@@ -1,6 +1,7 @@
 //! Tests of the service on in-process nodes with in-memory storage and no HTTP port.
 
 mod bulk;
+mod conversion;
 mod errors;
 mod failed_jobs;
 mod fixture;

@@ -152,6 +152,7 @@ async fn create_new(
         version: Some(0),
         policy,
         salt: rand::random(),
+        queues_max: None,
         annotations,
     };
     let subject = format!("{name} {:?}", request.attributes);

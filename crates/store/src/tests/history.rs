@@ -23,6 +23,7 @@ fn set_history(node: &mut Replica, history: Option<Seconds>) {
             ..Policy::default()
         },
         salt: 3,
+        queues_max: None,
         annotations: Default::default(),
     }))]);
 }

@@ -91,6 +91,7 @@ fn replica_with_queue(dir: &TestDir) -> Replica {
         version: None,
         policy,
         salt: 3,
+        queues_max: None,
         annotations: "{}".into(),
     }))]);
     node

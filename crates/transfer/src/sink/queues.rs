@@ -2,7 +2,7 @@
 //!
 //! The plan is validated before anything is changed. Queues are then created without the limits
 //! that could reject their own messages, and get those limits once the messages are imported. A
-//! queue that already exists keeps its settings.
+//! queue that already exists keeps its settings, unless a worker has converted it during a move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use trellis_api::{
     Code, Operation,
     consumer::NewConsumer,
+    conversion,
     import::{IMPORTED_MESSAGE_BYTES_MAX, ImportedMessages},
     queues::{Pause, ProposedChange, Queue},
     routes::{ImportMessages, PatchQueue, PauseQueue, PutConsumer, PutQueue},
@@ -23,7 +24,7 @@ use trellis_cli::{
     queues::backlog,
 };
 use trellis_push::{Annotations as QueueAnnotations, DeliveryKind};
-use trellis_queue::managed::QueueConfig;
+use trellis_queue::managed::{Policy, QueueConfig};
 use trellis_types::{JobId, TubeName};
 use trellis_wire::binlog::LoggedJob;
 
@@ -175,6 +176,7 @@ impl RestorePlan {
             if let Some(existing) = self.api.queue(current.as_str())?
                 && let Some(settings) = &existing.settings
                 && !progress_file.is_unfinished(current)
+                && !is_converted_during_move(&existing, policy)
             {
                 if current == name {
                     self.check_existing(name, &existing, settings, &saved, load)?;
@@ -370,6 +372,18 @@ impl RestorePlan {
             .map(drop)
             .map_err(|error| error.into_write_failure().context(&queue.name))
     }
+}
+
+/// Whether `existing` must get the `saved` policy as if it were still a plain tube.
+///
+/// A move to another shard closes a queue, saves it and deletes it. A worker can convert the name
+/// again before the import, and those default settings must not replace the tenant's own.
+fn is_converted_during_move(existing: &Queue, saved: &Policy) -> bool {
+    let defaults = Settings::from(&conversion::default_policy());
+    saved.closed
+        && existing.consumer.is_none()
+        && existing.sqs.is_none()
+        && json!(existing.settings) == json!(defaults)
 }
 
 /// Takes the settings that could refuse imported messages, and must therefore be set afterwards.

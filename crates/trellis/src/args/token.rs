@@ -15,7 +15,7 @@ pub(crate) enum TokenCommand {
         /// Name of the token's owner, which is logged with each change.
         name: String,
         /// Permissions, separated by commas: admin (everything) or backup; for the HTTP API also
-        /// read, produce, consume or admin with :QUEUE or :PREFIX*.
+        /// read, produce, consume, convert or admin with :QUEUE or :PREFIX*.
         #[arg(long, value_name = "RIGHT", required = true, value_delimiter = ',')]
         rights: Vec<String>,
         /// Access file that the nodes read (`admin_access`). Created if missing. With -, the entry

@@ -34,18 +34,21 @@ impl LoadedConfig {
     }
 }
 
-/// The `TRELLIS_*` variables that supply command-line arguments, and `TRELLIS_URLS`, which the
-/// framework recipes read. They are not settings, so they are not rejected as unknown keys.
-const CLI_VARIABLES: [&str; 8] = [
+/// The `TRELLIS_*` variables that supply command-line arguments. They are not settings, so they
+/// are not rejected as unknown keys.
+const CLI_VARIABLES: [&str; 7] = [
     "TRELLIS_CONFIG",
     "TRELLIS_ADDR",
     "TRELLIS_API",
     "TRELLIS_CA",
     "TRELLIS_TOKEN",
     "TRELLIS_TOKEN_FILE",
-    "TRELLIS_URLS",
     "TRELLIS_WEBHOOK_SECRET",
 ];
+
+/// The other variables of the PHP package. A node may share an environment with an application.
+const APPLICATION_VARIABLES: [&str; 3] =
+    ["TRELLIS_CA_FILE", "TRELLIS_CONVERT_EXCLUDE", "TRELLIS_URLS"];
 
 /// Merges the configuration file that `args` names, the environment of this process and the flags.
 ///
@@ -117,7 +120,10 @@ fn merge_layers(
     // Sorted, so that the same environment always produces the same first error.
     environment.sort();
     for (variable, text) in environment {
-        if CLI_VARIABLES.contains(&variable.as_str()) || is_service_link(&variable) {
+        if CLI_VARIABLES.contains(&variable.as_str())
+            || APPLICATION_VARIABLES.contains(&variable.as_str())
+            || is_service_link(&variable)
+        {
             continue;
         }
         let key = variable["TRELLIS_".len()..].to_ascii_lowercase();
@@ -353,6 +359,13 @@ mod tests {
     fn cli_variables_are_ignored() {
         let variables = CLI_VARIABLES.map(|name| (name, "x"));
         assert!(merge_layers(None, pairs(&variables), Vec::new()).is_ok());
+    }
+
+    #[test]
+    fn the_variables_of_the_php_package_change_nothing() {
+        let variables = APPLICATION_VARIABLES.map(|name| (name, "x"));
+        let loaded = merge_layers(None, pairs(&variables), Vec::new()).expect("a configuration");
+        assert_eq!(loaded.config, Config::default());
     }
 
     #[test]

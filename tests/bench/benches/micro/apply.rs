@@ -97,6 +97,7 @@ impl Fixture {
             version: None,
             policy,
             salt: 1,
+            queues_max: None,
             annotations: Default::default(),
         };
         fixture.apply(&[(1, Command::SetQueue(Box::new(set)))]);

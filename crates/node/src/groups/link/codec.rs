@@ -89,7 +89,8 @@ pub(super) fn encode_group_request(request: GroupRequest) -> pb::GroupRequest {
         GroupRequest::Rights(rights) => Wire::Rights(group_request::Rights {
             name: rights.name.clone(),
             origin: rights.origin.clone(),
-            permissions: rights.permissions.names(),
+            // No beanstalkd command needs `convert`, and an older group would not parse it.
+            permissions: rights.permissions.split_convert().0.names(),
         }),
     };
     pb::GroupRequest {

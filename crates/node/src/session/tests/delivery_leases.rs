@@ -222,6 +222,7 @@ fn pulled_messages_are_withheld_and_revoked_like_jobs() {
         version: None,
         policy: Policy::default(),
         salt: 0,
+        queues_max: None,
         annotations: Bytes::new(),
     };
     let pull = PullCommand {
@@ -283,6 +284,7 @@ fn pull_in_flight(lease: bool) -> (SessionFixture, Client) {
         version: None,
         policy: Policy::default(),
         salt: 1,
+        queues_max: None,
         annotations: Bytes::new(),
     }));
     fixture.send(

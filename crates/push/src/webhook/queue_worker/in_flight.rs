@@ -354,6 +354,7 @@ async fn stop_consumer(
         version: Some(managed.version),
         policy: managed.policy,
         salt: 0,
+        queues_max: None,
         annotations: annotations.to_bytes().into(),
     };
     if let Err(CommandError::Submit(error)) = data_plane.execute(set).await {

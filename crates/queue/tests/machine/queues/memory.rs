@@ -43,6 +43,7 @@ fn set_consumer_command(queue: &str, bytes: usize) -> Command {
         version: None,
         policy: two_retries(),
         salt: 0,
+        queues_max: None,
         annotations: vec![0; bytes].into(),
     }))
 }
@@ -201,6 +202,7 @@ fn a_backlog_far_above_the_limit_can_get_a_consumer() {
         version: None,
         policy: two_retries(),
         salt: 0,
+        queues_max: None,
         annotations: vec![0; 200].into(),
     };
     assert!(matches!(
@@ -363,6 +365,7 @@ fn an_sqs_queue_reserves_the_memory_for_late_receipt_handles() {
             ..two_retries()
         },
         salt: 7,
+        queues_max: None,
         annotations: "sqs".into(),
     };
     fixture.managed_reply(client, Command::SetQueue(Box::new(set)));
@@ -424,5 +427,27 @@ fn the_default_limit_applies_to_tubes_and_to_queues_without_their_own() {
                 .count()
         });
         assert_eq!(accepted, expected);
+    }
+}
+
+#[test]
+fn a_commands_limit_on_queues_applies_only_from_its_feature_level() {
+    let level = trellis_queue::Feature::AutomaticConversion.level();
+    for (level, is_limited) in [(level - 1, false), (level, true)] {
+        let (mut fixture, client) = setup_at_level(level);
+        let mut is_refused = |queue: &str| {
+            let set = SetQueue {
+                tube: name(queue),
+                version: Some(0),
+                policy: Policy::default(),
+                salt: 0,
+                queues_max: Some(1),
+                annotations: Bytes::new(),
+            };
+            fixture.managed_reply(client, Command::SetQueue(Box::new(set)))
+                == ManagedReply::Refused(QueueError::TooMany)
+        };
+        assert!(!is_refused("first"));
+        assert_eq!(is_refused("second"), is_limited);
     }
 }

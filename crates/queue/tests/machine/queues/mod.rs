@@ -109,6 +109,7 @@ impl Fixture {
             version: None,
             policy,
             salt: 7,
+            queues_max: None,
             annotations: Bytes::new(),
         };
         self.managed_reply(session, Command::SetQueue(Box::new(set)))

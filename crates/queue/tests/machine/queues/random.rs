@@ -255,6 +255,7 @@ fn command() -> impl Strategy<Value = Command> {
         version: None,
         policy,
         salt: 3,
+        queues_max: None,
         annotations: Bytes::new(),
     });
     let pull = (

@@ -213,6 +213,7 @@ fn a_version_conflict_returns_the_current_version() {
                 ..Policy::default()
             },
             salt: 1,
+            queues_max: None,
             annotations: Bytes::new(),
         }))
     };

@@ -153,6 +153,7 @@ fn a_recreated_queue_has_no_dedup_records() {
         version: None,
         policy: two_retries(),
         salt: 8,
+        queues_max: None,
         annotations: Bytes::new(),
     };
     fixture.managed_reply(client, Command::SetQueue(Box::new(set)));

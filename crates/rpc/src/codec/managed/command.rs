@@ -26,6 +26,7 @@ impl From<&SetQueue> for pb::SetQueue {
             version: set.version,
             policy: Some((&set.policy).into()),
             salt: set.salt,
+            queues_max: set.queues_max,
             annotations: set.annotations.clone(),
         }
     }
@@ -37,6 +38,7 @@ pub(in super::super) fn decode_set_queue(set: pb::SetQueue) -> Option<SetQueue> 
         version: set.version,
         policy: decode_policy(set.policy?)?,
         salt: set.salt,
+        queues_max: set.queues_max,
         annotations: set.annotations,
     })
 }

@@ -116,6 +116,7 @@ fn set_queue(tube: &str, policy: Policy) -> Command {
         version: None,
         policy,
         salt: 1,
+        queues_max: Some(9),
         annotations: Bytes::from_static(b"notes"),
     }))
 }

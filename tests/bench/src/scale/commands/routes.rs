@@ -38,6 +38,10 @@ fn entry(id: OperationId) -> Entry {
         ShowQueue => on(Shared, |c| c.get("queues/{queue}")),
         PutQueue => on(Backlog, |c| reindex(c, "PUT")),
         PatchQueue => on(Backlog, |c| reindex(c, "PATCH")),
+        ConvertTube => on(Empty, |c| {
+            c.send("POST", "queues/{queue}-converted-{index}/convert", "")?;
+            c.send("DELETE", "queues/{queue}-converted-{index}", "")
+        }),
         DeleteQueue => on(SplitBacklog, delete_queue),
         PreviewQueue => on(Shared, |c| {
             let change = json!({"settings": {"retention_s": 1, "history_s": 1}});

@@ -8,6 +8,7 @@
 
 mod callers;
 mod context;
+mod conversion;
 mod delays;
 mod failed_jobs;
 mod history;

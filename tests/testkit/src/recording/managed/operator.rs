@@ -18,7 +18,7 @@ use trellis_checker::{
 use super::{
     Environment, callers,
     context::ScenarioContext,
-    delays, history,
+    conversion, delays, history,
     http::{Request, Response, messages, number},
     keys, limits, other_tubes, producer, receiver, reindexing, workers,
 };
@@ -67,6 +67,11 @@ pub(super) async fn run<P: Environment>(context: &Arc<ScenarioContext<P>>) -> Re
     }
     if context.level >= 6 && context.number % 8 == 4 {
         operator.check_other_tubes().await?;
+    }
+    if context.level >= 7 && context.number % 4 == 2 {
+        let queue = context.name("converted");
+        conversion::run(context, &queue).await?;
+        operator.delete(&queue).await?;
     }
     operator.create_queues().await?;
     if !scenario.backlog {

@@ -39,7 +39,11 @@ impl Machine {
         if is_new && self.rejects_puts_to(&command.tube) {
             return Err(QueueError::WrongGroup);
         }
-        if is_new && self.queue_count() >= limits::QUEUES_MAX {
+        let queues_max = match command.queues_max {
+            Some(max) if self.has(Feature::AutomaticConversion) => max.min(limits::QUEUES_MAX),
+            _ => limits::QUEUES_MAX,
+        };
+        if is_new && self.queue_count() >= queues_max {
             return Err(QueueError::TooMany);
         }
         let size_before = queue.map_or(0, |managed| {

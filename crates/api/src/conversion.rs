@@ -1,0 +1,41 @@
+//! The conversion of a tube to a queue that leaves retries to its workers.
+
+use serde::{Deserialize, Serialize};
+use trellis_queue::managed::{ExhaustedAction, Policy};
+use trellis_types::Seconds;
+use utoipa::{IntoParams, ToSchema};
+
+/// How long a converted tube keeps finished jobs: one day.
+pub const HISTORY_DEFAULT_S: u32 = 86_400;
+/// Failed jobs stay for a week, so that those of a weekend are still there afterwards.
+pub const FAILED_HISTORY_DEFAULT_S: u32 = 7 * 86_400;
+
+/// Returns the policy of a converted tube, which `trellis tubes convert` also sets by default.
+pub fn default_policy() -> Policy {
+    Policy {
+        max_retries: None,
+        retry_delay: Seconds(0),
+        exhausted: Some(ExhaustedAction::Bury),
+        history: Some(Seconds(HISTORY_DEFAULT_S)),
+        failed_history: Some(Seconds(FAILED_HISTORY_DEFAULT_S)),
+        ..Policy::default()
+    }
+}
+
+/// The parameters of a conversion.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ConversionQuery {
+    /// Respond as the conversion would, without converting the tube.
+    #[serde(default)]
+    #[param(required = false)]
+    pub dry_run: bool,
+}
+
+/// The result of a conversion.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Conversion {
+    /// False if it already was a queue, in which case nothing has changed.
+    pub converted: bool,
+}
