@@ -5,7 +5,7 @@ use memchr::{memchr, memmem};
 use crate::job;
 
 /// The words that a summary of arguments has in place of PHP's notation.
-const DECODED_WORDS: [&str; 4] = ["true", "false", "null", "reference"];
+const DECODED_WORDS: [&str; 5] = ["true", "false", "null", "reference", "encrypted"];
 
 /// Whether `body` contains `text`, as stored or with its JSON escapes decoded. Python and PHP
 /// escape every character outside ASCII by default, and PHP also escapes `/`.

@@ -277,3 +277,18 @@ fn a_prefix_has_the_whole_id_or_none_wherever_it_is_cut() {
         assert_eq!(name.as_deref(), Some("A"), "{body}");
     }
 }
+
+#[test]
+fn a_summary_hides_the_encoding_of_closures_and_encrypted_jobs() {
+    let summary = |body: &str| arguments_summary_of(body.as_bytes()).expect("a summary");
+    assert_eq!(summary(&samples()["laravel/encrypted"]), "(encrypted)");
+    assert_eq!(summary(&samples()["laravel/closure"]), "");
+    let native = json!({"use": {"order": 7}, "function": "fn () => $order"});
+    let signed = json!({"serializable": serialize(&native), "hash": "x"});
+    for serializer in [native, signed] {
+        let class = r"Illuminate\Queue\CallQueuedClosure";
+        let job = json!({"__class": class, "closure": {"serializable": serializer}});
+        let body = json!({"displayName": "Closure", "data": {"command": serialize(&job)}});
+        assert_eq!(summary(&body.to_string()), "order: 7");
+    }
+}

@@ -101,7 +101,7 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
     let first = shell.ok("queues pull fifo --timeout 1h --json").json()["messages"][0].take();
     let id = text(&first["id"]);
     for (queue, code, detail) in [
-        ("empty", "idle", "No message is ready"),
+        ("empty", "idle", "No job is ready"),
         ("unstaffed", "no_workers", "no worker"),
         ("paused", "paused", "until the queue is resumed"),
         ("busy", "active", "being delivered"),
@@ -113,7 +113,7 @@ fn each_reason_for_a_stopped_queue_has_a_status() {
             &format!("\"ann\" is blocked behind {id}, which is in flight"),
         ),
         ("full", "no_workers", "max_messages"),
-        ("closed", "closed", "closed to new messages"),
+        ("closed", "closed", "closed to new jobs"),
     ] {
         let found = shell.wait_for_status(queue, code);
         assert!(found.contains(detail), "{queue}: {found}");

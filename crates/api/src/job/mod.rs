@@ -46,6 +46,9 @@ const ID_FIELDS: [(&str, &str); 4] = [
 /// properties called `message`.
 const SYMFONY_MESSAGE: &[u8] = b"Envelope\0message\";";
 
+/// An encrypted Laravel job starts with `{"iv":` in base64.
+const LARAVEL_ENCRYPTED: &str = "eyJpdiI6";
+
 /// Returns the job's class or task, without control characters.
 pub fn name_of(body: &[u8]) -> Option<String> {
     let name = parse(body, Parts::Identity)?
@@ -98,6 +101,9 @@ pub(crate) fn long_summary_of(body: &[u8]) -> Option<String> {
 
 fn summarize(body: &[u8], bytes_max: usize) -> Option<String> {
     let arguments = encoded_arguments(body)?;
+    if matches!(&arguments, Arguments::Laravel(command) if command.starts_with(LARAVEL_ENCRYPTED)) {
+        return Some("(encrypted)".to_owned());
+    }
     let is_laravel = matches!(arguments, Arguments::Laravel(_));
     let line = summary::summarize(&arguments.decode()?, is_laravel, bytes_max);
     Some(line.replace(is_unprintable, " "))

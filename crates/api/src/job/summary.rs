@@ -8,6 +8,8 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
+use super::php;
+
 /// The maximum length of a summary. A longer one is truncated, and ends with an ellipsis.
 pub const SUMMARY_BYTES_MAX: usize = 200;
 /// The deepest nesting that a summary shows. Each level of nesting parses its JSON text again, so
@@ -40,6 +42,8 @@ const LARAVEL_MODEL: &str = r"Illuminate\Contracts\Database\ModelIdentifier";
 /// The class in which Laravel wraps a queued event listener. The listener's own class is already
 /// shown as the job's name.
 const LARAVEL_LISTENER: &str = r"Illuminate\Events\CallQueuedListener";
+/// The class of a job that is a closure.
+const LARAVEL_CLOSURE_JOB: &str = r"Illuminate\Queue\CallQueuedClosure";
 
 /// Returns the summary of `arguments`, which is empty for a job without arguments.
 pub(super) fn summarize(arguments: &RawValue, is_laravel: bool, bytes_max: usize) -> String {
@@ -85,8 +89,7 @@ impl Summary {
     }
 
     fn write_object(&mut self, json: &str, depth: usize) {
-        let fields = serde_json::Deserializer::from_str(json).deserialize_map(OrderedFields);
-        let fields = fields.unwrap_or_default();
+        let fields = fields_of(json);
         let field = |wanted: &str| {
             fields
                 .iter()
@@ -99,6 +102,17 @@ impl Summary {
             self.text
                 .extend([model.rsplit('\\').next().unwrap_or_default(), "#"]);
             return self.write(id, depth + 1);
+        }
+        // The job's name already says where the closure's code is.
+        if depth == 0
+            && class.as_deref() == Some(LARAVEL_CLOSURE_JOB)
+            && let Some(variables) = field("closure").and_then(captured_variables)
+        {
+            let fields = fields_of(variables.get());
+            let items = fields
+                .iter()
+                .map(|(name, value)| (Some(name.as_str()), *value));
+            return self.write_items(['{', '}'], items, depth);
         }
         let is_listener = depth == 0 && class.as_deref() == Some(LARAVEL_LISTENER);
         let is_laravel_object = self.is_laravel && class.is_some();
@@ -135,6 +149,30 @@ impl Summary {
         }
         self.text.extend(is_nested.then_some(close));
     }
+}
+
+/// Returns the variables that a `SerializableClosure` uses. If the application has a key, the
+/// closure is serialized once more and signed.
+fn captured_variables(closure: &RawValue) -> Option<Box<RawValue>> {
+    let serializer = field_of(closure.get(), "serializable")?.get();
+    let native = match field_of(serializer, "serializable") {
+        Some(signed) => php::to_json(text_of(signed)?.as_bytes())?,
+        None => serializer.to_owned(),
+    };
+    field_of(&native, "use").map(ToOwned::to_owned)
+}
+
+/// Returns no fields if `json` is not an object.
+fn fields_of(json: &str) -> Vec<(String, &RawValue)> {
+    let fields = serde_json::Deserializer::from_str(json).deserialize_map(OrderedFields);
+    fields.unwrap_or_default()
+}
+
+fn field_of<'a>(json: &'a str, wanted: &str) -> Option<&'a RawValue> {
+    let (_, value) = fields_of(json)
+        .into_iter()
+        .find(|(name, _)| name == wanted)?;
+    Some(value)
 }
 
 fn text_of(value: &RawValue) -> Option<String> {

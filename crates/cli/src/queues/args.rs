@@ -382,7 +382,14 @@ fn search_states() -> Vec<PossibleValue> {
         .iter()
         .filter_map(State::to_possible_value);
     let outcomes = [
-        "finished", "done", "dropped", "expired", "deleted", "moved", "replaced",
+        "finished",
+        "succeeded",
+        "done",
+        "dropped",
+        "expired",
+        "deleted",
+        "moved",
+        "replaced",
     ];
     states
         .map(|state| state.help(None::<&str>))
@@ -556,7 +563,7 @@ pub struct ResendArgs {
           conflicts_with_all = ["state", "name", "text", "key", "labels", "error", "cause", "since", "until"])]
     pub(super) id: Option<String>,
     /// Send all matching messages that finished with this outcome.
-    #[arg(long, value_parser = ["failed", "dropped", "expired", "deleted", "done"])]
+    #[arg(long, value_parser = ["failed", "dropped", "expired", "deleted", "succeeded", "done"])]
     pub(super) state: Option<String>,
     #[command(flatten)]
     pub(super) conditions: MatchArgs,
@@ -670,6 +677,7 @@ impl MatchArgs {
     pub(super) fn query(&self, state: Option<&str>) -> Result<SearchQuery, Failure> {
         let mut query = self.period.restrict(self.content.query()?);
         if let Some(state) = state {
+            let state = if state == "succeeded" { "done" } else { state };
             match State::from_str(state, false).ok().and_then(State::live) {
                 None => query.set_state(state).map_err(ClientError::from)?,
                 live => query.list.state = live,

@@ -15,7 +15,7 @@ use trellis_api::{
 use super::{
     pages::Extent,
     search::find,
-    tables::{body_line, format_exit},
+    tables::{body_line, format_exit, format_outcome},
     workers::describe_worker,
 };
 use crate::{
@@ -209,7 +209,7 @@ fn attempt_row(attempt: &Attempt) -> [String; 6] {
     let outcome = if attempt.postponed {
         "postponed".to_owned()
     } else {
-        value_text(&json!(attempt.outcome)).replace('_', " ")
+        format_outcome(&json!(attempt.outcome))
     };
     let result = match attempt.http_status {
         Some(status) if attempt.error.is_empty() => format!("HTTP {status}"),

@@ -1,6 +1,6 @@
 //! The command `trellis queues names`.
 
-use std::iter::once;
+use std::{cmp::Reverse, iter::once};
 
 use trellis_api::{Operation as _, names::JobNames, routes::ListNames};
 
@@ -38,7 +38,10 @@ fn format_names(found: &JobNames) -> String {
         "run p95",
         "last error",
     ];
-    let rows = found.names.iter().map(|job| {
+    // The server lists failing names first. That order remains among names with equal backlogs.
+    let mut names: Vec<_> = found.names.iter().collect();
+    names.sort_by_key(|job| Reverse((job.ready, job.delayed + job.in_flight)));
+    let rows = names.into_iter().map(|job| {
         let none = || "-".to_owned();
         let count = |count: u64| found.history_s.map_or_else(none, |_| count.to_string());
         let time = |ms: Option<u64>| ms.map_or_else(none, format_milliseconds);
@@ -80,4 +83,31 @@ fn format_names(found: &JobNames) -> String {
         text += "the counts are lower bounds, because the scan stopped at its limit\n";
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use trellis_api::names::JobName;
+
+    use super::*;
+
+    #[test]
+    fn the_longest_backlog_comes_first() {
+        let names = [("Failing", 0), ("Idle", 0), ("Flood", 2_700)].map(|(name, ready)| JobName {
+            name: name.to_owned(),
+            ready,
+            ..JobName::default()
+        });
+        let text = format_names(&JobNames {
+            names: names.into(),
+            other_names: 0,
+            at_least: false,
+            history_s: None,
+        });
+        let first_column: Vec<_> = text
+            .lines()
+            .filter_map(|line| line.split_whitespace().next())
+            .collect();
+        assert_eq!(first_column[1..4], ["Flood", "Failing", "Idle"]);
+    }
 }

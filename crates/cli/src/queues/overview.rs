@@ -145,7 +145,10 @@ fn format_stats(stats: Stats) -> String {
         // subtractions above can give a negative rate.
         let rounded = |rate: f64| (rate.max(0.0) * 100.0).round() / 100.0;
         let rates = rates.map(|(name, rate)| format!("{name} {}", json!(rounded(rate))));
-        text += &format!("per minute: {}\n", rates.join(", "));
+        text += &format!(
+            "per minute: {} (over the last 5 minutes)\n",
+            rates.join(", ")
+        );
     }
     for (name, times) in [("wait", stats.wait), ("run", stats.run)] {
         text.extend(times.map(|times| {

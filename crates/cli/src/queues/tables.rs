@@ -170,7 +170,15 @@ pub(super) fn format_exit(exit: &Exit) -> String {
             None => "failed".to_owned(),
         },
         None if exit.retried_as_copy => "retried as a copy".to_owned(),
-        None => value_text(&json!(exit.outcome)),
+        None => format_outcome(&json!(exit.outcome)),
+    }
+}
+
+/// Formats the outcome of a job or an attempt in the words of the counters and the dashboard.
+pub(super) fn format_outcome(outcome: &serde_json::Value) -> String {
+    match value_text(outcome).as_str() {
+        "done" => "succeeded".to_owned(),
+        other => other.replace('_', " "),
     }
 }
 

@@ -55,6 +55,8 @@ pub struct QueueActivity {
     /// extends back to the minute of the last one, up to an hour. A quiet queue thus keeps its
     /// failures until it has shown that it works.
     pub recent: Totals,
+    /// The whole minutes that `recent` covers, or 0 for a plain tube.
+    pub recent_minutes: u64,
     /// The totals of the last hour. They are computed only if the queue has had a failed job.
     pub last_hour: Totals,
     /// The failed jobs of the last hour that are not known to be resolved.

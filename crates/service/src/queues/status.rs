@@ -315,20 +315,20 @@ fn missing_keys_status(queue: &QueueView) -> Option<QueueStatus> {
         && managed.policy.per_key != PerKeyPolicy::default()
         && Annotations::read(&managed.annotations).sqs.is_none();
     is_missing.then(|| {
-        let detail = format!("None of the last {KEYLESS_STREAK} messages had a key, so the per-key settings have no effect. Check the setting from_body.key.");
+        let detail = format!("None of the last {KEYLESS_STREAK} jobs had a key, so the per-key settings have no effect. Check the setting from_body.key.");
         new_status(QueueCondition::MissingKeys, true, detail)
     })
 }
 
 fn unread_key_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatus> {
-    let detail = "A message of the last hour got no key, because its body exceeds 1 MiB or it was moved here without one.";
+    let detail = "A job of the last hour got no key, because its body exceeds 1 MiB or it was moved here without one.";
     let is_recent = now.seconds_since(activity.key_unread_at?) < UNREAD_KEY_AGE_MAX_S;
     is_recent.then(|| new_status(QueueCondition::MissingKeys, true, detail))
 }
 
 fn full_key_status(activity: &QueueActivity) -> Option<QueueStatus> {
     let key = activity.full_key.as_ref()?;
-    let detail = format!("Key {key:?} has reached per_key.max_messages and refuses new messages.");
+    let detail = format!("Key {key:?} has reached per_key.max_messages and refuses new jobs.");
     Some(new_status(QueueCondition::Full, true, detail))
 }
 
@@ -337,14 +337,14 @@ fn normal_status(activity: &QueueActivity, now: Timestamp) -> QueueStatus {
     let (code, detail) = match queue.ready + queue.in_flight {
         0 if queue.delayed > 0 => (
             QueueCondition::Idle,
-            "No message is ready, but some are delayed or await a retry.",
+            "No job is ready, but some are delayed or await a retry.",
         ),
-        0 => (QueueCondition::Idle, "No message is ready."),
+        0 => (QueueCondition::Idle, "No job is ready."),
         _ if queue.in_flight > 0 && now.seconds_since(activity.last_reserved) >= STALL_S => (
             QueueCondition::Active,
-            "Workers hold messages, and have taken no new one recently.",
+            "Workers hold jobs, and have taken no new one recently.",
         ),
-        _ => (QueueCondition::Active, "Messages are being delivered."),
+        _ => (QueueCondition::Active, "Jobs are being delivered."),
     };
     new_status(code, false, detail)
 }
@@ -379,21 +379,26 @@ fn stalled_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
     let queue = &activity.queue;
     let limit_s = STALL_S.max(activity.timeout.0.into());
     let idle_s = now.seconds_since(activity.last_progress.max(queue.oldest?));
-    (queue.in_flight > 0 && queue.ready > activity.ready_dead_letters && idle_s >= limit_s).then(|| {
-        let detail = format!(
-            "Messages are ready, but the workers hold {} and have made no progress for over {}.",
-            message_count(queue.in_flight),
-            format_duration(limit_s)
-        );
-        new_status(QueueCondition::Stalled, true, detail)
-    })
+    (queue.in_flight > 0 && queue.ready > activity.ready_dead_letters && idle_s >= limit_s).then(
+        || {
+            let detail = format!(
+                "Jobs are ready, but the workers hold {} and have made no progress for over {}.",
+                job_count(queue.in_flight),
+                format_duration(limit_s)
+            );
+            new_status(QueueCondition::Stalled, true, detail)
+        },
+    )
 }
 
 fn dropping_status(activity: &QueueActivity, quotes_error: bool) -> Option<QueueStatus> {
     let managed = activity.queue.managed.as_ref()?;
     (activity.recent.dropped > 0).then(|| {
-        let count = message_count(activity.recent.dropped);
-        let mut detail = format!("The queue recently dropped {count} that failed.");
+        let count = job_count(activity.recent.dropped);
+        let mut detail = format!(
+            "In {}, the queue dropped {count} that failed.",
+            recent_period(activity)
+        );
         if quotes_error {
             detail += &latest_error(managed);
         }
@@ -405,8 +410,11 @@ fn dropping_status(activity: &QueueActivity, quotes_error: bool) -> Option<Queue
 fn expiry_status(activity: &QueueActivity) -> Option<QueueStatus> {
     let managed = activity.queue.managed.as_ref()?;
     (activity.recent.expired > 0 && managed.dead_letter_sources == 0).then(|| {
-        let count = message_count(activity.recent.expired);
-        let detail = format!("The queue recently discarded {count} because of its retention.");
+        let count = job_count(activity.recent.expired);
+        let detail = format!(
+            "In {}, the queue discarded {count} because of its retention.",
+            recent_period(activity)
+        );
         new_status(QueueCondition::Dropping, true, detail)
     })
 }
@@ -427,6 +435,11 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
         .or(Some(recent).filter(|(failed, done)| {
             *failed >= FAILING_COUNT_MIN && is_noticeable(*failed, *done)
         }));
+    let period = if share == Some(hour) {
+        "the last hour".to_owned()
+    } else {
+        recent_period(activity)
+    };
     let summary = match (share, &managed.failing_name) {
         // Without history, the counters do not show which jobs have been resolved or have expired.
         // Subtracting the expired jobs, which may be much older, could hide new failures.
@@ -437,13 +450,13 @@ fn failed_jobs_status(activity: &QueueActivity) -> Option<QueueStatus> {
                 ""
             };
             format!(
-                "Recent jobs: {failed} failed{overlap}, {} succeeded.",
+                "Jobs in {period}: {failed} failed{overlap}, {} succeeded.",
                 done - failed
             )
         }
         (Some((failed, done)), _) => {
             format!(
-                "Recent jobs: {failed} failed and unresolved, {} succeeded.",
+                "Jobs in {period}: {failed} failed and unresolved, {} succeeded.",
                 done - failed
             )
         }
@@ -497,8 +510,9 @@ fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
             && !is_resolved =>
         {
             format!(
-                "{failures} of {} recent deliveries failed.",
-                failures + recent.succeeded()
+                "{failures} of {} deliveries failed in {}.",
+                failures + recent.succeeded(),
+                recent_period(activity)
             )
         }
         _ if activity.postponing_minutes >= POSTPONING_MINUTES => {
@@ -515,6 +529,10 @@ fn failing_status(activity: &QueueActivity, now: Timestamp) -> Option<QueueStatu
         true,
         summary + &latest_error(managed),
     ))
+}
+
+fn recent_period(activity: &QueueActivity) -> String {
+    format!("the last {} minutes", activity.recent_minutes)
 }
 
 /// Returns a sentence to append, or nothing if no error is known.
@@ -534,10 +552,10 @@ fn latest_error(managed: &ManagedView) -> String {
         .unwrap_or_default()
 }
 
-fn message_count(count: u64) -> String {
+fn job_count(count: u64) -> String {
     match count {
-        1 => "1 message".to_owned(),
-        _ => format!("{count} messages"),
+        1 => "1 job".to_owned(),
+        _ => format!("{count} jobs"),
     }
 }
 
@@ -630,7 +648,7 @@ fn limit_status(delivery_blocker: &DeliveryBlocker, now: Timestamp) -> QueueStat
                 .as_ref()
                 .is_some_and(|message| message.phase == Phase::Delayed);
             let blocked_by = blocked_by.as_ref().map_or_else(
-                || "an earlier message".to_owned(),
+                || "an earlier job".to_owned(),
                 |message| describe_blocker(message, now),
             );
             new_status(
@@ -662,13 +680,10 @@ fn send_error_status(refusal: QueueError) -> QueueStatus {
         QueueError::Closed => new_status(
             QueueCondition::Closed,
             false,
-            "The queue is closed to new messages.",
+            "The queue is closed to new jobs.",
         ),
         _ => {
-            let detail = format!(
-                "New messages are refused: {}.",
-                Problem::from(refusal).detail()
-            );
+            let detail = format!("New jobs are refused: {}.", Problem::from(refusal).detail());
             new_status(QueueCondition::Full, true, detail)
         }
     }

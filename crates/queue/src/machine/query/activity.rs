@@ -46,6 +46,7 @@ impl Machine {
             }
             _ => last_hour.given_up,
         };
+        let (recent, recent_minutes) = self.recent_totals(name, now).unwrap_or_default();
         Some(QueueActivity {
             last_hour,
             counts_failed_jobs: self.has(Feature::FailedJobs),
@@ -67,7 +68,8 @@ impl Machine {
             last_reserved: tube.progress.reserved,
             last_progress: tube.progress.reserved.max(tube.progress.settled),
             timeout: next.map(|job| self.ttr_of(job)).unwrap_or_default(),
-            recent: self.recent_totals(name, now).unwrap_or_default(),
+            recent,
+            recent_minutes,
             ready_dead_letters: self.dead_letter_counts(name).ready,
         })
     }
@@ -111,18 +113,22 @@ impl Machine {
         is_current.then(|| newest.saturating_sub(oldest))
     }
 
-    fn recent_totals(&self, name: &TubeName, now: Timestamp) -> Option<Totals> {
-        let first = Resolution::Minute
-            .bucket_at(now)
-            .saturating_sub(RECENT_MINUTES);
+    /// Returns [`QueueActivity::recent`] and the length of its period in minutes.
+    fn recent_totals(&self, name: &TubeName, now: Timestamp) -> Option<(Totals, u64)> {
+        let current = Resolution::Minute.bucket_at(now);
+        let first = current.saturating_sub(RECENT_MINUTES);
+        let mut oldest = first;
         let mut sum = Totals::default();
         for bucket in self.time_buckets(name, Resolution::Minute, 60, now)? {
             if bucket.number < first && sum.done > 0 {
                 break;
             }
+            if bucket.totals != Totals::default() {
+                oldest = oldest.min(bucket.number);
+            }
             sum = sum.plus(&bucket.totals);
         }
-        Some(sum)
+        Some((sum, current.saturating_sub(oldest).max(RECENT_MINUTES)))
     }
 
     /// Finds a key whose ready messages are blocked by another message. A key that waits for a

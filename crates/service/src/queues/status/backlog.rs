@@ -36,7 +36,7 @@ pub(super) fn backlog_status(
     let flood = longest_key.filter(|(_, count)| *count >= FLOOD_MIN && *count * 2 > ready);
     if let Some((key, count)) = flood {
         sentences.push(format!(
-            "Key {key:?} has {count} of the {ready} ready messages."
+            "Key {key:?} has {count} of the {ready} ready jobs."
         ));
     }
     if wait_s >= LONG_WAIT_S.max(earlier_wait_s + GROWTH_MIN_S) {

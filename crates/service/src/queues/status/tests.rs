@@ -49,6 +49,7 @@ fn empty_queue() -> QueueActivity {
         last_progress: NOW,
         timeout: Seconds(30),
         recent: Totals::default(),
+        recent_minutes: 5,
         last_hour: Totals::default(),
         unresolved_last_hour: 0,
         postponing_minutes: 0,
@@ -128,7 +129,7 @@ fn no_other_status_hides_a_loss() {
     activity.recent.dropped = 1;
     assert_eq!(status_of(&activity).code, QueueCondition::Dropping);
     activity.queue.paused = Some(86_399);
-    let expected = "Delivery is paused for another 23 h 59 min. The queue recently dropped 1 message that failed.";
+    let expected = "Delivery is paused for another 23 h 59 min. In the last 5 minutes, the queue dropped 1 job that failed.";
     assert_eq!(
         status_of(&activity),
         new_status(QueueCondition::Paused, true, expected)
@@ -151,7 +152,7 @@ fn a_queue_is_stalled_only_beyond_its_timeout() {
         let mut activity = stuck.clone();
         change(&mut activity);
         let status = status_of(&activity);
-        assert_ne!(status.detail, "Messages are being delivered.");
+        assert_ne!(status.detail, "Jobs are being delivered.");
         status.code
     };
     assert_eq!(changed(|_| {}), QueueCondition::Stalled);
@@ -365,4 +366,29 @@ fn a_backlog_hides_no_cause_and_is_not_reported_if_it_is_intended() {
         QueueCondition::Active,
         false,
     );
+}
+
+#[test]
+fn the_counts_of_failed_jobs_name_their_period() {
+    let totals = |done| Totals {
+        done,
+        given_up: 16,
+        ..Totals::default()
+    };
+    let mut activity = empty_queue();
+    activity.unresolved_last_hour = 16;
+    activity.recent = totals(20);
+    for (done, expected) in [
+        (30, "Jobs in the last hour: 16 failed, 14 succeeded."),
+        (
+            1_000_000,
+            "Jobs in the last 5 minutes: 16 failed, 4 succeeded.",
+        ),
+    ] {
+        activity.last_hour = totals(done);
+        assert_eq!(
+            failed_jobs_status(&activity).expect("a status").detail,
+            expected
+        );
+    }
 }

@@ -71,7 +71,7 @@ impl Workers {
             (QueueCondition::HoldsDeadLetters, detail.to_owned())
         } else {
             let (code, reason) = self.reason();
-            (code, format!("Messages are ready, but {reason}."))
+            (code, format!("Jobs are ready, but {reason}."))
         };
         let wait_s = queue.oldest.map_or(0, |since| now.seconds_since(since));
         Some(QueueStatus {
