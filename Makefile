@@ -27,7 +27,7 @@ SUITE_SERVER = $(call server,$(or $(PROFILE),fast))
 driver = . tests/scripts/target.sh; $(CARGO) build --profile fast --package $(1) --bin $(1) || exit;
 BENCH_BINARIES = $(call server,release) $(CARGO) build --release --package trellis-bench --bin trellis-bench || exit;
 
-.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check tolerance-check sqs-check bench-sqs
+.PHONY: help run test test-long test-compat test-upgrade test-faults test-nightly nightly new-seeds check-image quick check build install bench bench-managed bench-peers bench-scale bench-history bench-micro bench-partial soak chaos fault-report fmt deny model fuzz clean-data disks seeded-bugs sim check-deploy check-dashboard check-php check-scripts docs reference screenshots kustomize package k8s-check compose-check app-check recipe-check api-check memory-check tolerance-check sqs-check bench-sqs
 
 define HELP
 Build and run
@@ -35,7 +35,7 @@ Build and run
                    (NODES=$(NODES) BASE_PORT=$(BASE_PORT) DATA_DIR=$(DATA_DIR); PROFILE=release for measurements)
   build            Build optimized trellis and trellis-bench
   install          Build trellis and copy it to PREFIX/bin (PREFIX=$(PREFIX) DESTDIR=)
-  package          Build the archive, Debian package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis MANUAL_URL=)
+  package          Build the archive, Debian package, Composer package, chart and image (OUT=$(OUT) IMAGE_REPOSITORY=trellis MANUAL_URL=)
   docs             Build the manual as a site in OUT/manual, and check its links
   clean-data       Delete the data of "make run" (DATA_DIR=$(DATA_DIR))
 
@@ -47,10 +47,11 @@ Develop
   test-compat      Test with client libraries, SQS SDKs, a browser, nginx and the examples of the manual
   test-upgrade     Test beside the previous release, which it builds from the Git history
   test-faults      Run short network, disk and memory faults; needs root
-  check            Check formatting, conventions and clippy, and run the next four targets
+  check            Check formatting, conventions and clippy, and run the next five targets
   check-image      Compile the server from only the files that the Docker context admits, and check its SBOM
   check-deploy     Check the files in deploy/
   check-dashboard  Type-check and lint the dashboard
+  check-php        Lint, analyze and test the Composer package in deploy/php
   check-scripts    Lint the GitHub workflows, the installation and packaging scripts, and Python checks
   fmt              Format the Rust code
   deny             Check the licenses and advisories of dependencies (needs cargo-deny)
@@ -162,8 +163,8 @@ quick:
 	@$(CARGO) nextest run --profile quick $(addprefix --package=,$(patsubst trellis-trellis,trellis,$(CRATES:%=trellis-%)))
 
 check:
-	@$(INSTALL) build deploy dashboard scripts
-	@$(MAKE) --no-print-directory check-deploy check-dashboard check-scripts
+	@$(INSTALL) build deploy dashboard php scripts
+	@$(MAKE) --no-print-directory check-deploy check-dashboard check-php check-scripts
 	@$(CARGO) fmt --all --check
 	@$(CARGO) xtask tidy
 	@sh tests/scripts/clippy.sh
@@ -186,12 +187,18 @@ check-dashboard:
 	@$(INSTALL) dashboard
 	@sh tests/dashboard/check.sh
 
+# `make recipe-check` tests the package in the frameworks.
+check-php:
+	@$(INSTALL) php
+	@cd deploy/php && phpcs -q && phpmd src text phpmd.xml && phpunit --do-not-cache-result --bootstrap tests/bootstrap.php tests
+	@. tests/scripts/cache.sh; sh deploy/php/archive.sh "$$BUILD_CACHE/php"
+
 check-scripts:
 	@$(INSTALL) scripts python
 	@. tests/scripts/cache.sh; actionlint
 	@shellcheck --external-sources --severity=warning deploy/package.sh deploy/notices.sh tests/scripts/install.sh tests/sqs/run.sh tests/sqs/tools/*.sh tests/scripts/bench_sqs.sh \
 		tests/scripts/packages.sh tests/scripts/server.sh tests/scripts/target.sh tests/scripts/clippy.sh \
-		tests/folders/level-*.sh tests/logs/record.sh
+		tests/folders/level-*.sh tests/logs/record.sh deploy/php/archive.sh tests/clients/php/recipes/*.sh
 	@. tests/scripts/cache.sh; for directory in tests/clients/python/application tests/clients/python/refusals tests/memory tests/openapi tests/site tests/sqs tests/tolerance; do \
 		for words in "ruff check --no-cache" "ruff format --check --no-cache" "mypy --cache-dir=/dev/null"; do \
 		(cd $$directory && "$$BUILD_CACHE/deploy/bin/python" -m $$words) || exit 1; done; done

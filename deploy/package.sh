@@ -3,8 +3,8 @@
 #
 #   sh deploy/package.sh BINARY DIRECTORY
 #
-# Writes a tar archive, a Debian package, the chart and SHA256SUMS, and builds the image if docker, podman or buildah is
-# available. IMAGE_REPOSITORY (default: trellis) names the image and becomes the chart's default.
+# Writes a tar archive, a Debian package, the chart, the Composer package and SHA256SUMS, and builds the image if docker,
+# podman or buildah is available. IMAGE_REPOSITORY (default: trellis) names the image and becomes the chart's default.
 set -eu
 umask 022
 
@@ -77,7 +77,11 @@ sed -i "/^image:/,/^[^ ]/s|^  repository: .*|  repository: $repository|" "$work/
 grep -qxF "  repository: $repository" "$work/chart/values.yaml" || { say "package: values.yaml has no image.repository"; exit 1; }
 PATH=$PATH:$BUILD_CACHE/deploy/bin helm package "$work/chart" --version "$version" --app-version "$version" --destination "$out" >/dev/null
 
-(cd "$out" && sha256sum "trellis-$version-linux-$arch.tar.gz" "trellis_${version}_$arch.deb" "trellis-$version.tgz" >SHA256SUMS)
+# The Composer package
+sh deploy/php/archive.sh "$out"
+
+(cd "$out" && sha256sum "trellis-$version-linux-$arch.tar.gz" "trellis_${version}_$arch.deb" "trellis-$version.tgz" \
+    "trellis-php-$version.tar.gz" >SHA256SUMS)
 
 # The image
 for engine in docker podman buildah; do

@@ -14,6 +14,7 @@
 #   sqs        HAProxy and the Python packages of tests/sqs
 #   sqs-tools  sqs, npm and Maven, for the further clients of `make sqs-check`; fails without micromamba
 #   dashboard  Node.js and the npm packages that check the dashboard
+#   php        PHP, PHP_CodeSniffer, PHPMD and PHPUnit, which check deploy/php
 #   deploy     python, and the tools that check deploy/: promtool, HAProxy, dpkg-dev and Helm
 #   package    build, dpkg-dev and Helm
 #   docs       Python and mdBook
@@ -89,7 +90,7 @@ expand() {
             ;;
         deploy) expand python ;;
         docs) has_mdbook || has micromamba || expand build ;;
-        rust | sqs | dashboard | scripts | python | memory | tolerance | peers | managed) ;;
+        rust | sqs | dashboard | php | scripts | python | memory | tolerance | peers | managed) ;;
         *) die "unknown group '$1'; the groups are listed at the top of tests/scripts/install.sh" ;;
     esac
     echo "$1"
@@ -125,6 +126,10 @@ missing_packages() {
             missing_if_available awscli
             ;;
         dashboard) missing_tools node=nodejs npm=npm ;;
+        php)
+            missing_tools php=php-cli phpcs=php-codesniffer phpmd=phpmd phpunit=phpunit
+            php --ri curl >/dev/null 2>&1 || echo php-curl
+            ;;
         deploy)
             missing_tools dpkg-shlibdeps=dpkg-dev curl=curl ip=iproute2 nc=netcat-openbsd
             has_helm || missing_go_for helm
@@ -246,7 +251,7 @@ install_dashboard() {
 install_frameworks() {
     place=$BUILD_CACHE/frameworks
     libraries=$place/usr/share/php
-    if [ ! -x "$place/bin/php" ]; then
+    if ! "$place/bin/php" -r 'require "Composer/autoload.php";' >/dev/null 2>&1; then
         say "install: unpacking Laravel, Symfony and Pheanstalk from Debian forky into the build cache"
         rm -rf "$place"
         mkdir -p "$place/bin" "$place/apt/lists/partial" "$place/apt/archives/partial"
@@ -259,7 +264,7 @@ install_frameworks() {
         private_apt "$@" update && private_apt "$@" install --yes --download-only --no-install-recommends composer \
             php-laravel-framework php-pda-pheanstalk php-symfony-beanstalkd-messenger php-symfony-framework-bundle \
             php-symfony-console php-symfony-yaml php-symfony-serializer php-symfony-property-access || die "apt-get cannot download the frameworks"
-        for archive in "$place"/apt/archives/php-*.deb "$place"/apt/archives/composer_*.deb; do
+        for archive in "$place"/apt/archives/php-*.deb "$place"/apt/archives/composer_*.deb "$place"/apt/archives/jsonlint_*.deb; do
             dpkg-deb --extract "$archive" "$place"
         done
         for package in php-laravel-framework php-symfony-messenger php-pda-pheanstalk; do

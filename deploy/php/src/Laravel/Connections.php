@@ -1,0 +1,24 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Trellis\Laravel;
+
+use Trellis\Settings;
+
+/** Finds the queue connections that lead to Trellis. */
+final class Connections
+{
+    /** Returns null for any other connection. A connection's entry `trellis` overrides the variables. */
+    public static function settings(string $name): ?Settings
+    {
+        $connection = config("queue.connections.$name");
+        $overrides = $connection['trellis'] ?? [];
+        if (($connection['driver'] ?? null) !== 'beanstalkd' || $overrides === false) {
+            return null;
+        }
+        $values = (array) $overrides + (array) config('trellis');
+        $text = fn (string $key): string => implode(',', (array) ($values[$key] ?? []));
+        return new Settings($text('urls'), $text('token'), $text('ca_file'), $text('convert_exclude'));
+    }
+}

@@ -1,0 +1,32 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Trellis\Laravel;
+
+use Illuminate\Contracts\Events\Dispatcher;
+use Illuminate\Queue\Events\JobExceptionOccurred;
+use Illuminate\Queue\Events\JobFailed;
+use Illuminate\Queue\Events\JobProcessing;
+use Illuminate\Queue\Events\JobTimedOut;
+use Illuminate\Queue\Events\Looping;
+use Illuminate\Support\ServiceProvider;
+
+/** Laravel discovers this provider through composer.json. */
+final class TrellisServiceProvider extends ServiceProvider
+{
+    public function register(): void
+    {
+        $this->mergeConfigFrom(__DIR__ . '/../../config/trellis.php', 'trellis');
+        $this->app->singleton(WorkerListener::class);
+    }
+
+    public function boot(Dispatcher $events): void
+    {
+        $events->listen(Looping::class, [WorkerListener::class, 'betweenJobs']);
+        $events->listen(JobProcessing::class, [WorkerListener::class, 'beforeJob']);
+        $failures = [JobFailed::class, JobExceptionOccurred::class, JobTimedOut::class];
+        $events->listen($failures, [WorkerListener::class, 'afterFailure']);
+        $this->commands([CheckCommand::class]);
+    }
+}

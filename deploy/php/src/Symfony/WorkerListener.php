@@ -1,0 +1,106 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Trellis\Symfony;
+
+use Psr\Log\LoggerInterface;
+use Symfony\Component\EventDispatcher\EventSubscriberInterface;
+use Symfony\Component\Messenger\Bridge\Beanstalkd\Transport\BeanstalkdReceivedStamp;
+use Symfony\Component\Messenger\Envelope;
+use Symfony\Component\Messenger\Event\WorkerMessageFailedEvent;
+use Symfony\Component\Messenger\Event\WorkerMessageHandledEvent;
+use Symfony\Component\Messenger\Event\WorkerMessageReceivedEvent;
+use Symfony\Component\Messenger\Event\WorkerRunningEvent;
+use Symfony\Component\Messenger\Exception\HandlerFailedException;
+use Symfony\Component\Messenger\Stamp\SerializerStamp;
+use Trellis\Api\Path;
+use Trellis\Client;
+use Trellis\Log;
+use Trellis\Report;
+use Trellis\Settings;
+
+/** Converts a worker's tubes and reports its failures. */
+final class WorkerListener implements EventSubscriberInterface
+{
+    /** Holds the path of a failed job. Messages from the listener in the manual of 0.5.0 have it too. */
+    private const FAILED_JOB = 'trellis_failed_job';
+
+    private readonly Log $log;
+    private readonly Client $client;
+
+    public function __construct(Settings $settings, LoggerInterface $logger)
+    {
+        $this->log = new Log($logger->error(...));
+        $this->client = new Client($settings, $this->log);
+    }
+
+    /** @return array<class-string, string|array{string, int}> */
+    public static function getSubscribedEvents(): array
+    {
+        return [
+            WorkerRunningEvent::class => 'betweenMessages',
+            WorkerMessageReceivedEvent::class => 'beforeMessage',
+            // Messenger decides on a retry at priority 100, and uses the failure transport at -100. The listener
+            // of 0.5.0 has priority 0, and would mistake this listener's stamp for that of an earlier failure.
+            WorkerMessageFailedEvent::class => ['afterFailure', -10],
+            WorkerMessageHandledEvent::class => 'afterSuccess',
+        ];
+    }
+
+    public function betweenMessages(): void
+    {
+        $this->log->guard('could not convert a tube', $this->client->converter->retryFailed(...));
+    }
+
+    public function beforeMessage(WorkerMessageReceivedEvent $event): void
+    {
+        $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
+        if ($job !== null) {
+            $convert = fn () => $this->client->converter->convertIfNew($job->getTube());
+            $this->log->guard('could not convert a tube', $convert);
+        }
+    }
+
+    public function afterFailure(WorkerMessageFailedEvent $event): void
+    {
+        $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
+        if ($job !== null) {
+            $this->log->guard('lost a report', fn () => $this->report($event, $job));
+        }
+    }
+
+    public function afterSuccess(WorkerMessageHandledEvent $event): void
+    {
+        $this->log->guard('lost a report', function () use ($event): void {
+            // The path comes from a message, so it must not choose where the token is sent.
+            $path = self::context($event->getEnvelope())[self::FAILED_JOB] ?? '';
+            if (preg_match('~^/v1/queues/([^/]+)/messages/(\d+)$~', $path, $parts)) {
+                $this->client->supersede(rawurldecode($parts[1]), $parts[2]);
+            }
+        });
+    }
+
+    private function report(WorkerMessageFailedEvent $event, BeanstalkdReceivedStamp $job): void
+    {
+        $path = Path::job($job->getTube(), $job->getId());
+        $context = self::context($event->getEnvelope()) + [self::FAILED_JOB => $path];
+        // A message that fails again in the failure transport must not become a second failed job.
+        $givesUp = !$event->willRetry() && $context[self::FAILED_JOB] === $path;
+        if ($givesUp) {
+            // This stamp carries any data. Unlike a class of this package, every worker can decode it.
+            $event->addStamps(new SerializerStamp($context));
+        }
+        $error = $event->getThrowable();
+        if ($error instanceof HandlerFailedException) {
+            $error = $error->getPrevious() ?? $error;
+        }
+        $this->client->report($job->getTube(), $job->getId(), new Report(get_debug_type($error), $error, !$givesUp));
+    }
+
+    /** @return array<string, mixed> */
+    private static function context(Envelope $envelope): array
+    {
+        return $envelope->last(SerializerStamp::class)?->getContext() ?? [];
+    }
+}
