@@ -13,9 +13,7 @@ use Symfony\Component\Console\Output\ConsoleOutput;
 // Debian's packages php-laravel-framework and php-pda-pheanstalk.
 require 'Illuminate/autoload.php';
 require 'Pheanstalk/autoload.php';
-foreach (glob('app/*/*.php') as $file) {
-    require $file;
-}
+require 'vendor/autoload.php';
 
 class User extends Illuminate\Database\Eloquent\Model
 {

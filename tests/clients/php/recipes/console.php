@@ -14,8 +14,9 @@ require 'Symfony/Bundle/FrameworkBundle/autoload.php';
 require 'Symfony/Component/Console/autoload.php';
 require 'Symfony/Component/Yaml/autoload.php';
 require 'Symfony/Component/Messenger/Bridge/Beanstalkd/autoload.php';
+require 'vendor/autoload.php';
 foreach (glob('src/*/*.php') as $file) {
-    require $file;
+    require_once $file;
 }
 // Stands in for Symfony's Dotenv component.
 $_ENV += file_exists('.env') ? parse_ini_file('.env', scanner_mode: INI_SCANNER_RAW) : [];
@@ -32,6 +33,9 @@ final class RecipeKernel extends Kernel
     public function registerBundles(): iterable
     {
         yield new FrameworkBundle();
+        foreach (array_keys(require 'config/bundles.php') as $class) {
+            yield new $class();
+        }
     }
 
     protected function configureContainer(ContainerConfigurator $container): void

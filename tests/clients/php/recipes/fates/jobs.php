@@ -17,7 +17,7 @@ function attempt(Closure $postpone): void
     match (getenv('OUTCOME')) {
         'succeed' => null,
         // Database errors can quote binary data, which JSON cannot encode.
-        'throw' => throw new DomainException("card declined \xff"),
+        'throw' => throw new DomainException("card declined \xff", 0, new LogicException('the key has expired')),
         'postpone' => $postpone(),
         'hang' => sleep(600),
         'die' => posix_kill(getmypid(), SIGKILL),

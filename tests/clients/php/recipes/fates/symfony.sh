@@ -5,6 +5,7 @@ configure() {
     mkdir -p src/Testing
     cp fates/Fates.php src/Testing
     cp fates/testing.yaml config/packages
+    rm -rf var/cache
 }
 
 send() { php bin/console fates:send "$@"; }
@@ -21,8 +22,9 @@ time_out() {
     kill -9 $!
 }
 
-# Messenger cannot list this failure transport, so read its tube.
+# Messenger cannot list this failure transport, so read its tube, which exists only after its first message.
 list_failed() {
+    trellis tubes list | grep '^failed ' >/dev/null || return 0
     curl -s http://127.0.0.1:11303/v1/queues/failed/messages?state=ready |
         php -r 'foreach (json_decode(stream_get_contents(STDIN))->messages as $message) echo "$message->name\n";'
 }
@@ -43,4 +45,18 @@ retry_in_trellis() {
 retry_everything() {
     work succeed 2 failed
     trellis queues retry emails --state failed --yes
+}
+
+check_setup() { php bin/console trellis:check emails "$@"; }
+
+paste_released_code() {
+    mkdir src/EventListener
+    cp fates/../release-0.5.0/ReportFailure.php src/EventListener
+    configure
+}
+
+remove_package() {
+    composer remove trellis/queue
+    echo '<?php return [];' >config/bundles.php
+    configure
 }

@@ -3,9 +3,10 @@
 use trellis_testkit::wait_until;
 
 use super::{
-    CLUSTER_WITH_TOKENS, CURRENT_PHP, Page, Process, Shell, assert_dead_letter, crash,
-    in_namespace, link_program, run_through_crashes, start_balancer, start_cluster,
+    Page, Process, Shell, assert_dead_letter, crash, in_namespace, run_through_crashes,
+    start_balancer, start_php_recipe,
 };
+use crate::compat::examples::assert_contains;
 
 const BALANCER_PORT: &str = "11500";
 
@@ -30,7 +31,7 @@ const QUEUE_CONFIG: &str = "<?php return [
 
 const SKELETON: &str = r#"mkdir -p app bootstrap/cache database storage/logs storage/framework/views
 touch database/database.sqlite
-echo '{"autoload": {"psr-4": {"App\\": "app/"}}}' >composer.json
+echo '<?php return [App\Providers\AppServiceProvider::class];' >bootstrap/providers.php
 echo "<?php return ['default' => 'file'];" >config/cache.php
 echo '<?php return Illuminate\Foundation\Application::configure(getcwd())->withExceptions()->create();' >bootstrap/app.php
 cp "$TESTS"/clients/php/recipes/artisan.php artisan"#;
@@ -66,38 +67,58 @@ fn incidents() {
     in_namespace("recipes::laravel::incidents", || (), check_incidents);
 }
 
+#[test]
+fn production() {
+    in_namespace("recipes::laravel::production", || (), notify_and_check);
+}
+
 /// Runs the setup steps of the Laravel documentation in `page`, but does not start the worker, so
 /// one job stays in the queue. Returns the cluster and proxy processes.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
-    let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
-    [cluster, set_up_application(shell, page)]
-}
-
-/// As [`set_up`], for a cluster that is already running. Returns the proxy process.
-fn set_up_application(shell: &Shell, page: &mut Page) -> Process {
-    link_program(shell, "php", CURRENT_PHP);
-    let proxy = shell.spawn("proxy", &page.next("trellis proxy"));
-    proxy.wait_for_output("listening for clients");
-    shell.run(&page.next("export"));
-    shell.run(&page.next("tubes convert"));
+    let servers = start_php_recipe(shell, page);
+    page.save(shell, ".env");
     let config = QUEUE_CONFIG.replace("CONNECTION,", &page.next("'beanstalkd' =>"));
     shell.write("config/queue.php", &config);
     shell.run(SKELETON);
+    write_boot_method(shell, "");
+    shell.write("routes/console.php", "");
+    page.run(shell, "trellis:check");
     page.save(shell, "app/Jobs/SendMail.php");
     page.save(shell, "routes/console.php");
     shell.run("php artisan migrate:tables");
     page.run(shell, "mail:send");
-    page.save(shell, "app/Providers/TrellisServiceProvider.php");
-    page.save(shell, "bootstrap/providers.php");
-    write_boot_method(shell, "");
-    proxy
+    servers
+}
+
+/// Runs the production guide's token commands and listener, and the check of a faulty setup.
+fn notify_and_check(shell: &Shell) {
+    let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
+    let mut page = Page::read("docs/guides/production.md");
+    shell.run(&page.next("token create"));
+    page.blocks.retain(|block| block.language == "php");
+    write_boot_method(shell, &page.next("Queue::failing"));
+    let slack = shell.spawn(
+        "slack",
+        r#"php -S 127.0.0.1:8080 "$TESTS"/clients/php/recipes/slack.php"#,
+    );
+    slack.wait_for_output("started");
+    shell.run("echo LOG_SLACK_WEBHOOK_URL=http://127.0.0.1:8080 >>.env");
+    shell.run("php artisan mail:send '<nobody>'; php artisan queue:work --max-jobs=2");
+    slack.wait_for_output("SendMail failed: invalid address: &lt;nobody&gt;");
+
+    shell.run("sed -i '/use Dispatchable/a public $timeout = 120;' app/Jobs/SendMail.php");
+    let check = shell.try_run("BEANSTALKD_PORT=11300 php artisan trellis:check --queue=mail:high");
+    let output = check.expect_err("the check finds problems");
+    for problem in ["there is no proxy", "Rename the queue", "SendMail is 120 s"] {
+        assert_contains(&output, problem);
+    }
 }
 
 /// The script causes incidents, such as a flood, and checks what Trellis shows about each.
 fn check_incidents(shell: &Shell) {
-    let command = format!("{CLUSTER_WITH_TOKENS} --set body_bytes_max=1MiB");
-    let _cluster = start_cluster(shell, &command);
-    let _proxy = set_up_application(shell, &mut Page::read("docs/recipes/laravel.md"));
+    let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
+    // One incident needs a tube that stays plain.
+    shell.run("echo TRELLIS_CONVERT_EXCLUDE=exports >>.env");
     let report = shell.run(r#"sh "$TESTS"/dashboard/run.sh incidents.js "$PWD""#);
     println!("\n{report}");
 }
@@ -108,7 +129,12 @@ fn share_workers(shell: &Shell) {
     let _servers = set_up(shell, &mut Page::read("docs/recipes/laravel.md"));
     let mut page = Page::read("docs/guides/tenants.md");
     shell.run("php artisan queue:work --once");
-    write_boot_method(shell, &page.next("createPayloadUsing"));
+    write_boot_method(shell, &page.next("addToJobs"));
+    shell.run(r#"cp "$TESTS"/clients/php/recipes/tenants.php routes/console.php"#);
+    assert_eq!(
+        shell.run("php artisan tenants:wrapped"),
+        "- event event mail notification 7 current job - "
+    );
     page.run(shell, "--per-key-fair");
     shell.run("touch hold-slow-{0..19}; php artisan dispatch:for big slow-{0..19}");
     let workers =

@@ -15,7 +15,7 @@ use super::{
 const CURRENT_PHP: &str = "$BUILD_CACHE/frameworks/bin/php";
 
 /// The command for a cluster in which only requests through a load balancer need a token.
-const CLUSTER_WITH_TOKENS: &str = "trellis local --set api_auth=remote";
+const CLUSTER_WITH_TOKENS: &str = "trellis local --set api_auth=remote --set body_bytes_max=1MiB";
 
 #[test]
 fn python() {
@@ -101,6 +101,18 @@ fn start_cluster(shell: &Shell, command: &str) -> Process {
     let cluster = shell.spawn("cluster", command);
     cluster.wait_for_output("cluster ready");
     cluster
+}
+
+/// Runs the steps with which both PHP recipes begin: they start the proxy, and install the archive
+/// of `deploy/php` with Composer. Returns the cluster and proxy processes.
+fn start_php_recipe(shell: &Shell, page: &mut Page) -> [Process; 2] {
+    let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
+    let proxy = shell.spawn("proxy", &page.next("trellis proxy"));
+    proxy.wait_for_output("listening for clients");
+    link_program(shell, "php", CURRENT_PHP);
+    shell.run(r#"checkout="$TESTS/.."; sh "$TESTS"/clients/php/recipes/composer.sh"#);
+    shell.run(&page.next("composer require"));
+    [cluster, proxy]
 }
 
 fn start_balancer(shell: &Shell, config: &str, port: &str) -> Process {

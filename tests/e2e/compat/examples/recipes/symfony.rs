@@ -3,9 +3,10 @@
 use trellis_testkit::wait_until;
 
 use super::{
-    CLUSTER_WITH_TOKENS, CURRENT_PHP, Page, Process, Shell, in_namespace, link_program, run_worker,
-    start_cluster,
+    Page, Process, Shell, assert_dead_letter, in_namespace, run_through_crashes, start_php_recipe,
 };
+
+const PRODUCER: &str = "php bin/console mail:send";
 
 #[test]
 fn recipe() {
@@ -15,34 +16,31 @@ fn recipe() {
 fn follow_recipe(shell: &Shell) {
     let mut page = Page::read("docs/recipes/symfony.md");
     let _servers = set_up(shell, &mut page);
-    run_worker(shell, page, "consume", "php bin/console mail:send");
+    let worker = run_through_crashes(shell, &mut page, "consume", PRODUCER);
+    shell.run(&page.next("queues set"));
+    page.finish();
+    assert_dead_letter(shell, PRODUCER);
+    drop(worker);
     assert_retries_survive_deduplication(shell);
 }
 
 /// Runs the setup steps of the Symfony documentation in `page`, but does not start the worker, so
 /// one job stays in the queue. Returns the cluster and proxy processes.
 pub(super) fn set_up(shell: &Shell, page: &mut Page) -> [Process; 2] {
-    let cluster = start_cluster(shell, CLUSTER_WITH_TOKENS);
-    let nodes = "127.0.0.1:11300,127.0.0.1:11310,127.0.0.1:11320";
-    let proxy = shell.spawn(
-        "proxy",
-        &format!("trellis proxy -l 127.0.0.1:11400 --to {nodes}"),
-    );
-    proxy.wait_for_output("listening for clients");
-    link_program(shell, "php", CURRENT_PHP);
+    let servers = start_php_recipe(shell, page);
     shell.run(r#"mkdir bin; ln -s "$TESTS"/clients/php/recipes/console.php bin/console"#);
-    shell.run(&page.next("queues set"));
+    let bundles = format!("<?php return [{}];", page.next("TrellisBundle"));
+    shell.write("config/bundles.php", &bundles);
     page.save(shell, "config/packages/messenger.yaml");
-    shell.run(&page.next("_DSN=").replace("11300", "11400"));
+    page.save(shell, ".env");
     page.save(shell, "src/Message/SendMail.php");
     page.save(shell, "src/Command/SendMailCommand.php");
     page.run(shell, "mail:send");
     page.save(shell, "src/MessageHandler/SendMailHandler.php");
-    page.save(shell, "src/EventListener/ReportFailure.php");
-    page.save(shell, ".env");
     // Clear Symfony's cache, because outside debug mode it does not detect a newly added handler.
     shell.run("rm -r var/cache");
-    [cluster, proxy]
+    page.run(shell, "trellis:check");
+    servers
 }
 
 /// Symfony Messenger retries a job by putting a copy before it deletes the original. Here both jobs

@@ -56,6 +56,7 @@ fn laravel() {
             reports::assert_timeouts_are_reported(&app);
             app.run("fail_on_another_connection");
             reports::check_delivery(&app);
+            reports::check_released_code(&app);
         },
     );
 }
@@ -75,6 +76,7 @@ fn symfony() {
                 Some("RetriedInTrellis"),
             );
             reports::check_delivery(&app);
+            reports::check_released_code(&app);
         },
     );
 }

@@ -39,7 +39,7 @@ pub(super) fn check_delivery(app: &Application<'_>) {
     let _balancer = start_balancer(app.shell, BALANCER, "11503");
     let frozen_node = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let frozen = frozen_node.local_addr().expect("an address");
-    let token = app.run("trellis token create worker --rights consume:emails");
+    let token = app.run("trellis token create worker --rights consume:emails,convert:emails");
     configure(
         app,
         &format!("{STOPPED_NODE},http://{frozen}"),
@@ -48,7 +48,12 @@ pub(super) fn check_delivery(app: &Application<'_>) {
     app.run("send GivenUp; work throw 3");
     assert_eq!(app.shell.queue("emails")["failed_jobs"], 1);
     for attempt in attempts_of_failed_job(app, "GivenUp") {
-        for part in [ERROR, "jobs.php:", "#0 "] {
+        for part in [
+            ERROR,
+            "jobs.php:",
+            "#0 ",
+            "Caused by LogicException: the key",
+        ] {
             assert_contains(&attempt["full_error"].to_string(), part);
         }
     }
@@ -62,13 +67,35 @@ pub(super) fn check_delivery(app: &Application<'_>) {
     let log = app.run("show_log");
     assert_eq!(log.matches("Trellis: lost a report").count(), 4, "{log}");
     assert_contains(&log, "HTTP 401");
+    assert_contains(&log, "could not convert");
+    let check = app.run("if check_setup --timeout=90; then exit 1; fi");
+    for problem in [STOPPED_NODE, "Set TRELLIS_TOKEN", "--timeout is 90 s"] {
+        assert_contains(&check, problem);
+    }
+}
+
+/// The code that users have pasted from the manual of 0.5.0 must work beside the package, and
+/// without it. The queue must have one failed job at the start.
+pub(super) fn check_released_code(app: &Application<'_>) {
+    let _balancer = start_balancer(app.shell, BALANCER, "11503");
+    let token = app.run("trellis token create released --rights consume:emails");
+    configure(app, STOPPED_NODE, token.trim());
+    for (step, failed_jobs) in [("paste_released_code", 2), ("remove_package", 3)] {
+        app.run(&format!("{step}; send GivenUp; work throw 3"));
+        assert_eq!(
+            app.shell.queue("emails")["failed_jobs"],
+            failed_jobs,
+            "{step}"
+        );
+    }
 }
 
 /// Configures the application to report to `first_urls`, and then to the load balancer.
 fn configure(app: &Application<'_>, first_urls: &str, token: &str) {
     let settings =
         format!("TRELLIS_URLS={first_urls},http://127.0.0.1:11503/\nTRELLIS_TOKEN={token}\n");
-    app.shell.write(".env", &settings);
+    let others = app.run("grep -v ^TRELLIS_ .env");
+    app.shell.write(".env", &(others + &settings));
     app.run("configure");
 }
 
