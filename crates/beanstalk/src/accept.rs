@@ -228,9 +228,13 @@ impl<B: NodeHandle> Admission<B> {
         identity: Option<Arc<Identity>>,
         early_input: BytesMut,
     ) {
-        if let Some(mut connection) =
-            Connection::open(&self.node, socket, address, identity, &self.context)
-        {
+        if let Some(mut connection) = Connection::open(
+            &self.node,
+            Arc::new(socket),
+            address,
+            identity,
+            &self.context,
+        ) {
             connection.early_input = early_input;
             tracing::debug!(
                 client = address.map(tracing::field::display),

@@ -2,10 +2,16 @@
 
 use std::sync::{Arc, OnceLock};
 
-use tokio::{runtime::Handle, sync::Semaphore, task::yield_now};
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, Semaphore},
+    task::yield_now,
+};
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use trellis_node::{Budget, ClientLog};
 use trellis_tls::{HandshakePool, RateLimitedLog};
 use trellis_types::limits;
+use trellis_wire::beanstalk::proxy::GUARANTEED_WATCHES;
 
 use crate::{
     allowance::AllowancePool, error_replies::ErrorReplies, identity::Clients,
@@ -18,9 +24,8 @@ const CONCURRENT_FETCHES_MAX: usize = 8;
 /// The number of connections that may discard input in one round of the scheduler.
 const DISCARDS_PER_ROUND: usize = 16;
 
-/// Every connection may pipeline this many commands and watch this many tubes, even if other
-/// connections have used up the node-wide limits.
-const GUARANTEED_ITEMS: usize = 8;
+/// Every connection may pipeline this many commands, even if others have used up the node's limit.
+const GUARANTEED_COMMANDS: usize = 8;
 
 /// The initial read size. A connection returns to it whenever it has to wait for input.
 pub(crate) const READ_BYTES_MIN: usize = 2 * 1024;
@@ -36,6 +41,10 @@ const DELAYED_CLOSES_MAX: usize = 64;
 /// The settings, budgets and logs that all connections share.
 pub(crate) struct FrontendContext {
     pub settings: FrontendSettings,
+    /// Has a token for each connection that has a session or is spare.
+    connections: TaskTracker,
+    /// Each notification closes one spare connection.
+    pub spare_eviction: Notify,
     /// See [`PENDING_HEADERS_MAX`].
     pub pending_headers: Arc<Semaphore>,
     /// Identifies clients and their permissions. Set by
@@ -81,6 +90,8 @@ impl FrontendContext {
         let fetched_bytes = settings.unsent_reply_bytes_max - unsent_bytes;
         Self {
             settings: settings.clone(),
+            connections: TaskTracker::new(),
+            spare_eviction: Notify::new(),
             pending_headers: Arc::new(Semaphore::new(PENDING_HEADERS_MAX)),
             clients: OnceLock::new(),
             delayed_closes: Arc::new(Semaphore::new(DELAYED_CLOSES_MAX)),
@@ -90,8 +101,8 @@ impl FrontendContext {
             fetched_bodies: Budget::new(fetched_bytes / 2),
             fetch_charge_max: fetched_bytes / 4,
             read_ahead: AllowancePool::new(settings.read_ahead_bytes_max, READ_BYTES_MIN),
-            pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_ITEMS),
-            watches: AllowancePool::new(settings.watches_max, GUARANTEED_ITEMS),
+            pipelines: AllowancePool::new(settings.pipelined_commands_max, GUARANTEED_COMMANDS),
+            watches: AllowancePool::new(settings.watches_max, GUARANTEED_WATCHES),
             fetch_permits: Semaphore::new(CONCURRENT_FETCHES_MAX),
             discard_turns: Semaphore::new(DISCARDS_PER_ROUND),
             errors: Arc::default(),
@@ -99,6 +110,16 @@ impl FrontendContext {
             eviction_log: RateLimitedLog::new("closing connections"),
             expiry_log: ClientLog::new("closing connections"),
         }
+    }
+
+    /// Counts a new connection until the token is dropped. The limit on connections is fitted to
+    /// memory and descriptors, so a connection beyond it takes the place of a spare one.
+    pub(crate) fn count_connection(&self) -> TaskTrackerToken {
+        let token = self.connections.token();
+        if self.connections.len() > self.settings.connections_max {
+            self.spare_eviction.notify_one();
+        }
+        token
     }
 
     /// Waits until a connection may read the next part of a body that it discards.

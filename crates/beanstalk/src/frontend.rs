@@ -66,7 +66,7 @@ pub async fn serve_streams<B: NodeHandle>(
                 if !matches!(*serving_state.borrow(), ServingState::Open { .. }) {
                     continue;
                 }
-                let socket = Socket::Simulated(stream);
+                let socket = Arc::new(Socket::Simulated(stream));
                 if let Some(connection) = Connection::open(&node, socket, None, None, &context) {
                     let (context, closed) = (Arc::clone(&context), closed.clone());
                     tokio::spawn(connection::serve(connection, context, closed));

@@ -157,6 +157,10 @@ struct State {
 }
 
 impl Identity {
+    pub(crate) fn origin(&self) -> &ClientOrigin {
+        &self.origin
+    }
+
     pub(crate) fn rights(&self) -> Arc<ClientRights> {
         Arc::clone(&self.state.lock().rights)
     }

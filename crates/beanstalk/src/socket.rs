@@ -95,6 +95,11 @@ impl Socket {
         }
     }
 
+    /// Returns whether the node's TLS files have changed or expired since the handshake.
+    pub(crate) fn is_handshake_outdated(&self) -> bool {
+        matches!(self, Self::Tls(stream) if !stream.is_handshake_current())
+    }
+
     /// Returns whether writes involve encryption, which is too slow to run on the apply task that
     /// delivers replies.
     pub(crate) fn encrypts(&self) -> bool {

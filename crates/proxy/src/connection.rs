@@ -1,7 +1,7 @@
 //! The task of one client. It moves bytes between the sockets and the [`Session`], and finds a node
 //! whenever the session asks for one.
 
-use std::{future::poll_fn, io, net::IpAddr, pin::Pin, task::Poll, time::Duration};
+use std::{future::poll_fn, io, net::IpAddr, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
 use bytes::{Buf as _, BytesMut};
 use futures::{FutureExt as _, future::BoxFuture};
@@ -11,14 +11,17 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use trellis_beanstalk::Socket;
+use trellis_tls::HandshakeValidity;
 use trellis_wire::beanstalk::proxy::Welcome;
 
 use crate::{
-    context::{NodeStream, ProxyContext},
+    context::ProxyContext,
     dial::{Dialed, Dialer},
-    nodes::NodeUse,
+    nodes::{NodeStream, NodeUse},
     relay,
+    reuse::reuse_or_dial,
     session::{Failure, MoveReason, Session, Step},
+    spares::Spare,
 };
 
 /// A read has room for the first number of bytes, or for the second if the previous read had too
@@ -44,7 +47,17 @@ pub(crate) async fn serve(
     state: &str,
 ) {
     let dialer = Dialer::new(context, address);
-    let Some(mut dialed) = Box::pin(find_first_node(context, &client, &dialer)).await else {
+    let mut input = BytesMut::new();
+    let dialing = Box::pin(async {
+        // The commands of a handover must precede the client's input.
+        if state.is_empty() {
+            reuse_or_dial(context, &dialer, &client, &mut input).await
+        } else {
+            dialer.dial(None, true).await
+        }
+    });
+    let Some(mut dialed) = Box::pin(find_first_node(context, &client, &dialer, dialing)).await
+    else {
         return;
     };
     let Some(welcome) = dialed.welcome.take() else {
@@ -59,14 +72,17 @@ pub(crate) async fn serve(
         // The proxy does not know whether this client has a job.
         let _worker = context.workers.token();
         context.metrics.relayed_connections.inc();
-        if Box::pin(relay::relay(&client, dialed.stream)).await.is_ok() {
+        if Box::pin(relay::relay(&client, dialed.stream, &input))
+            .await
+            .is_ok()
+        {
             client.close_gracefully();
         }
         context.metrics.relayed_connections.dec();
         return;
     };
 
-    let mut connection = Connection::new(context, &client, &dialer, welcome, dialed);
+    let mut connection = Connection::new(context, &client, &dialer, welcome, dialed, input);
     connection.session.take_over(state);
     if let Err(failure) = connection.run().await {
         let limit = context.settings.resume_timeout;
@@ -88,6 +104,7 @@ async fn find_first_node(
     context: &ProxyContext,
     client: &Socket,
     dialer: &Dialer<'_>,
+    dialing: impl Future<Output = Dialed>,
 ) -> Option<Dialed> {
     let (nodes, settings) = (&context.nodes, context.settings);
     // The nodes may be starting together with the proxy.
@@ -99,7 +116,7 @@ async fn find_first_node(
     let start = Instant::now();
     tokio::select! {
         biased;
-        dialed = dialer.dial(None, true) => return Some(dialed),
+        dialed = dialing => return Some(dialed),
         () = sleep(settings.resume_timeout) => {}
         () = nodes.wait_for_outage(settings.outage_timeout, first_limit) => {}
         () = has_left => return None,
@@ -144,6 +161,7 @@ struct Connection<'a> {
 struct Link {
     stream: Box<dyn NodeStream>,
     node: NodeUse,
+    handshake: Option<HandshakeValidity>,
     input: ReadBuffer,
     /// TLS may have buffered some of the written bytes.
     needs_flush: bool,
@@ -166,9 +184,14 @@ impl<'a> Connection<'a> {
         dialer: &'a Dialer<'a>,
         welcome: Welcome,
         dialed: Dialed,
+        input: BytesMut,
     ) -> Self {
         let now = Instant::now();
         let mut session = Session::new(welcome, context.settings.resume_timeout, now);
+        session.on_client_bytes(&input, now);
+        if dialed.has_first_command {
+            session.on_first_command_sent(now);
+        }
         session.on_node_bytes(&dialed.unread, now);
         Self {
             context,
@@ -196,10 +219,13 @@ impl<'a> Connection<'a> {
             if self.seeks_own_cluster != self.session.can_move() {
                 (self.seeks_own_cluster, self.search) = (!self.seeks_own_cluster, Search::None);
             }
+            self.session.wants_spare = self.context.spares.has_room();
             let step = self
                 .session
                 .advance(matches!(self.search, Search::Found(_)), now);
             self.report_move();
+            let early_replies = self.session.take_early_reply_count();
+            self.context.metrics.early_replies.inc_by(early_replies);
             if self.session.is_working() != worker.is_some() {
                 worker = worker.is_none().then(|| self.context.workers.token());
             }
@@ -334,8 +360,16 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Closes the connections to the nodes, and returns the replies that the client has not read.
+    /// Gives up the connections to the nodes, and returns the replies that the client has not read.
     fn into_last_replies(self) -> BytesMut {
+        if self.session.is_link_spare() {
+            self.context.spares.add(Spare {
+                stream: self.link.stream,
+                node: Arc::clone(self.link.node.node()),
+                handshake: self.link.handshake,
+                idle_since: Instant::now(),
+            });
+        }
         self.session.to_client
     }
 }
@@ -351,6 +385,7 @@ impl Link {
         Self {
             stream: dialed.stream,
             node: dialed.node,
+            handshake: dialed.handshake,
             input: ReadBuffer::default(),
             needs_flush: false,
         }

@@ -3,17 +3,15 @@
 use std::{io, sync::OnceLock, time::Duration};
 
 use futures::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use trellis_beanstalk::Socket;
-use trellis_tls::RateLimitedLog;
+use trellis_tls::{ClientTls, RateLimitedLog};
 
-use crate::{NodeAddress, ProxyMetrics, nodes::Nodes};
-
-/// A connection to a node.
-pub trait NodeStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> NodeStream for T {}
+use crate::{
+    NodeAddress, ProxyMetrics,
+    nodes::{NodeStream, Nodes},
+    spares::Spares,
+};
 
 /// Opens a connection to a node. The caller applies a timeout.
 pub type Connector =
@@ -37,7 +35,10 @@ pub struct ProxySettings {
 pub(crate) struct ProxyContext {
     pub(crate) settings: ProxySettings,
     pub(crate) connector: Connector,
+    /// See [`Proxy::with_tls`](crate::Proxy::with_tls).
+    pub(crate) tls: OnceLock<ClientTls>,
     pub(crate) nodes: Nodes,
+    pub(crate) spares: Spares,
     pub(crate) metrics: ProxyMetrics,
     /// Canceled when the proxy begins to shut down.
     pub(crate) stopping: CancellationToken,
@@ -54,11 +55,14 @@ pub(crate) struct ProxyContext {
 
 impl ProxyContext {
     pub(crate) fn new(settings: ProxySettings, connector: Connector) -> Self {
+        let metrics = ProxyMetrics::default();
         Self {
             settings,
             connector,
+            tls: OnceLock::new(),
             nodes: Nodes::default(),
-            metrics: ProxyMetrics::default(),
+            spares: Spares::new(metrics.spare_connections.clone()),
+            metrics,
             stopping: CancellationToken::new(),
             workers: TaskTracker::new(),
             closing: CancellationToken::new(),

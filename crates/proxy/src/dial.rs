@@ -15,15 +15,17 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::{Instant, sleep, timeout},
 };
+use trellis_tls::{ClientTls, HandshakeValidity};
 use trellis_wire::beanstalk::{
-    Reply,
-    client::{NodeMessage, ReplyDecoder},
+    Reply, Request,
+    client::{NodeMessage, ReplyDecoder, encode_request},
     proxy::{Notice, ProxyMessage, Secret, Welcome},
 };
 
 use crate::{
-    context::{NodeStream, ProxyContext},
-    nodes::{Health, Node, NodeUse},
+    context::ProxyContext,
+    nodes::{Health, Node, NodeStream, NodeUse},
+    spares::Spare,
 };
 
 pub(crate) const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -42,6 +44,10 @@ pub(crate) struct Dialed {
     pub(crate) welcome: Option<Welcome>,
     /// What the node has sent after its reply.
     pub(crate) unread: BytesMut,
+    /// Set if the proxy uses TLS.
+    pub(crate) handshake: Option<HandshakeValidity>,
+    /// The client's first command was sent together with the hello.
+    pub(crate) has_first_command: bool,
 }
 
 /// How well a node suits a client, from best to worst. Only a client without a working node uses
@@ -202,7 +208,7 @@ impl<'a> Dialer<'a> {
     /// Connects to a node, and records its health.
     pub(crate) async fn attempt(&self, used: NodeUse) -> Option<Dialed> {
         let (node, since) = (Arc::clone(used.node()), Instant::now());
-        let result = timeout(ATTEMPT_TIMEOUT, self.greet(used)).await;
+        let result = timeout(ATTEMPT_TIMEOUT, self.connect(used)).await;
         let result = result.unwrap_or_else(|_| Err(io::Error::other(describe_silence(&node))));
         let health = match &result {
             Ok(dialed) => Health::Usable {
@@ -218,10 +224,44 @@ impl<'a> Dialer<'a> {
         result.ok()
     }
 
-    async fn greet(&self, node: NodeUse) -> io::Result<Dialed> {
-        let mut stream = (self.context.connector)(&node.node().address).await?;
+    /// Starts the session on a spare connection. This records no health, because the result does
+    /// not show whether the node accepts new connections.
+    pub(crate) async fn reuse(
+        &self,
+        spare: Spare,
+        node: NodeUse,
+        first_command: Option<&Request>,
+    ) -> Option<Dialed> {
+        let dialed = self
+            .greet(spare.stream, node, spare.handshake, first_command)
+            .await
+            .ok()?;
+        let welcome = dialed.welcome.as_ref()?;
+        if self.rank(&spare.node, Some(welcome), None) != Ok(Rank::Preferred) {
+            return None;
+        }
+        self.context.metrics.reused_connections.inc();
+        Some(dialed)
+    }
+
+    async fn connect(&self, node: NodeUse) -> io::Result<Dialed> {
+        let handshake = self.context.tls.get().map(ClientTls::handshake_validity);
+        let stream = (self.context.connector)(&node.node().address).await?;
+        self.greet(stream, node, handshake, None).await
+    }
+
+    async fn greet(
+        &self,
+        mut stream: Box<dyn NodeStream>,
+        node: NodeUse,
+        handshake: Option<HandshakeValidity>,
+        first_command: Option<&Request>,
+    ) -> io::Result<Dialed> {
         let mut hello = BytesMut::new();
         self.hello.encode(&mut hello);
+        if let Some(request) = first_command {
+            encode_request(request, &mut hello);
+        }
         stream.write_all(&hello).await?;
         stream.flush().await?;
         let mut decoder = ReplyDecoder::new();
@@ -251,6 +291,8 @@ impl<'a> Dialer<'a> {
             node,
             welcome,
             unread: decoder.buffer_mut().split(),
+            handshake,
+            has_first_command: first_command.is_some(),
         })
     }
 }

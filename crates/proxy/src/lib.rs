@@ -3,7 +3,7 @@
 //!
 //! Each client gets one connection to a node. When that node fails or drains, the proxy resumes the
 //! client's session on another one, and the client sees only a pause. ADR 0022 specifies the
-//! protocol.
+//! protocol. ADR 0043 adds spare connections and early replies, which save round trips.
 //!
 //! `session` makes the decisions for one client, without I/O or a clock, and `connection` performs
 //! its I/O. `nodes` has the health of the nodes, `probe` updates it, and `dial` chooses and
@@ -17,11 +17,13 @@ mod nodes;
 mod probe;
 mod proxy;
 mod relay;
+mod reuse;
 mod session;
+mod spares;
 mod tcp;
 
-pub use context::{Connector, Handover, NodeStream, ProxySettings};
+pub use context::{Connector, Handover, ProxySettings};
 pub use metrics::ProxyMetrics;
-pub use nodes::NodeAddress;
+pub use nodes::{NodeAddress, NodeStream};
 pub use proxy::Proxy;
 pub use tcp::{Target, follow_dns, tcp_connector};

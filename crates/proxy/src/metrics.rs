@@ -24,6 +24,9 @@ pub struct ProxyMetrics {
     pub(crate) connections: Gauge,
     pub(crate) relayed_connections: Gauge,
     pub(crate) refused_connections: Counter,
+    pub(crate) spare_connections: Gauge,
+    pub(crate) reused_connections: Counter,
+    pub(crate) early_replies: Counter,
     moved_sessions: Counter,
     resume_seconds: Histogram,
     failed_sessions: Family<Labels, Counter>,
@@ -44,6 +47,18 @@ impl Default for ProxyMetrics {
             refused_connections: set.counter(
                 "refused_connections",
                 "Client connections that were closed at the connection limit",
+            ),
+            spare_connections: set.gauge(
+                "spare_connections",
+                "Connections to nodes that are waiting for a client",
+            ),
+            reused_connections: set.counter(
+                "reused_connections",
+                "Sessions that started on a spare connection",
+            ),
+            early_replies: set.counter(
+                "early_replies",
+                "Commands that the proxy answered without waiting for a node",
             ),
             moved_sessions: set.counter(
                 "moved_sessions",
@@ -104,6 +119,21 @@ impl ProxyMetrics {
     /// Returns how many times a session has moved to another node.
     pub fn moved_sessions(&self) -> u64 {
         self.moved_sessions.get()
+    }
+
+    /// Returns how many connections to nodes are waiting for a client.
+    pub fn spare_connections(&self) -> i64 {
+        self.spare_connections.get()
+    }
+
+    /// Returns how many sessions have started on a spare connection.
+    pub fn reused_connections(&self) -> u64 {
+        self.reused_connections.get()
+    }
+
+    /// Returns how many commands were answered without waiting for a node.
+    pub fn early_replies(&self) -> u64 {
+        self.early_replies.get()
     }
 
     /// Returns a registry with all metrics.

@@ -14,6 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     sync::Notify,
     time::{Instant, timeout_at},
 };
@@ -23,6 +24,11 @@ use crate::ProxyMetrics;
 
 /// How long a node is tried last after it has failed.
 const PENALTY: Duration = Duration::from_secs(5);
+
+/// A connection to a node.
+pub trait NodeStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> NodeStream for T {}
 
 /// The address of a node or of a load balancer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,6 +211,12 @@ impl Nodes {
 }
 
 impl Node {
+    /// Returns whether the node has accepted the latest new connection, and is not slow.
+    pub(crate) fn is_working(&self) -> bool {
+        matches!(&*self.health.lock(), Health::Usable { welcome, .. }
+            if welcome.as_ref().is_none_or(|welcome| !welcome.is_slow))
+    }
+
     pub(crate) fn health(&self) -> Health {
         self.health.lock().clone()
     }

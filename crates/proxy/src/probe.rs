@@ -43,7 +43,7 @@ pub(crate) async fn probe_nodes(context: &ProxyContext) {
 async fn probe_node(context: &ProxyContext, node: &Arc<Node>) {
     let (dialer, mut backoff, mut is_reported) = (Dialer::new(context, None), BACKOFF.0, false);
     loop {
-        let interval = if is_working(node) {
+        let interval = if node.is_working() {
             INTERVAL.0
         } else {
             INTERVAL.1
@@ -80,9 +80,4 @@ async fn probe_node(context: &ProxyContext, node: &Arc<Node>) {
             _ => {}
         }
     }
-}
-
-fn is_working(node: &Node) -> bool {
-    matches!(node.health(), Health::Usable { welcome, .. }
-        if welcome.as_ref().is_none_or(|welcome| !welcome.is_slow))
 }

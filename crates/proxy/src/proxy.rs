@@ -8,6 +8,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 use trellis_beanstalk::{KeepAlive, Listener, Socket};
+use trellis_tls::ClientTls;
 
 use crate::{
     Connector, Handover, NodeAddress, ProxyMetrics, ProxySettings, connection,
@@ -23,6 +24,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(900);
 /// Clients that have been handed over wait for the next process, so the others may delay it only
 /// this long. That suffices to leave a silent node.
 const HANDOVER_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// How often unusable spare connections are closed.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A running proxy. Clones share it.
 #[derive(Clone)]
@@ -40,15 +44,34 @@ impl Proxy {
         }
     }
 
+    /// Names the connector's TLS settings, so that no connection is reused after their files have
+    /// changed. Only the first call has an effect.
+    pub fn with_tls(self, tls: Option<ClientTls>) -> Self {
+        if let Some(tls) = tls {
+            self.context.tls.get_or_init(|| tls);
+        }
+        self
+    }
+
     /// Replaces the addresses to which new connections are made.
     pub fn set_nodes(&self, addresses: Vec<NodeAddress>) {
         self.context.nodes.set(addresses, &self.context.metrics);
     }
 
-    /// Probes the nodes. Without this, a node that has failed once is not used again. Never
-    /// returns.
+    /// Probes the nodes and the spare connections. Without this, a node that has failed once is not
+    /// used again. Never returns.
     pub async fn probe(&self) {
-        probe_nodes(&self.context).await;
+        let pruning = async {
+            loop {
+                sleep(PRUNE_INTERVAL).await;
+                self.context.spares.prune();
+            }
+        };
+        tokio::select! {
+            biased;
+            () = probe_nodes(&self.context) => {}
+            () = pruning => {}
+        }
     }
 
     /// Resolves at the first failure of a node after this call.

@@ -6,14 +6,21 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, split};
 use trellis_beanstalk::Socket;
 
-use crate::context::NodeStream;
+use crate::nodes::NodeStream;
 
 const BUFFER_BYTES: usize = 8 * 1024;
 
-/// Returns when the node has closed the connection, or either side has failed.
-pub(crate) async fn relay(client: &Socket, node: Box<dyn NodeStream>) -> io::Result<()> {
+/// Returns when the node has closed the connection, or either side has failed. `input` has
+/// already been read from the client.
+pub(crate) async fn relay(
+    client: &Socket,
+    node: Box<dyn NodeStream>,
+    input: &[u8],
+) -> io::Result<()> {
     let (mut from_node, mut to_node) = split(node);
     let requests = async {
+        to_node.write_all(input).await?;
+        to_node.flush().await?;
         let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
         while read(client, &mut buffer).await? > 0 {
             to_node.write_all(&buffer).await?;

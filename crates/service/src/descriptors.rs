@@ -7,6 +7,7 @@
 use std::{os::fd::AsRawFd, sync::LazyLock};
 
 use rustix::process::{Resource, getrlimit};
+use tokio::sync::Notify;
 use trellis_tls::RateLimitedLog;
 
 /// Clients leave a tenth of the descriptors, up to this number, to storage, peers and the admin
@@ -15,6 +16,14 @@ const RESERVED_MAX: u64 = 128;
 
 static REFUSALS: LazyLock<RateLimitedLog> =
     LazyLock::new(|| RateLimitedLog::new("refusing connections"));
+
+static SHORTAGE: Notify = Notify::const_new();
+
+/// Resolves when any port accepts a socket while less than a quarter of its descriptors is left.
+/// Closing an unneeded connection then makes room before a client is refused.
+pub async fn descriptor_shortage() {
+    SHORTAGE.notified().await;
+}
 
 /// Determines which descriptors the connections of a port may use.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +42,11 @@ impl PortKind {
             Self::Client => limit - reserved,
             Self::Admin => limit - reserved / 2,
         };
-        let fits = (socket.as_raw_fd() as u64) < usable;
+        let open = socket.as_raw_fd() as u64;
+        if open >= usable - usable / 4 {
+            SHORTAGE.notify_waiters();
+        }
+        let fits = open < usable;
         if !fits {
             REFUSALS.record(&"too few file descriptors are left: raise the limit (ulimit -n)");
         }

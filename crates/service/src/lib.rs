@@ -44,7 +44,7 @@ pub use auth::{
 };
 pub use budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES};
 pub use calendar::Calendar;
-pub use descriptors::PortKind;
+pub use descriptors::{PortKind, descriptor_shortage};
 pub use error::command_problem;
 pub use failed_jobs::review::review_failed_jobs;
 pub use idempotency::hash;

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    Reloadable,
+    HandshakeValidity, Reloadable,
     certificates::{
         CERTIFICATE_FILE, KEY_FILE, describe, lifetime::unix_now, parse_certificates, parse_pair,
     },
@@ -64,6 +64,14 @@ impl ClientTls {
             })
         };
         Reloadable::new("TLS to the nodes", files, parse).map(Self)
+    }
+
+    /// Returns the validity of a handshake that starts now.
+    pub fn handshake_validity(&self) -> HandshakeValidity {
+        HandshakeValidity {
+            reloads: self.0.subscribe(),
+            expires_at: self.0.get().expires_at,
+        }
     }
 
     /// Performs the handshake with a server whose certificate must contain `name`.

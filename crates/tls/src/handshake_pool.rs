@@ -93,6 +93,7 @@ impl HandshakePool {
         let to_message = |error: io::Error| error.to_string();
         let _permit = self.acquire().await;
         let tls = self.tls.clone();
+        let validity = tls.handshake_validity();
         let full = Arc::clone(&self.full);
         let stream = stream.into_std().map_err(to_message)?;
         let task = self.runtime.spawn(async move {
@@ -110,7 +111,7 @@ impl HandshakePool {
         });
         let (stream, session, certificate) = task.await.map_err(|error| error.to_string())??;
         let stream = TcpStream::from_std(stream).map_err(to_message)?;
-        Ok(TlsSocket::new(stream, session, certificate))
+        Ok(TlsSocket::new(stream, session, certificate, validity))
     }
 }
 

@@ -23,6 +23,7 @@ mod server;
 mod socket;
 mod socket_limits;
 mod stream;
+mod validity;
 
 pub use certificates::crypto_provider;
 pub use certificates::describe::OWN_CERTIFICATE;
@@ -43,3 +44,4 @@ pub use server::{ClientCertificates, ServerTls, starts_with_tls};
 pub use socket::TlsSocket;
 pub use socket_limits::SocketLimits;
 pub use stream::{Duplex, ServerStream, TlsMode};
+pub use validity::HandshakeValidity;

@@ -19,8 +19,11 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::{
-    PortMonitor, RateLimitedLog, Reloadable,
-    certificates::{self, crypto_provider, describe, lifetime::Lifetime},
+    HandshakeValidity, PortMonitor, RateLimitedLog, Reloadable,
+    certificates::{
+        self, crypto_provider, describe,
+        lifetime::{Lifetime, unix_now},
+    },
     client_verifier::LoggingVerifier,
     metrics::Expiring,
 };
@@ -103,6 +106,25 @@ impl ServerTls {
     /// Returns the configuration from the latest valid files.
     pub(crate) fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.material.get().config)
+    }
+
+    /// Returns the validity of a handshake that starts now.
+    pub(crate) fn handshake_validity(&self) -> HandshakeValidity {
+        let reloads = self.material.subscribe();
+        let material = self.material.get();
+        let now = unix_now();
+        // A bundle may contain an expired CA, on which the handshake cannot depend.
+        let expires_at = material
+            .lifetimes
+            .iter()
+            .map(|lifetime| lifetime.not_after)
+            .filter(|end| *end >= now)
+            .min()
+            .unwrap_or(0);
+        HandshakeValidity {
+            reloads,
+            expires_at,
+        }
     }
 
     /// Performs the server side of the handshake. An error is a message for the log.

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use rustls::ServerConnection;
 use tokio::{net::TcpStream, task::yield_now};
 
-use crate::{ClientCertificate, ClientStream};
+use crate::{ClientCertificate, ClientStream, HandshakeValidity};
 
 /// The maximum plaintext size of one TLS record.
 const RECORD_BYTES_MAX: usize = 16 * 1024;
@@ -36,6 +36,7 @@ pub struct TlsSocket {
     stream: ClientStream,
     session: Mutex<TlsSession>,
     certificate: Option<Arc<ClientCertificate>>,
+    validity: HandshakeValidity,
     /// Set when a write returned `WouldBlock` only in order to yield. The next [`Self::writable`]
     /// then does not wait for the kernel.
     must_yield: AtomicBool,
@@ -56,6 +57,7 @@ impl TlsSocket {
         tcp: TcpStream,
         tls: ServerConnection,
         certificate: Option<ClientCertificate>,
+        validity: HandshakeValidity,
     ) -> Self {
         let session = TlsSession {
             tls,
@@ -66,6 +68,7 @@ impl TlsSocket {
             stream: tcp.into(),
             session: Mutex::new(session),
             certificate: certificate.map(Arc::new),
+            validity,
             must_yield: AtomicBool::new(false),
         }
     }
@@ -79,6 +82,11 @@ impl TlsSocket {
     /// Returns the client's verified certificate, if it has presented one.
     pub fn client_certificate(&self) -> Option<Arc<ClientCertificate>> {
         self.certificate.clone()
+    }
+
+    /// See [`HandshakeValidity::is_current`].
+    pub fn is_handshake_current(&self) -> bool {
+        self.validity.is_current()
     }
 
     /// Writes up to one TLS record from `slices`, and returns the number of plaintext bytes once

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{Read as _, Write as _},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     time::Duration,
 };
@@ -10,6 +10,7 @@ use std::{
 use trellis_testkit::{
     admin::http_request,
     process::{Nodes, trellis_binary},
+    wait_until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,4 +71,26 @@ fn silent_clients_leave_descriptors_for_storage_and_the_admin_port() {
     assert_open_at_most(244);
     let response = http_request(nodes.admin_address(0), "POST", "/v1/snapshot", "", TIMEOUT);
     assert_eq!(response.expect("a response").status, 200);
+}
+
+#[test]
+fn a_proxys_spare_connection_is_closed_when_descriptors_run_short() {
+    let mut nodes = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
+    let launch = nodes.launch(0);
+    launch.wrapper = ["sh", "-c", r#"ulimit -n 256 && exec "$@""#, "sh"]
+        .map(String::from)
+        .into();
+    launch.variables = vec![("TRELLIS_PROXY_PROTOCOL_FROM".into(), "127.0.0.1".into())];
+    nodes.start_all();
+    let mut spare = wait_until("a welcome", || {
+        let mut proxy = connect(nodes.address(0), 1).remove(0);
+        proxy
+            .write_all(b"PROXY UNKNOWN\r\ntrellis-hello 1\r\ntrellis-keep\r\nquit\r\n")
+            .expect("a write");
+        let mut lines = BufReader::new(proxy).lines();
+        let is_spare = lines.any(|line| line.expect("a line") == "SPARE");
+        is_spare.then_some(lines).ok_or(())
+    });
+    let _silent = connect(nodes.address(0), 170);
+    assert!(spare.next().is_none());
 }

@@ -15,7 +15,7 @@ use trellis_testkit::{
 };
 use trellis_wire::beanstalk::{Reply, Request};
 
-use super::{busy_worker, client, start_proxy};
+use super::{busy_worker, client, put, quit, start_proxy};
 
 const OVERDUE: &str = "certificate_renewal_overdue";
 
@@ -145,5 +145,66 @@ fn a_refused_certificate_is_named_and_slows_down_reconnects() {
         let start = Instant::now();
         assert!(try_connect(address).is_none());
         assert!(start.elapsed() >= Duration::from_secs(1));
+    }
+}
+
+/// Returns the reply to the put of a new session, which leaves a spare connection.
+fn web_request(proxy: &ProxyProcess) -> Option<Reply> {
+    let mut client = try_connect(proxy.address)?;
+    let reply = client.request(&put("job")).ok();
+    quit(client);
+    reply
+}
+
+#[test]
+fn a_reused_connection_gets_the_current_rights_and_share() {
+    let node = SharedNode::start();
+    let proxy = node.proxy(CertificateKind::Client, &["--resume-timeout", "2"]);
+    wait_until("a stored job", || match web_request(&proxy) {
+        Some(Reply::Inserted(_)) => Ok(()),
+        other => Err(other),
+    });
+    let access = node.directory.path().join("127.0.0.1/access.toml");
+    let entries = fs::read_to_string(&access).expect("the access file");
+    let new = access.with_extension("new");
+    fs::write(&new, entries.replace("admin", "read")).expect("a file");
+    fs::rename(new, access).expect("a new access file");
+    wait_until("a refusal on a reused connection", || {
+        let reused = proxy.metric("reused_connections_total");
+        let reply = web_request(&proxy);
+        let is_reused = proxy.metric("reused_connections_total") > reused;
+        (is_reused && reply == Some(Reply::UnknownCommand))
+            .then_some(())
+            .ok_or(reply)
+    });
+
+    // The spare connection takes nothing from the share, and gives no way around it.
+    let tunnel = node.tunnel("shop", CertificateKind::Client);
+    let _held = [(); 6].map(|()| wait_until("a connection", || try_connect(tunnel).ok_or(())));
+    assert_eq!(web_request(&proxy), None);
+}
+
+#[test]
+fn no_connection_is_reused_after_an_expiry_or_the_removal_of_a_ca() {
+    let other = CertificateAuthority::new("other").expect("a CA");
+    let expiring = CertificateKind::ExpiringClient(Duration::from_secs(8));
+    // The cases wait for their reloads at the same time.
+    let cases = [
+        (expiring, None),
+        (CertificateKind::Client, Some("127.0.0.1/ca.crt")),
+        (CertificateKind::Client, Some("shop/ca.crt")),
+    ]
+    .map(|(kind, replaced_ca)| {
+        let node = SharedNode::start();
+        let proxy = node.proxy(kind, &["--resume-timeout", "2"]);
+        wait_until("a session", || web_request(&proxy).ok_or(()));
+        if let Some(file) = replaced_ca {
+            fs::write(node.directory.path().join(file), other.pem()).expect("a CA file");
+        }
+        (node, proxy)
+    });
+    for (_, proxy) in &cases {
+        wait_until("the refusal", || web_request(proxy).map_or(Ok(()), Err));
+        assert_eq!(proxy.metric("spare_connections"), 0);
     }
 }

@@ -33,6 +33,17 @@ impl Application {
     fn with_proxy(binary: &Path, nodes: &Nodes) -> Self {
         let addresses = (0..3).map(|node| nodes.address(node));
         let proxy = ProxyProcess::start(binary, addresses, &[]).expect("a proxy");
+        // These sessions use both shortcuts if the proxy and the node have them.
+        for _ in 0..3 {
+            let mut visitor = client(proxy.address, "short");
+            for name in ["long", "short", "short", "long"] {
+                let tube = TubeName::parse(name.as_bytes()).expect("a valid name");
+                visitor
+                    .expect_reply(&Request::Use(tube.clone()), &Reply::Using(tube))
+                    .expect("the tube");
+            }
+            quit(visitor);
+        }
         let three = |tube| [(); 3].map(|()| client(proxy.address, tube));
         let busy = (0..3).map(|_| busy_worker(proxy.address, "long")).collect();
         let (mut waiting, producers) = (Vec::from(three("short")), Vec::from(three("short")));

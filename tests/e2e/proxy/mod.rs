@@ -3,6 +3,7 @@
 mod client_limits;
 mod failover;
 mod operation;
+mod random;
 mod resets;
 pub(crate) mod teams;
 
@@ -47,6 +48,11 @@ fn put_and_reserve(worker: &mut Client) -> JobId {
         Some((job, "job".to_owned()))
     );
     job
+}
+
+/// Ends a session, and waits until the proxy has closed or kept its connection to the node.
+fn quit(mut client: Client) {
+    assert!(client.request(&Request::Quit).is_err());
 }
 
 fn job_stat(client: &mut Client, job: JobId, key: &str) -> String {

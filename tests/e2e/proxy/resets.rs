@@ -22,14 +22,14 @@ const PIPELINE: u64 = 150;
 
 /// Relays each connection to a random node, and closes it after a random number of bytes in either
 /// direction.
-fn start_balancer(nodes: Vec<SocketAddr>, seed: u64) -> SocketAddr {
+pub(super) fn start_balancer(nodes: Vec<SocketAddr>, seed: u64) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address");
     let mut random = StdRng::seed_from_u64(seed);
     thread::spawn(move || {
         for proxy in listener.incoming().flatten() {
             let Ok(node) = TcpStream::connect(nodes[random.random_range(..nodes.len())]) else {
-                return;
+                continue;
             };
             for (from, to, bytes_max) in [(&proxy, &node, 12_000), (&node, &proxy, 3_000)] {
                 let limit = random.random_range(0..bytes_max);

@@ -6,7 +6,9 @@ mod credentials;
 mod outbox;
 mod proxied;
 mod reader;
+mod spare;
 mod write_buffer;
 
 pub(crate) use proxied::read_resuming_hello;
-pub(crate) use reader::{Connection, serve};
+pub(crate) use reader::Connection;
+pub(crate) use spare::serve;

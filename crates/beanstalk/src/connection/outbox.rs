@@ -64,12 +64,24 @@ pub(crate) struct Outbox {
     body_pool: Arc<BodyPool>,
 }
 
+/// Why no request may be submitted until an earlier one has its reply.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Barrier {
+    /// The reply to `list-tubes` can have any size.
+    UnboundedReply,
+    /// A proxy has told its client that this `use` or `watch` has succeeded. If it fails, later
+    /// commands would act on the wrong tubes, so the connection is closed.
+    AnsweredByProxy,
+}
+
 struct OutboxState {
     buffer: WriteBuffer,
     /// The number of submitted requests that have no reply yet.
     unanswered: usize,
-    /// Set while `list-tubes`, whose reply can have any size, is unanswered.
-    has_unbounded_reply: bool,
+    /// Set until the last submitted request is answered, if later ones must wait for that.
+    barrier: Option<Barrier>,
+    /// A proxy wants to use the connection for another session.
+    keeps_connection: bool,
     /// The reader is waiting for `reader_wakeup`.
     reader_waits: bool,
     /// The client's last request has been submitted.
@@ -84,7 +96,7 @@ struct OutboxState {
 impl OutboxState {
     /// Returns how many more requests may be submitted.
     fn available(&self) -> usize {
-        if self.has_unbounded_reply
+        if self.barrier.is_some()
             || self.buffer.is_over_allowance()
             || self.buffer.bytes() >= BUFFERED_BYTES_MAX
         {
@@ -128,7 +140,8 @@ impl Outbox {
             state: Mutex::new(OutboxState {
                 buffer: WriteBuffer::new(socket, context.unsent_replies.allowance()),
                 unanswered: 0,
-                has_unbounded_reply: false,
+                barrier: None,
+                keeps_connection: false,
                 reader_waits: false,
                 input_ended: false,
                 close_reason: None,
@@ -192,12 +205,11 @@ impl Outbox {
         }
     }
 
-    /// Records that `count` requests are about to be submitted. If the last one has a reply of
-    /// unbounded size, no more may be submitted until it is answered.
-    pub(crate) fn on_submit(&self, count: usize, has_unbounded_reply: bool) {
+    /// Records that `count` requests are about to be submitted. `barrier` is that of the last one.
+    pub(crate) fn on_submit(&self, count: usize, barrier: Option<Barrier>) {
         let mut state = self.state.lock();
         state.unanswered += count;
-        state.has_unbounded_reply |= has_unbounded_reply;
+        state.barrier = barrier.or(state.barrier);
         state.update_pipeline();
     }
 
@@ -215,6 +227,21 @@ impl Outbox {
     pub(crate) fn on_input_ended(&self) {
         self.state.lock().input_ended = true;
         self.writer_wakeup.notify_one();
+    }
+
+    /// Records that a proxy wants the connection to stay open after the session.
+    pub(crate) fn keep_connection(&self) {
+        self.state.lock().keeps_connection = true;
+    }
+
+    /// Returns whether a proxy has asked to keep the connection, and has ended the session itself.
+    pub(crate) fn is_connection_kept(&self) -> bool {
+        let state = self.state.lock();
+        state.keeps_connection
+            && matches!(
+                state.close_reason,
+                None | Some(CloseReason::Quit | CloseReason::HalfClosed)
+            )
     }
 
     /// Shows `address` as the worker's address from now on.
@@ -407,9 +434,16 @@ impl ReplySink for Outbox {
     fn deliver(&self, replies: &mut Vec<SessionReply>) {
         let mut state = self.state.lock();
         state.unanswered = state.unanswered.saturating_sub(replies.len());
-        // Only the last request can have an unbounded reply, so the flag clears when all are
-        // answered.
-        state.has_unbounded_reply &= state.unanswered > 0;
+        if state.unanswered == 0 {
+            let barrier = state.barrier.take();
+            let has_tube = matches!(
+                replies.last(),
+                Some(SessionReply::Using(_) | SessionReply::Watching(_))
+            );
+            if barrier == Some(Barrier::AnsweredByProxy) && !has_tube {
+                state.close_reason.get_or_insert(CloseReason::Drained);
+            }
+        }
         let replies = replies.drain(..);
         self.write(state, |state, scratch| {
             for reply in replies {

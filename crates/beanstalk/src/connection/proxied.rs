@@ -32,6 +32,8 @@ pub(super) struct Proxied {
     key: SessionKey,
     /// The tag of the request that comes next.
     next_tag: Option<Box<WriteTag>>,
+    /// The proxy has already answered the request that comes next.
+    is_next_answered: bool,
     /// The number of bytes that have been read after the hello.
     read_bytes: u64,
     /// That number while the reader waits for input. The proxy compares it with what it has sent.
@@ -83,6 +85,7 @@ impl Proxied {
                     *proxied = Some(Box::new(Self {
                         key,
                         next_tag: None,
+                        is_next_answered: false,
                         read_bytes: 0,
                         waiting_at,
                         _notices: AbortOnDropHandle::new(notices),
@@ -118,6 +121,14 @@ impl Proxied {
             }
             (ProxyMessage::HangUp, _) => ProxyAction::HangUp,
             (ProxyMessage::End, _) => ProxyAction::End,
+            (ProxyMessage::Keep, _) => {
+                outbox.keep_connection();
+                ProxyAction::Nothing
+            }
+            (ProxyMessage::Answered, Some(proxied)) => {
+                proxied.is_next_answered = true;
+                ProxyAction::Nothing
+            }
         }
     }
 
@@ -129,6 +140,11 @@ impl Proxied {
     /// Records that the socket has no more input.
     pub(super) fn on_wait(&self) {
         *self.waiting_at.lock() = Some(self.read_bytes);
+    }
+
+    /// Returns whether the proxy has already answered the request that was just decoded.
+    pub(super) fn take_answered(&mut self) -> bool {
+        std::mem::take(&mut self.is_next_answered)
     }
 
     /// Attaches the preceding write number, if there is one, to a request.
@@ -146,6 +162,13 @@ pub(crate) async fn read_resuming_hello(
     node: &impl NodeHandle,
     socket: &Socket,
 ) -> Option<BytesMut> {
+    let (secret, input) = read_hello(socket).await?;
+    node.has_resumable_session(session_key(secret))
+        .then_some(input)
+}
+
+/// Reads at least one line. If it is a hello, returns its secret and all of the input.
+pub(super) async fn read_hello(socket: &Socket) -> Option<(Secret, BytesMut)> {
     let mut input = BytesMut::with_capacity(HELLO_BYTES_MAX);
     while !input.contains(&b'\n') && input.len() < HELLO_BYTES_MAX {
         match socket.try_read_buf(&mut input) {
@@ -161,9 +184,8 @@ pub(crate) async fn read_resuming_hello(
     decoder.feed(&input);
     if let DecodeStep::Proxy(message) = decoder.step()
         && let ProxyMessage::Hello { secret, .. } = *message
-        && node.has_resumable_session(session_key(secret))
     {
-        return Some(input);
+        return Some((secret, input));
     }
     None
 }
@@ -192,6 +214,7 @@ fn greeting(node: &impl NodeHandle, body_bytes_max: u32) -> Option<Notice> {
             body_bytes_max,
             heartbeat,
             is_slow,
+            has_shortcuts: true,
         })),
         _ => Some(Notice::Unavailable),
     }

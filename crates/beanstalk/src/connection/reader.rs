@@ -11,6 +11,7 @@ use bytes::BytesMut;
 use tokio::{task::yield_now, time::timeout};
 use tokio_util::sync::CancellationToken;
 use trellis_node::{OpenSessionError, SessionRequest};
+use trellis_service::ClientOrigin;
 use trellis_types::limits;
 use trellis_wire::beanstalk::{
     DecodeStep, Decoder, ForeignProtocol, ProtocolError, Request, proxy::ProxyMessage,
@@ -19,7 +20,7 @@ use trellis_wire::beanstalk::{
 use super::{
     admission::PutAdmission,
     credentials,
-    outbox::{Outbox, WriteEnd},
+    outbox::{Barrier, Outbox, WriteEnd},
     proxied::{Proxied, ProxyAction},
 };
 use crate::{
@@ -50,17 +51,25 @@ pub(crate) struct Connection<B: NodeHandle> {
     pub early_input: BytesMut,
 }
 
+/// All that remains of a proxy's connection between two sessions.
+pub(super) struct SpareConnection<B> {
+    pub node: B,
+    pub socket: Arc<Socket>,
+    pub address: Option<IpAddr>,
+    /// `None` if the access file does not restrict the proxy.
+    pub origin: Option<ClientOrigin>,
+}
+
 impl<B: NodeHandle> Connection<B> {
     /// Opens a session for a socket. If the node refuses, this logs the reason and closes the
     /// socket.
     pub(crate) fn open(
         node: &B,
-        socket: Socket,
+        socket: Arc<Socket>,
         address: Option<IpAddr>,
         identity: Option<Arc<Identity>>,
         context: &Arc<FrontendContext>,
     ) -> Option<Self> {
-        let socket = Arc::new(socket);
         let body_pool = Arc::clone(node.body_pool());
         let outbox = Outbox::new(Arc::clone(&socket), address, Arc::clone(context), body_pool);
         match node.connect(outbox.clone()) {
@@ -87,12 +96,12 @@ impl<B: NodeHandle> Connection<B> {
     }
 }
 
-/// Serves a connection until it ends or `closed` is canceled.
-pub(crate) async fn serve<B: NodeHandle>(
+/// Serves a session until it ends or `closed` is canceled. Returns the connection if it stays open.
+pub(super) async fn serve_session<B: NodeHandle>(
     connection: Connection<B>,
-    context: Arc<FrontendContext>,
-    closed: CancellationToken,
-) {
+    context: &FrontendContext,
+    closed: &CancellationToken,
+) -> Option<SpareConnection<B>> {
     let Connection {
         node,
         socket,
@@ -115,7 +124,7 @@ pub(crate) async fn serve<B: NodeHandle>(
         socket: &socket,
         outbox: &outbox,
         decoder,
-        context: &context,
+        context,
         proxied: None,
         read_ahead: context.read_ahead.allowance(),
         allocated: 0,
@@ -127,7 +136,7 @@ pub(crate) async fn serve<B: NodeHandle>(
     let write_end = {
         let reading = reader.run();
         let writing = outbox.run_writer(&socket);
-        let following = credentials::follow(identity, &socket, &session, &context);
+        let following = credentials::follow(identity, &socket, &session, context);
         tokio::pin!(writing, following);
         tokio::select! {
             biased;
@@ -151,6 +160,16 @@ pub(crate) async fn serve<B: NodeHandle>(
             },
         }
     };
+    if write_end == WriteEnd::Graceful && outbox.is_connection_kept() {
+        let origin = outbox.identity().map(|identity| identity.origin().clone());
+        outbox.disconnect();
+        return Some(SpareConnection {
+            node,
+            socket,
+            address,
+            origin,
+        });
+    }
     if write_end == WriteEnd::Graceful {
         socket.close_gracefully();
     }
@@ -162,6 +181,7 @@ pub(crate) async fn serve<B: NodeHandle>(
         let lingering = timeout(LINGER_TIMEOUT, socket.discard_input());
         closed.run_until_cancelled(lingering).await;
     }
+    None
 }
 
 /// The log message for a client that speaks another protocol.
@@ -308,8 +328,8 @@ impl<B: NodeHandle> Reader<'_, B> {
             let target = self.session.put_target();
             let mut outcome = None;
             let mut has_hung_up = false;
-            let mut has_unbounded_reply = false;
-            while self.requests.len() < available && !has_unbounded_reply && outcome.is_none() {
+            let mut barrier = None;
+            while self.requests.len() < available && barrier.is_none() && outcome.is_none() {
                 let Some(step) = self.puts.step(&mut self.decoder, pool, target) else {
                     outcome = Some(DecodeOutcome::NeedPermit(unanswered + self.requests.len()));
                     break;
@@ -333,7 +353,9 @@ impl<B: NodeHandle> Reader<'_, B> {
                     }
                     DecodeStep::Request(request) => {
                         outcome = matches!(request, Request::Quit).then_some(DecodeOutcome::Quit);
-                        has_unbounded_reply = matches!(request, Request::ListTubes);
+                        if matches!(request, Request::ListTubes) {
+                            barrier = Some(Barrier::UnboundedReply);
+                        }
                         SessionRequest::Beanstalk(request)
                     }
                     DecodeStep::Proxy(message) => match self.on_proxy_message(*message) {
@@ -346,6 +368,13 @@ impl<B: NodeHandle> Reader<'_, B> {
                         }
                     },
                 };
+                if self
+                    .proxied
+                    .as_deref_mut()
+                    .is_some_and(Proxied::take_answered)
+                {
+                    barrier = Some(Barrier::AnsweredByProxy);
+                }
                 self.requests.push(match &mut self.proxied {
                     Some(proxied) => proxied.number(request),
                     None => request,
@@ -356,7 +385,7 @@ impl<B: NodeHandle> Reader<'_, B> {
                 // `quit` has no reply.
                 let has_quit = matches!(outcome, Some(DecodeOutcome::Quit));
                 let replies_expected = self.requests.len() - usize::from(has_quit);
-                self.outbox.on_submit(replies_expected, has_unbounded_reply);
+                self.outbox.on_submit(replies_expected, barrier);
                 self.session.submit(&mut self.requests);
                 self.requests.clear();
             }
@@ -382,8 +411,10 @@ impl<B: NodeHandle> Reader<'_, B> {
             connection,
             self.context.settings.body_bytes_max,
         );
-        if self.proxied.is_some() {
+        if let (ProxyMessage::Hello { .. }, Some(proxied)) = (message, &mut self.proxied) {
             self.decoder.allow_proxy_messages();
+            // On a spare connection, the first command arrives together with the hello.
+            proxied.on_read(self.decoder.buffered());
         }
         action
     }

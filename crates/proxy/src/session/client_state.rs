@@ -4,10 +4,16 @@
 use std::collections::BTreeSet;
 
 use trellis_types::{GroupId, JobId, TubeName};
-use trellis_wire::beanstalk::{Reply, Request};
+use trellis_wire::beanstalk::{Reply, Request, proxy::GUARANTEED_WATCHES, yaml};
 
 /// The size limit of [`ClientState::jobs`], which keeps expired reservations while others remain.
 const TRACKED_JOBS_MAX: usize = 1_024;
+
+/// The reply to a command, and whether the command changes the session's tubes.
+pub(super) enum Prediction {
+    NoChange(Reply),
+    Changes(Reply),
+}
 
 pub(super) struct ClientState {
     used: TubeName,
@@ -66,6 +72,37 @@ impl ClientState {
             }
             _ => {}
         }
+    }
+
+    /// Returns the reply that follows from the session's tubes. `list-tube-used` has none, because
+    /// clients use it to check their connection to the server.
+    pub(super) fn predict(&self, request: &Request) -> Option<Prediction> {
+        use Prediction::{Changes, NoChange};
+
+        let count = self.watched.len();
+        // A node may then refuse any `watch`. This also bounds the size of the list.
+        if count >= GUARANTEED_WATCHES {
+            return None;
+        }
+        Some(match request {
+            Request::Use(tube) if *tube == self.used => NoChange(Reply::Using(tube.clone())),
+            Request::Use(tube) => Changes(Reply::Using(tube.clone())),
+            Request::Watch(tube) if self.watched.contains(tube) => NoChange(Reply::Watching(count)),
+            Request::Watch(_) => Changes(Reply::Watching(count + 1)),
+            Request::Ignore(tube) if !self.watched.contains(tube) => {
+                NoChange(Reply::Watching(count))
+            }
+            Request::Ignore(_) if count == 1 => NoChange(Reply::NotIgnored),
+            Request::Ignore(_) => Changes(Reply::Watching(count - 1)),
+            Request::ListTubesWatched => {
+                let mut list = yaml::List::new();
+                for tube in &self.watched {
+                    list.entry(tube);
+                }
+                NoChange(Reply::Ok(list.finish()))
+            }
+            _ => return None,
+        })
     }
 
     /// Handles the node's report that the session has no reservation.

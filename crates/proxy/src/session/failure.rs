@@ -12,7 +12,7 @@ pub(crate) enum Failure {
     Refused(ResumeRefusal),
     #[error("the node has failed while the client had reserved a job of another shard")]
     JobOfOtherGroup,
-    #[error("the new node has refused to use or watch one of the client's tubes")]
+    #[error("a node has refused to use or watch one of the client's tubes")]
     TubeRefused,
     #[error("the client does not speak the beanstalkd protocol")]
     ForeignClient,

@@ -16,6 +16,7 @@
 //! [`Session::advance`], and writes the output buffers.
 
 mod client_state;
+mod early_replies;
 mod failure;
 mod pipeline;
 mod shutdown;
@@ -36,6 +37,7 @@ use trellis_wire::beanstalk::{
 pub(crate) use self::failure::Failure;
 use self::{
     client_state::ClientState,
+    early_replies::EarlyReplies,
     pipeline::{Command, CommandKind, Pipeline},
 };
 
@@ -84,8 +86,10 @@ enum Link {
     Resuming,
     /// This many recorded replies come next.
     Replaying(usize),
-    /// The session has been ended, and the node is about to close the connection.
+    /// The session has been ended, and the node is about to close or keep the connection.
     Ending,
+    /// The session has ended, and the node has kept the connection.
+    Spare,
     Lost,
 }
 
@@ -126,6 +130,8 @@ pub(crate) struct Session {
     pub(crate) to_client: BytesMut,
     /// The bytes to write to the current node.
     pub(crate) to_node: BytesMut,
+    /// The caller would keep the connection to the node for another session.
+    pub(crate) wants_spare: bool,
     requests: Decoder,
     replies: ReplyDecoder,
     /// The command that has been decoded and must wait for earlier ones.
@@ -133,6 +139,9 @@ pub(crate) struct Session {
     input: Input,
     pipeline: Pipeline,
     client: ClientState,
+    early_replies: EarlyReplies,
+    /// See [`Self::take_early_reply_count`].
+    early_reply_count: u64,
     /// This many of the next replies are to commands from a handover.
     hidden_replies: usize,
     /// The current node's welcome, with its latest heartbeat.
@@ -167,12 +176,15 @@ impl Session {
         Self {
             to_client: BytesMut::new(),
             to_node: BytesMut::new(),
+            wants_spare: false,
             requests: Decoder::new(node.body_bytes_max),
             replies: ReplyDecoder::new(),
             next: None,
             input: Input::Open,
             pipeline: Pipeline::default(),
             client: ClientState::default(),
+            early_replies: EarlyReplies::default(),
+            early_reply_count: 0,
             hidden_replies: 0,
             must_leave: node.is_slow,
             node,
@@ -234,6 +246,27 @@ impl Session {
     /// Returns why the session has moved and how long that took, once after each move.
     pub(crate) fn take_completed_move(&mut self) -> Option<(MoveReason, Duration)> {
         self.completed_move.take()
+    }
+
+    /// Returns the number of early replies since the previous call.
+    pub(crate) fn take_early_reply_count(&mut self) -> u64 {
+        std::mem::take(&mut self.early_reply_count)
+    }
+
+    /// Returns whether another session may use the connection to the current node.
+    pub(crate) fn is_link_spare(&self) -> bool {
+        self.link == Link::Spare && !self.must_leave
+    }
+
+    /// Records that the client's first command was sent to the node together with the hello.
+    pub(crate) fn on_first_command_sent(&mut self, now: Instant) {
+        self.decode_next();
+        if let Some(command) = self.next.take() {
+            let mut sent = BytesMut::new();
+            self.pipeline
+                .send(command, self.node.heartbeat, now, &mut sent);
+            self.on_written(sent.len());
+        }
     }
 
     pub(crate) fn on_client_bytes(&mut self, bytes: &[u8], now: Instant) {
@@ -326,6 +359,10 @@ impl Session {
                 self.fruitless_moves = 0;
             }
             (FromNode(Notice::Leave), _) => self.must_leave = true,
+            (FromNode(Notice::Spare), Link::Ending) => {
+                self.link = Link::Spare;
+                self.finish(Ok(()));
+            }
             (FromNode(Notice::NotResumed(refusal)), _) => return Err(Failure::Refused(refusal)),
             (FromNode(Notice::Resumed(count)), Link::Resuming) if count <= self.pipeline.len() => {
                 self.expect(Link::Replaying(count), now);
@@ -337,6 +374,12 @@ impl Session {
             (ForClient(reply), Link::Replaying(count)) => {
                 self.deliver(&reply, now);
                 self.expect(Link::Replaying(count - 1), now);
+            }
+            (ForClient(reply), Link::Active | Link::Ending)
+                if self.early_replies.has_unconfirmed() =>
+            {
+                self.stalled = None;
+                self.early_replies.confirm(&reply)?;
             }
             (ForClient(reply), Link::Active) if !self.pipeline.is_empty() => {
                 self.deliver(&reply, now)
@@ -369,6 +412,7 @@ impl Session {
         self.are_jobs_known &= !matches!(reply, Reply::Reserved { .. } | Reply::Touched);
         if let Some(Command::Valid(request)) = self.pipeline.pop() {
             self.client.on_reply(&request, reply);
+            self.early_replies.on_reply(&request, reply, now);
             if self.shutdown.has_canceled_reserve && *reply == Reply::TimedOut {
                 return self.refuse_reserve(&request, now);
             }
@@ -398,6 +442,7 @@ impl Session {
         (self.heard_at, self.written_bytes, self.stalled) = (now, 0, None);
         self.are_jobs_known = false;
         self.replies = ReplyDecoder::new();
+        self.early_replies = EarlyReplies::default();
         self.to_node.clear();
         if self.has_hung_up() {
             ProxyMessage::HangUp.encode(&mut self.to_node);
@@ -457,7 +502,8 @@ impl Session {
         self.advance_shutdown(now);
         // A command for a silent node would carry an old time, and one for a draining node would
         // delay the move.
-        if self.link == Link::Active && !is_silent && !(is_leaving && has_other_node) {
+        let is_active = self.link == Link::Active && self.result.is_none();
+        if is_active && !is_silent && !(is_leaving && has_other_node) {
             self.send_commands(now);
         }
         if has_failed && (self.link == Link::Ending || (self.is_done() && !self.client.has_jobs()))
@@ -533,17 +579,45 @@ impl Session {
                 {
                     self.refuse_reserve(request, now);
                 }
+                Command::Valid(ref request)
+                    if let Some(reply) = self.admit_early_reply(request, now) =>
+                {
+                    self.answer_early(request, &reply, now);
+                }
                 _ => (self.pipeline).send(command, self.node.heartbeat, now, &mut self.to_node),
             }
             self.decode_next();
         }
         if self.is_done() {
+            if self.wants_spare && self.node.has_shortcuts && !self.must_leave {
+                ProxyMessage::Keep.encode(&mut self.to_node);
+            }
             match self.next {
                 Some(_) => encode_request(&Request::Quit, &mut self.to_node),
                 None => ProxyMessage::End.encode(&mut self.to_node),
             }
             self.link = Link::Ending;
         }
+    }
+
+    fn admit_early_reply(&mut self, request: &Request, now: Instant) -> Option<Reply> {
+        if !self.pipeline.is_empty() || self.hidden_replies > 0 {
+            return None;
+        }
+        let prediction = self.client.predict(request)?;
+        self.early_replies
+            .admit(request, prediction, self.node.has_shortcuts, now)
+    }
+
+    fn answer_early(&mut self, request: &Request, reply: &Reply, now: Instant) {
+        if self.node.has_shortcuts && matches!(request, Request::Use(_) | Request::Watch(_)) {
+            ProxyMessage::Answered.encode(&mut self.to_node);
+        }
+        encode_request(request, &mut self.to_node);
+        reply.encode(&mut self.to_client);
+        self.client.on_reply(request, reply);
+        self.early_replies.on_reply(request, reply, now);
+        self.early_reply_count += 1;
     }
 
     /// Returns whether the client has sent its last command, and all commands have their reply.

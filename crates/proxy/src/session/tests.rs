@@ -4,6 +4,7 @@ use trellis_types::{GroupId, ResumeRefusal, Timestamp};
 use trellis_wire::beanstalk::proxy::Heartbeat;
 
 use super::{
+    early_replies::{REPETITION_WINDOW, UNCONFIRMED_MAX},
     shutdown::{HANDOVER_QUIET_PERIOD, QUIET_PERIOD},
     *,
 };
@@ -26,6 +27,7 @@ fn welcome(time: u64, routing_version: u64) -> Welcome {
         group: GroupId(0),
         body_bytes_max: 10,
         is_slow: false,
+        has_shortcuts: true,
         heartbeat: Heartbeat {
             time: Timestamp(time),
             routing_version,
@@ -88,6 +90,19 @@ impl Fixture {
     fn wait(&mut self, time: Duration) -> String {
         self.now += time;
         self.node("HEARTBEAT 1 0")
+    }
+
+    /// Returns a session that has polled `a` and `b` in turn, and now watches only `a`.
+    fn after_one_round() -> Self {
+        let mut fixture = Self::new();
+        for (next, previous) in [("a", "default"), ("b", "a"), ("a", "b")] {
+            fixture.client(&format!("watch {next}"));
+            fixture.node("WATCHING 2");
+            fixture.client(&format!("ignore {previous}"));
+            fixture.node("WATCHING 1");
+        }
+        fixture.received();
+        fixture
     }
 
     fn reserve(&mut self, job: u64) {
@@ -489,4 +504,88 @@ fn the_commands_of_a_client_that_leaves_during_an_outage_are_dropped() {
     assert!(fixture.session.may_be_abandoned());
     fixture.session.abandon();
     assert_eq!(fixture.step(true), Step::Close(Ok(())));
+}
+
+#[test]
+fn a_repeated_poll_of_several_tubes_waits_only_for_the_reserve() {
+    let mut fixture = Fixture::after_one_round();
+    assert_eq!(
+        fixture.client("watch b|list-tubes-watched|ignore a|reserve"),
+        "trellis-answered|watch b|list-tubes-watched|ignore a|trellis-write 1 1 1 0 false|reserve"
+    );
+    let early = "WATCHING 2|OK 12|---\n- a\n- b\n|WATCHING 1";
+    assert_eq!(fixture.received(), early);
+    fixture.node(&format!("{early}|RESERVED 1 1|x"));
+    assert_eq!(fixture.received(), "RESERVED 1 1|x");
+}
+
+#[test]
+fn a_new_tube_a_ping_and_a_command_behind_a_write_wait_for_the_node() {
+    for commands in ["watch c", "use b", "list-tube-used", "delete 1|watch a"] {
+        let mut fixture = Fixture::after_one_round();
+        assert!(fixture.client(commands).ends_with(commands));
+        assert_eq!(fixture.received(), "", "{commands}");
+    }
+}
+
+#[test]
+fn a_tube_that_may_have_been_removed_waits_for_the_node() {
+    let mut fixture = Fixture::after_one_round();
+    fixture.wait(REPETITION_WINDOW);
+    assert_eq!(fixture.client("watch b"), "watch b");
+    assert_eq!(fixture.received(), "");
+}
+
+#[test]
+fn an_older_node_gets_no_new_line_and_answers_every_change_itself() {
+    let mut fixture = Fixture::after_one_round();
+    fixture.session.node.has_shortcuts = false;
+    fixture.session.wants_spare = true;
+    assert_eq!(fixture.client("watch a|watch b|quit"), "watch a|watch b");
+    assert_eq!(fixture.received(), "WATCHING 1");
+    assert_eq!(fixture.node("WATCHING 1|WATCHING 2"), "quit");
+}
+
+#[test]
+fn a_move_restores_the_tubes_of_early_replies_and_repeats_no_reply() {
+    let mut fixture = Fixture::after_one_round();
+    fixture.client("watch b|ignore a|peek 1");
+    assert_eq!(fixture.fail_over(welcome(1, 0)), "watch b|ignore default");
+    assert_eq!(fixture.node("WATCHING 2|WATCHING 1"), "peek 1");
+    fixture.node("NOT_FOUND");
+    assert_eq!(fixture.received(), "WATCHING 2|WATCHING 1|NOT_FOUND");
+}
+
+#[test]
+fn a_wrong_early_reply_closes_the_connection() {
+    let mut fixture = Fixture::after_one_round();
+    fixture.client("watch b");
+    fixture.node("OUT_OF_MEMORY");
+    assert_eq!(fixture.client("watch a"), "");
+    assert_eq!(fixture.received(), "WATCHING 2");
+    assert_eq!(fixture.step(false), Step::Close(Err(Failure::TubeRefused)));
+}
+
+#[test]
+fn early_replies_stop_if_the_node_does_not_confirm_them() {
+    let mut fixture = Fixture::new();
+    fixture.client(&["use default"; 2 * UNCONFIRMED_MAX].join("|"));
+    assert_eq!(fixture.received().matches("USING").count(), UNCONFIRMED_MAX);
+    assert!(!fixture.session.wants_input());
+}
+
+#[test]
+fn a_connection_is_spare_once_a_node_that_is_not_draining_has_kept_it() {
+    for (notices, is_spare) in [("SPARE", true), ("LEAVE|SPARE", false)] {
+        let mut fixture = Fixture::new();
+        fixture.session.wants_spare = true;
+        fixture.session.on_client_bytes(b"use a\r\n", fixture.now);
+        fixture.session.on_first_command_sent(fixture.now);
+        assert_eq!(fixture.client("quit"), "");
+        assert_eq!(fixture.node("USING a"), "trellis-keep|quit");
+        assert!(!fixture.session.is_link_spare());
+        fixture.node(notices);
+        assert_eq!(fixture.step(false), Step::Close(Ok(())));
+        assert_eq!(fixture.session.is_link_spare(), is_spare);
+    }
 }

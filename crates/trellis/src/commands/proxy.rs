@@ -66,7 +66,7 @@ pub(super) fn run(args: &ProxyArgs) -> Result<(), Failure> {
     let result = runtime.block_on(serve(
         args,
         &addresses,
-        Proxy::new(settings, tcp_connector(tls)),
+        Proxy::new(settings, tcp_connector(tls.clone())).with_tls(tls),
     ));
     if result.is_err() {
         // Clients would otherwise hang in the backlog for as long as the proxy fails to start.

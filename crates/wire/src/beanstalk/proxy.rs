@@ -1,5 +1,5 @@
-//! The lines that `trellis proxy` and a node add to the beanstalkd protocol. ADR 0022 specifies
-//! them.
+//! The lines that `trellis proxy` and a node add to the beanstalkd protocol. ADR 0022 and
+//! ADR 0043 specify them.
 
 use std::{fmt, fmt::Write as _, net::IpAddr, str::FromStr, str::SplitAsciiWhitespace};
 
@@ -10,6 +10,12 @@ use super::{ProtocolError, StatsCounter};
 
 /// The interval between a node's [`Notice::Heartbeat`]s, in milliseconds.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 1_000;
+
+/// How long a spare connection waits for its next session, in milliseconds.
+pub const SPARE_TIMEOUT_MS: u64 = 60_000;
+
+/// A connection may watch this many tubes even if others have used up the node's limit.
+pub const GUARANTEED_WATCHES: usize = 8;
 
 /// Proves that a connection belongs to the proxy that opened the session.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,7 +30,7 @@ impl fmt::Debug for Secret {
 /// A line from the proxy to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyMessage {
-    /// The first line of a connection. Its reply is [`Notice::Welcome`] or [`Notice::Unavailable`].
+    /// The first line of a session. Its reply is [`Notice::Welcome`] or [`Notice::Unavailable`].
     Hello {
         secret: Secret,
         /// The address to show for the client. Without one, the node shows that of the connection.
@@ -50,6 +56,12 @@ pub enum ProxyMessage {
     HangUp,
     /// The client has gone without `quit`. The node closes the connection.
     End,
+    /// Precedes `quit` or [`Self::End`]. The node may then send [`Notice::Spare`] instead of
+    /// closing the connection.
+    Keep,
+    /// The proxy has already reported the success of the `use` or `watch` that follows. If the node
+    /// refuses it, the node executes no later command. It has no reply.
+    Answered,
 }
 
 /// A line from a node to the proxy.
@@ -66,6 +78,8 @@ pub enum Notice {
     Resumed(usize),
     /// The session cannot continue.
     NotResumed(ResumeRefusal),
+    /// The session has ended, and the connection waits for another hello.
+    Spare,
 }
 
 /// What a proxy must know about the node that has accepted its connection.
@@ -79,6 +93,8 @@ pub struct Welcome {
     pub heartbeat: Heartbeat,
     /// The node works, but the proxy should prefer another. Older releases ignore this.
     pub is_slow: bool,
+    /// The node understands [`ProxyMessage::Keep`] and [`ProxyMessage::Answered`].
+    pub has_shortcuts: bool,
 }
 
 /// Shows that a node can execute commands.
@@ -148,6 +164,8 @@ impl ProxyMessage {
             }
             Self::HangUp => out.write_str("trellis-hang-up"),
             Self::End => out.write_str("trellis-end"),
+            Self::Keep => out.write_str("trellis-keep"),
+            Self::Answered => out.write_str("trellis-answered"),
         };
         out.extend_from_slice(b"\r\n");
     }
@@ -185,6 +203,8 @@ impl ProxyMessage {
             }
             "hang-up" => Self::HangUp,
             "end" => Self::End,
+            "keep" => Self::Keep,
+            "answered" => Self::Answered,
             _ => return None,
         })
     }
@@ -195,15 +215,17 @@ impl Notice {
     pub fn encode(&self, out: &mut BytesMut) {
         // Writing to a buffer cannot fail.
         let _ = match self {
+            // Older releases look for `SLOW` only in the first optional word.
             Self::Welcome(node) => write!(
                 out,
-                "WELCOME {} {} {} {} {}{}",
+                "WELCOME {} {} {} {} {}{}{}",
                 node.cluster,
                 node.group.0,
                 node.body_bytes_max,
                 node.heartbeat.time.0,
                 node.heartbeat.routing_version,
-                if node.is_slow { " SLOW" } else { "" }
+                if node.is_slow { " SLOW" } else { "" },
+                if node.has_shortcuts { " SHORTCUTS" } else { "" }
             ),
             Self::Unavailable => out.write_str("UNAVAILABLE"),
             Self::Heartbeat(beat, report) => {
@@ -214,6 +236,7 @@ impl Notice {
                 })
             }
             Self::Leave => out.write_str("LEAVE"),
+            Self::Spare => out.write_str("SPARE"),
             Self::Resumed(count) => write!(out, "RESUMED {count}"),
             Self::NotResumed(refusal) => {
                 write!(out, "NOT_RESUMED {}", keyword(&REFUSALS, *refusal))
@@ -231,11 +254,13 @@ impl Notice {
                 group: GroupId(words.parse()?),
                 body_bytes_max: words.parse()?,
                 heartbeat: words.heartbeat()?,
-                is_slow: words.word() == Some("SLOW"),
+                is_slow: words.contains("SLOW"),
+                has_shortcuts: words.contains("SHORTCUTS"),
             }),
             "UNAVAILABLE" => Self::Unavailable,
             "HEARTBEAT" => Self::Heartbeat(words.heartbeat()?, words.report()),
             "LEAVE" => Self::Leave,
+            "SPARE" => Self::Spare,
             "RESUMED" => Self::Resumed(words.parse()?),
             "NOT_RESUMED" => Self::NotResumed(words.keyword(&REFUSALS)?),
             _ => return None,
@@ -260,6 +285,10 @@ impl<'a> Words<'a> {
         self.0.next()
     }
 
+    fn contains(&self, flag: &str) -> bool {
+        self.0.clone().any(|word| word == flag)
+    }
+
     fn parse<T: FromStr>(&mut self) -> Option<T> {
         self.word()?.parse().ok()
     }
@@ -282,5 +311,20 @@ impl<'a> Words<'a> {
         let word = self.word()?;
         let entry = table.iter().find(|(_, keyword)| *keyword == word);
         entry.map(|(value, _)| *value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_welcome_only_appends_to_that_of_older_releases() {
+        for flags in ["", " SLOW", " SHORTCUTS", " SLOW SHORTCUTS"] {
+            let line = format!("WELCOME cluster 0 1 2 3{flags}\r\n");
+            let mut encoded = BytesMut::new();
+            Notice::parse(line.as_bytes()).unwrap().encode(&mut encoded);
+            assert_eq!(&encoded[..], line.as_bytes());
+        }
     }
 }

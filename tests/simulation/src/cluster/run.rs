@@ -118,6 +118,10 @@ pub struct Outcome {
     pub batched_webhooks: u64,
     /// How often the proxy moved a session to another node.
     pub moved_sessions: u64,
+    /// How many of the proxy's sessions started on a spare connection.
+    pub reused_connections: u64,
+    /// How many commands the proxy answered without waiting for a node.
+    pub early_replies: u64,
     /// How often each transition between election states occurred.
     pub transitions: BTreeMap<String, u64>,
 }
@@ -254,6 +258,8 @@ pub fn run_seed(config: &RunConfig, history_path: &Path) -> Result<Outcome, Stri
         transitions: logging::take_transitions(),
         batched_webhooks: clients.environment.receivers.batched(),
         moved_sessions: proxy.metrics().moved_sessions(),
+        reused_connections: proxy.metrics().reused_connections(),
+        early_replies: proxy.metrics().early_replies(),
     })
 }
 

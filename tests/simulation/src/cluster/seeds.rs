@@ -199,6 +199,8 @@ fn append_result(series: &SeedSeries, file: &Path, outcome: &Outcome) -> io::Res
         "faults": outcome.faults,
         "batched_webhooks": outcome.batched_webhooks,
         "moved_sessions": outcome.moved_sessions,
+        "reused_connections": outcome.reused_connections,
+        "early_replies": outcome.early_replies,
         "sound": outcome.passed(),
         "rejected": outcome.is_inconclusive(),
         "why": if outcome.passed() { String::new() } else { outcome.to_string() },

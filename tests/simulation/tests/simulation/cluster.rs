@@ -160,8 +160,13 @@ fn seed_6_has_five_nodes_and_a_lossy_link() {
 
 #[test]
 fn seed_7_has_single_faults() {
-    let moved = Run::passing(7).outcome().moved_sessions;
-    assert!(moved > 0, "the proxy moved no session");
+    let outcome = Run::passing(7).outcome();
+    assert!(outcome.moved_sessions > 0, "the proxy moved no session");
+    assert!(
+        outcome.reused_connections > 0,
+        "the proxy reused no connection"
+    );
+    assert!(outcome.early_replies > 0, "the proxy gave no early reply");
 }
 
 #[test]

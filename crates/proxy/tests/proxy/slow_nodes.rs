@@ -2,85 +2,14 @@
 
 use std::{
     io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    net::TcpStream,
 };
 
-use trellis_beanstalk::{Frontend, FrontendSettings, ListenAddress, Listener};
-use trellis_harness::{Timers, WAIT_TIMEOUT, nodes::Cluster};
-use trellis_proxy::{NodeAddress, Proxy, ProxySettings, tcp_connector};
-use trellis_testkit::{Client, process::free_port};
-use trellis_wire::beanstalk::{Reply, Request};
+use trellis_harness::Timers;
+use trellis_proxy::tcp_connector;
+use trellis_wire::beanstalk::Reply;
 
-fn free_address() -> SocketAddr {
-    ([127, 0, 0, 1], free_port().expect("a port")).into()
-}
-
-/// Returns the cluster and the beanstalkd addresses of its nodes.
-fn start(names: &[&str]) -> (Cluster, Vec<SocketAddr>) {
-    start_cluster(Cluster::new(names), names)
-}
-
-fn start_cluster(mut cluster: Cluster, names: &[&str]) -> (Cluster, Vec<SocketAddr>) {
-    cluster.start_all();
-    let listen = |name: &&str| {
-        let (node, address) = (cluster.node(name), free_address());
-        cluster.block_on(name, async {
-            let settings = FrontendSettings::new(vec![ListenAddress::Tcp(address)]);
-            tokio::spawn(Frontend::bind(settings).expect("a port").run(node));
-        });
-        cluster.wait("the listener", |_| {
-            Client::connect(address)
-                .ok()?
-                .request(&Request::ListTubeUsed)
-                .ok()
-        });
-        cluster.wait("a heartbeat", |cluster| {
-            cluster.node(name).data_plane().heartbeat()
-        });
-        address
-    };
-    let addresses = names.iter().map(listen).collect();
-    (cluster, addresses)
-}
-
-/// Starts a proxy on the runtime of the node `a`.
-fn start_proxy(
-    cluster: &Cluster,
-    connector: trellis_proxy::Connector,
-    nodes: &[SocketAddr],
-) -> (Proxy, SocketAddr) {
-    let settings = ProxySettings {
-        resume_timeout: WAIT_TIMEOUT,
-        outage_timeout: WAIT_TIMEOUT,
-        connections_max: 100,
-    };
-    let (proxy, address) = (Proxy::new(settings, connector), free_address());
-    set_nodes(&proxy, nodes);
-    let accepting = proxy.clone();
-    cluster.block_on("a", async {
-        let listener = Listener::bind(&ListenAddress::Tcp(address)).expect("a port");
-        tokio::spawn(async move { tokio::join!(accepting.accept(listener), accepting.probe()) });
-    });
-    (proxy, address)
-}
-
-fn set_nodes(proxy: &Proxy, nodes: &[SocketAddr]) {
-    let address = |&socket| NodeAddress {
-        socket,
-        tls_name: None,
-    };
-    proxy.set_nodes(nodes.iter().map(address).collect());
-}
-
-fn wait_for_connections(cluster: &Cluster, name: &str, count: u64) {
-    cluster.wait("the connections", |cluster| {
-        (cluster.node(name).data_plane().counters().connections == count).then_some(())
-    });
-}
-
-fn total_jobs(cluster: &Cluster) -> Option<u64> {
-    (cluster.node("a").data_plane()).with_machine(|machine| machine.server().total_jobs)
-}
+use super::*;
 
 #[test]
 fn a_busy_producer_leaves_with_a_reply_to_every_put_that_was_executed() {
@@ -152,7 +81,7 @@ fn the_proxy_uses_a_slow_node_only_while_it_has_no_other() {
 #[test]
 fn a_proxied_put_waits_for_memory_past_the_commit_timeout() {
     let cluster = Cluster::with_timers(&["a"], Timers::Production);
-    let (cluster, nodes) = start_cluster(cluster, &["a"]);
+    let (cluster, nodes) = start_cluster(cluster, &["a"], |_| {});
     let (_proxy, address) = start_proxy(&cluster, tcp_connector(None), &nodes);
     let node = cluster.node("a");
     let pool = node.data_plane().body_pool().ordinary();
@@ -219,7 +148,8 @@ fn the_proxy_avoids_an_address_that_has_passed_to_another_cluster() {
         client.put("x", 0).expect("a put");
         client
     };
-    drop(put());
+    // This client stays, because a spare connection would still reach the first cluster.
+    let _first = put();
     *target.lock() = foreign[0];
     set_nodes(&proxy, &[reused, nodes[0]]);
     let _clients = [put(), put(), put()];
