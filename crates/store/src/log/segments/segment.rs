@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{OFlags, fcntl_setfl};
+
 use super::sector::SECTOR_BYTES;
 use crate::data_dir::sync_dir;
 
@@ -16,9 +18,12 @@ const TEMP_EXTENSION: &str = "new";
 /// A new segment is synced after each this many bytes of zeros, so that a concurrent sync of the
 /// log does not have to wait for the whole file.
 const ZERO_FILL_SYNC_BYTES: usize = 1024 * 1024;
-/// The size of each write of zeros. The page cache may keep a large write in one folio. Without
-/// `O_DIRECT`, it would then write back the whole folio whenever one sector changes.
-const ZERO_FILL_WRITE_BYTES: usize = 4096;
+/// The size of each write of zeros with `O_DIRECT`, and of its buffer. A concurrent write of the
+/// log may have to wait for one such write.
+const ZERO_FILL_DIRECT_BYTES: usize = 256 * 1024;
+/// The size of each write of zeros without `O_DIRECT`. The page cache may keep a large write in one
+/// folio, and would then write back the whole folio whenever one sector changes.
+const ZERO_FILL_BUFFERED_BYTES: usize = 4096;
 
 /// The location of a segment file that is to be created.
 #[derive(Clone, Copy)]
@@ -49,18 +54,9 @@ impl Segment {
     /// Creates a segment of `sectors` sectors, filled with zeros.
     pub(super) fn create_zeroed(spec: SegmentSpec<'_>, sectors: u32) -> io::Result<Self> {
         Self::create(spec, sectors, |file| {
-            let zeros = [0; ZERO_FILL_WRITE_BYTES];
+            let write_bytes = prepare_zero_fill(file)?;
             let end = u64::from(sectors) * SECTOR_BYTES as u64;
-            let mut offset = 0;
-            while offset < end {
-                let len = (end - offset).min(ZERO_FILL_WRITE_BYTES as u64);
-                file.write_all_at(&zeros[..len as usize], offset)?;
-                offset += len;
-                if spec.sync && offset.is_multiple_of(ZERO_FILL_SYNC_BYTES as u64) {
-                    file.sync_data()?;
-                }
-            }
-            Ok(())
+            fill_with_zeros(file, end, write_bytes, spec.sync)
         })
     }
 
@@ -127,7 +123,7 @@ impl Segment {
     /// Opens the file with `O_DIRECT` if the file system supports that for single sectors, and
     /// otherwise without it. The buffers and offsets of all writes must be aligned to sectors.
     pub(super) fn open_for_writing(&self) -> io::Result<File> {
-        let open = |flags: rustix::fs::OFlags| {
+        let open = |flags: OFlags| {
             let flags = flags.bits() as i32;
             let mut options = File::options();
             options
@@ -136,14 +132,14 @@ impl Segment {
                 .custom_flags(flags)
                 .open(&self.path)
         };
-        if let Ok(file) = open(rustix::fs::OFlags::DIRECT)
+        if let Ok(file) = open(OFlags::DIRECT)
             && file
                 .read_exact_at(AlignedBuffer::new(SECTOR_BYTES).as_mut_slice(), 0)
                 .is_ok()
         {
             return Ok(file);
         }
-        open(rustix::fs::OFlags::empty())
+        open(OFlags::empty())
     }
 
     /// Returns the file name, for messages.
@@ -186,6 +182,106 @@ impl AlignedBuffer {
     }
 }
 
+/// Switches the empty `file` to `O_DIRECT`, which takes much less CPU time, if the file system
+/// supports that for single sectors. Returns the size of the writes that should fill the file.
+///
+/// Support for larger blocks is not enough. The log then writes through the page cache, which would
+/// have to read each uncached page before it changes a sector.
+fn prepare_zero_fill(file: &File) -> io::Result<usize> {
+    if fcntl_setfl(file, OFlags::DIRECT).is_err() {
+        return Ok(ZERO_FILL_BUFFERED_BYTES);
+    }
+    let refusals = [io::ErrorKind::InvalidInput, io::ErrorKind::Unsupported];
+    match file.write_all_at(AlignedBuffer::new(SECTOR_BYTES).as_mut_slice(), 0) {
+        Ok(()) => Ok(ZERO_FILL_DIRECT_BYTES),
+        Err(error) if refusals.contains(&error.kind()) => {
+            fcntl_setfl(file, OFlags::empty())?;
+            Ok(ZERO_FILL_BUFFERED_BYTES)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Writes zeros up to the offset `end`. `write_bytes` must divide [`ZERO_FILL_SYNC_BYTES`].
+fn fill_with_zeros(file: &File, end: u64, write_bytes: usize, sync: bool) -> io::Result<()> {
+    let mut buffer = AlignedBuffer::new(write_bytes);
+    let zeros = buffer.as_mut_slice();
+    let mut offset = 0;
+    while offset < end {
+        let len = (end - offset).min(write_bytes as u64);
+        file.write_all_at(&zeros[..len as usize], offset)?;
+        offset += len;
+        if sync && offset.is_multiple_of(ZERO_FILL_SYNC_BYTES as u64) {
+            file.sync_data()?;
+        }
+    }
+    Ok(())
+}
+
 fn file_number(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn create(dir: &Path, bytes: usize) -> Segment {
+        let spec = SegmentSpec {
+            dir,
+            number: 1,
+            sync: true,
+        };
+        Segment::create_zeroed(spec, (bytes / SECTOR_BYTES) as u32).unwrap()
+    }
+
+    fn is_direct(file: &File) -> bool {
+        rustix::fs::fcntl_getfl(file)
+            .unwrap()
+            .contains(OFlags::DIRECT)
+    }
+
+    #[test]
+    fn both_kinds_of_writes_fill_exactly_the_segment() {
+        for bytes in [
+            SECTOR_BYTES,
+            ZERO_FILL_DIRECT_BYTES - SECTOR_BYTES,
+            ZERO_FILL_DIRECT_BYTES,
+            ZERO_FILL_SYNC_BYTES + SECTOR_BYTES,
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let buffered = dir.path().join("buffered");
+            let file = File::create(&buffered).unwrap();
+            // In a new file, a range that was skipped would also read as zeros.
+            file.write_all_at(&vec![1; bytes], 0).unwrap();
+            fill_with_zeros(&file, bytes as u64, ZERO_FILL_BUFFERED_BYTES, true).unwrap();
+            for path in [buffered, create(dir.path(), bytes).path] {
+                let content = fs::read(&path).unwrap();
+                assert_eq!(content.len(), bytes, "{path:?}");
+                assert!(content.iter().all(|byte| *byte == 0), "{path:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn writes_of_zeros_are_large_where_the_log_uses_direct_io() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = create(dir.path(), 8 * SECTOR_BYTES)
+            .open_for_writing()
+            .unwrap();
+        let file = File::create(dir.path().join("spare")).unwrap();
+        let write_bytes = prepare_zero_fill(&file).unwrap();
+        assert_eq!(is_direct(&file), is_direct(&log));
+        assert_eq!(write_bytes == ZERO_FILL_DIRECT_BYTES, is_direct(&log));
+    }
+
+    /// `/dev/full` refuses `O_DIRECT`. The pool tolerates a full disk by the kind of the error.
+    #[test]
+    fn a_full_disk_without_direct_io_is_reported_as_full() {
+        let file = File::options().write(true).open("/dev/full").unwrap();
+        let write_bytes = prepare_zero_fill(&file).unwrap();
+        assert_eq!(write_bytes, ZERO_FILL_BUFFERED_BYTES);
+        let error = fill_with_zeros(&file, SECTOR_BYTES as u64, write_bytes, false).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    }
 }
