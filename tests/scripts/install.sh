@@ -107,7 +107,7 @@ missing_packages() {
             missing_tools cc=gcc g++=g++ make=make git=git ar=binutils nc=netcat-openbsd
             installed libclang-dev || has clang || echo libclang-dev
             ;;
-        test) missing_tools curl=curl ;;
+        test) missing_tools curl=curl openssl=openssl ;;
         faults) missing_tools ip=iproute2 iptables=iptables faketime=faketime mkfs.ext4=e2fsprogs unshare=util-linux ;;
         soak) missing_tools qemu-x86_64=qemu-user ;;
         clients)

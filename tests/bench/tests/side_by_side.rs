@@ -129,6 +129,33 @@ fn the_proxy_is_compared_with_a_direct_connection() {
 }
 
 #[test]
+fn the_proxy_is_compared_with_delays_with_tls_and_with_another_build() {
+    let baseline = trellis_binary().expect("the server is built");
+    let tables = tables(&side_by_side(&[
+        "--tables",
+        "proxy-delays",
+        "--baseline",
+        baseline.to_str().expect("the path is text"),
+        "--pair-seconds",
+        "0.05",
+    ]));
+    let [rows] = &tables[..] else {
+        panic!("{tables:?}")
+    };
+    let routes = [
+        "(proxy / direct)",
+        "(proxy / baseline's proxy)",
+        "(proxy / direct)",
+        "(proxy with TLS / direct)",
+    ];
+    assert_eq!(rows.len(), routes.len(), "{rows:?}");
+    for (row, routes) in rows.iter().zip(routes) {
+        assert!(row[0].ends_with(routes), "{row:?}");
+        assert_is_ratio(&row[3]);
+    }
+}
+
+#[test]
 fn builds_and_runtimes_are_compared_in_one_table_each() {
     let baseline = trellis_binary().expect("the server is built");
     let baseline = baseline.to_str().expect("the path is text");

@@ -36,7 +36,9 @@ pub(crate) use metrics::{find_leader, read_metric};
 pub(crate) use nats::SyncPolicy as NatsSync;
 pub(crate) use relay::Relay;
 pub(crate) use slow_disk::DiskControl;
-pub(crate) use trellis::{ADMIN_PORT_OFFSET, api_address, restore_first_node};
+pub(crate) use trellis::{
+    ADMIN_PORT_OFFSET, api_address, create_certificate, restore_first_node, tls_address,
+};
 pub(crate) use work_dir::WorkDir;
 
 /// The candidates for a server's first port. They are below the range in which tests reserve ports.

@@ -2,7 +2,9 @@
 //!
 //! One thread serves all connections, so that it takes little CPU time from the servers. It waits
 //! on a `timerfd`, because the timeouts of `epoll` and tokio are rounded up to milliseconds.
-//! Connection setup is not delayed.
+//!
+//! The kernel completes TCP's handshake with the relay at once. To account for the handshake, a new
+//! connection carries nothing during its first round trip.
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{PipeReader, PipeWriter, Read, Write};
@@ -76,6 +78,8 @@ enum Source {
     Stream {
         from: Arc<TcpStream>,
         to: Arc<TcpStream>,
+        /// When TCP's handshake would have ended on a real network.
+        established: Instant,
     },
 }
 
@@ -93,7 +97,7 @@ struct Forwarder {
     /// The sources by their key in `epoll`.
     sources: HashMap<u64, Source>,
     last_key: u64,
-    /// Ordered by `due`, because the delay is constant.
+    /// Ordered by `due`, and then by arrival.
     in_flight: VecDeque<Chunk>,
 }
 
@@ -118,7 +122,7 @@ impl Forwarder {
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
-            let due = Instant::now() + self.delay;
+            let now = Instant::now();
             for key in events.drain(..).map(|event| event.data.u64()) {
                 match self.sources.get(&key) {
                     None => {}
@@ -127,13 +131,19 @@ impl Forwarder {
                         let (client, _) = listener.accept()?;
                         // The target may not have started yet. Its client then sees a close.
                         if let Ok(server) = TcpStream::connect(target) {
-                            self.join(Arc::new(client), Arc::new(server))?;
+                            self.join(Arc::new(client), Arc::new(server), now)?;
                         }
                     }
-                    Some(Source::Stream { from, to }) => {
+                    Some(Source::Stream {
+                        from,
+                        to,
+                        established,
+                    }) => {
                         let count = (&**from).read(&mut buffer).unwrap_or(0);
                         let (to, bytes) = (Arc::clone(to), buffer[..count].to_vec());
-                        self.in_flight.push_back(Chunk { due, to, bytes });
+                        let due = now.max(*established) + self.delay;
+                        let position = self.in_flight.partition_point(|chunk| chunk.due <= due);
+                        self.in_flight.insert(position, Chunk { due, to, bytes });
                         if count == 0 {
                             epoll::delete(&self.epoll, from)?;
                             self.sources.remove(&key);
@@ -145,11 +155,21 @@ impl Forwarder {
         }
     }
 
-    fn join(&mut self, client: Arc<TcpStream>, server: Arc<TcpStream>) -> anyhow::Result<()> {
+    fn join(
+        &mut self,
+        client: Arc<TcpStream>,
+        server: Arc<TcpStream>,
+        now: Instant,
+    ) -> anyhow::Result<()> {
+        let established = now + self.delay * 2;
         for (from, to) in [(client.clone(), server.clone()), (server, client)] {
             to.set_nodelay(true)?;
             to.set_write_timeout(Some(WRITE_TIMEOUT))?;
-            self.watch(Source::Stream { from, to })?;
+            self.watch(Source::Stream {
+                from,
+                to,
+                established,
+            })?;
         }
         Ok(())
     }
@@ -172,5 +192,27 @@ impl Forwarder {
             self.in_flight.pop_front();
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_bytes_wait_for_the_handshake_and_keep_their_order() {
+        let round_trip = Duration::from_millis(40);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let target = listener.local_addr().unwrap().to_string();
+        let relay = Relay::start(&[target], round_trip).unwrap();
+        let start = Instant::now();
+        let mut client = TcpStream::connect(&relay.addresses[0]).unwrap();
+        client.write_all(b"request").unwrap();
+        drop(client);
+        let (mut server, _) = listener.accept().unwrap();
+        let mut received = String::new();
+        server.read_to_string(&mut received).unwrap();
+        assert_eq!(received, "request");
+        assert!(start.elapsed() >= round_trip + round_trip / 2);
     }
 }

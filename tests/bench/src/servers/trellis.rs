@@ -14,13 +14,32 @@ const PEER_PORT_OFFSET: u16 = 1;
 pub(crate) const ADMIN_PORT_OFFSET: u16 = 2;
 /// In `trellis local`, a node's HTTP API port is its beanstalkd port plus this offset.
 const API_PORT_OFFSET: u16 = 3;
+/// In [`Server::trellis_apart`], a node's TLS port is its beanstalkd port plus this offset.
+const TLS_PORT_OFFSET: u16 = 4;
 
 /// Returns the address of a node's HTTP API.
 pub(crate) fn api_address(beanstalk_address: &str) -> anyhow::Result<String> {
-    let (host, port) = beanstalk_address
-        .rsplit_once(':')
-        .context("an address has no port")?;
-    Ok(format!("{host}:{}", port.parse::<u16>()? + API_PORT_OFFSET))
+    add_to_port(beanstalk_address, API_PORT_OFFSET)
+}
+
+/// Returns the address at which a node of [`Server::trellis_apart`] serves beanstalkd over TLS.
+pub(crate) fn tls_address(beanstalk_address: &str) -> anyhow::Result<String> {
+    add_to_port(beanstalk_address, TLS_PORT_OFFSET)
+}
+
+fn add_to_port(address: &str, offset: u16) -> anyhow::Result<String> {
+    let (host, port) = address.rsplit_once(':').context("an address has no port")?;
+    Ok(format!("{host}:{}", port.parse::<u16>()? + offset))
+}
+
+/// Writes a self-signed `tls.crt` for loopback, and its `tls.key`, to the launcher's directory.
+pub(crate) fn create_certificate(launcher: &Launcher) -> anyhow::Result<()> {
+    let args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=trellis \
+                -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
+                -keyout tls.key -out tls.crt";
+    launcher
+        .run(Path::new("openssl"), args.split(' '), &[])
+        .context("can't create a certificate with openssl")
 }
 
 /// Replaces the data of a stopped [`Server::trellis_at`] cluster with a backup. Its other nodes are
@@ -103,11 +122,13 @@ impl Server {
     }
 
     /// Starts a cluster whose nodes are `round_trip` apart. `trellis local` cannot do that, because
-    /// each node must advertise the address of a relay.
+    /// each node must advertise the address of a relay. With `tls_dir`, each node also listens at
+    /// its [`tls_address`].
     pub(crate) fn trellis_apart(
         program: &Path,
         nodes: u16,
         round_trip: Duration,
+        tls_dir: Option<&Path>,
         launcher: &Launcher,
     ) -> anyhow::Result<Self> {
         let ports = client_ports(nodes, free_ports(nodes * 10)?);
@@ -118,6 +139,10 @@ impl Server {
             command.args(["serve", "--data-dir"]);
             command.arg(launcher.dir.join(format!("node-{node}")));
             command.args(node_flags(node, port, &relay.addresses));
+            if let Some(tls_dir) = tls_dir {
+                command.arg(format!("--listen=tls:127.0.0.1:{}", port + TLS_PORT_OFFSET));
+                command.arg(format!("--set=tls_dir={}", tls_dir.display()));
+            }
             server.spawn(command)?;
         }
         server.relay = Some(relay);
@@ -149,22 +174,24 @@ impl Server {
         server.wait_until_ready()
     }
 
-    /// Starts a proxy for the node at `target`.
+    /// Starts a proxy for the node at `target`. With `tls_dir`, it connects with TLS and trusts the
+    /// certificate in that directory.
     pub(crate) fn trellis_proxy(
         program: &Path,
         target: &str,
+        tls_dir: Option<&Path>,
         launcher: &Launcher,
     ) -> anyhow::Result<Self> {
         let port = free_ports(1)?;
         let mut server = Self::new("trellis proxy", launcher, Protocol::Beanstalk, &[port])?;
         let mut command = launcher.command(program);
-        command.args([
-            "proxy",
-            "--listen",
-            &format!("127.0.0.1:{port}"),
-            "--to",
-            target,
-        ]);
+        command.args(["proxy", "--listen", &format!("127.0.0.1:{port}")]);
+        if let Some(tls_dir) = tls_dir {
+            command.arg(format!("--to=tls:{target}"));
+            command.arg("--ca").arg(tls_dir.join("tls.crt"));
+        } else {
+            command.args(["--to", target]);
+        }
         server.spawn(command)?;
         server.wait_until_ready()
     }

@@ -15,11 +15,11 @@ use super::pairs::Pairs;
 use super::patterns::{BODY_BYTES, PUT, Pattern};
 use crate::client::Client;
 use crate::measurement::median;
-use crate::servers::{Relay, Server, WorkDir};
+use crate::servers::{Launcher, Relay, Server, WorkDir};
 use crate::table;
 
 /// Typical of the zones of one cloud region, and of their network volumes.
-const ROUND_TRIP: Duration = Duration::from_millis(1);
+pub(super) const ROUND_TRIP: Duration = Duration::from_millis(1);
 const SYNC: Duration = Duration::from_millis(2);
 /// Short, because there are 375 runs with a baseline.
 const DEFAULT_SECONDS: f64 = 0.7;
@@ -80,7 +80,10 @@ pub(super) fn run(
 
 /// Returns the median microseconds of a command that needs only a round trip through the relay, and
 /// of one that bypasses the relay and needs a sync.
-fn measure_delays(args: &SideBySideArgs, work_dir: &WorkDir) -> anyhow::Result<[f64; 2]> {
+pub(super) fn measure_delays(
+    args: &SideBySideArgs,
+    work_dir: &WorkDir,
+) -> anyhow::Result<[f64; 2]> {
     let beanstalkd = start_beanstalkd(args, work_dir)?;
     let relay = Relay::start(&beanstalkd.server.targets, ROUND_TRIP)?;
     let time = |target: &str, request: Request| {
@@ -112,12 +115,8 @@ fn measure(
         ..Row::default()
     });
 
-    let with_delays = |name: &str, program: &Path| {
-        let launcher = work_dir.launcher(name)?.with_slow_syncs(SYNC)?;
-        let server = Server::trellis_apart(program, nodes, ROUND_TRIP, &launcher)?;
-        server.check_slow_syncs()?;
-        Deployment::new(server)
-    };
+    let with_delays =
+        |name: &str, program: &Path| start_trellis(program, nodes, None, work_dir.launcher(name)?);
     let beanstalkd = start_beanstalkd(args, work_dir)?;
     let trellis = with_delays("trellis", program)?;
     let baseline = args.baseline.as_deref();
@@ -159,6 +158,20 @@ fn measure(
         }
     }
     Ok(rows.into())
+}
+
+/// Starts a cluster with slow syncs and with delays between its nodes. Clients need their own
+/// [`Relay`].
+pub(super) fn start_trellis(
+    program: &Path,
+    nodes: u16,
+    tls_dir: Option<&Path>,
+    launcher: Launcher,
+) -> anyhow::Result<Deployment> {
+    let launcher = launcher.with_slow_syncs(SYNC)?;
+    let server = Server::trellis_apart(program, nodes, ROUND_TRIP, tls_dir, &launcher)?;
+    server.check_slow_syncs()?;
+    Deployment::new(server)
 }
 
 fn start_beanstalkd(args: &SideBySideArgs, work_dir: &WorkDir) -> anyhow::Result<Deployment> {

@@ -9,6 +9,7 @@ mod options;
 mod pairs;
 mod patterns;
 mod proxy;
+mod proxy_delays;
 mod scenarios;
 
 pub(crate) use self::options::SideBySideArgs;
@@ -26,6 +27,7 @@ pub(crate) fn run(args: &SideBySideArgs) -> anyhow::Result<bool> {
             Table::Scenarios => all_succeeded &= scenarios::run(args, &work_dir, &mut report)?,
             Table::Frameworks => frameworks::run(args, &work_dir, &mut report)?,
             Table::Proxy => proxy::run(args, &work_dir, &mut report)?,
+            Table::ProxyDelays => proxy_delays::run(args, &work_dir, &mut report)?,
             Table::Baseline => cost::compare_builds(args, &work_dir, &mut report)?,
             Table::Runtime => cost::compare_runtimes(args, &work_dir, &mut report)?,
         }

@@ -22,6 +22,9 @@ pub(super) enum Table {
     Frameworks,
     /// The commands of one client through `trellis proxy`, beside a direct connection.
     Proxy,
+    /// Like `proxy`, with the round trips and syncs of `delays`, and with TLS. With --baseline,
+    /// also beside the proxy and nodes of that binary.
+    ProxyDelays,
     /// CPU time and throughput beside the binary that --baseline names.
     Baseline,
     /// CPU time with the runtime of an eight-core server, beside one worker thread.
@@ -50,8 +53,8 @@ pub(crate) struct SideBySideArgs {
     /// Number of alternating pairs of runs for each ratio.
     #[arg(long, default_value = "5")]
     pub(super) pairs: NonZeroUsize,
-    /// Measured seconds in each run of a pair [default: 0.7 for `delays`, 1 for `frameworks` and
-    /// `proxy`, otherwise 1.5].
+    /// Measured seconds in each run of a pair [default: 0.7 for `delays`, 1 for `frameworks`,
+    /// `proxy` and `proxy-delays`, otherwise 1.5].
     #[arg(long, value_parser = parse_seconds)]
     pub(super) pair_seconds: Option<f64>,
 }

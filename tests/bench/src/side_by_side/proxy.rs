@@ -36,7 +36,7 @@ pub(super) fn run(
         &work_dir.launcher("trellis")?,
     )?)?;
     let follower = cluster.roles()?.follower().clone();
-    let proxy = Server::trellis_proxy(program, &follower, &work_dir.launcher("proxy")?)?;
+    let proxy = Server::trellis_proxy(program, &follower, None, &work_dir.launcher("proxy")?)?;
 
     let (mut cells, mut rows) = (Vec::new(), BTreeMap::new());
     for pattern in PATTERNS
