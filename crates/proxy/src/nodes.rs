@@ -217,6 +217,11 @@ impl Node {
             if welcome.as_ref().is_none_or(|welcome| !welcome.is_slow))
     }
 
+    /// Returns the number of connections that sessions and probes are using.
+    pub(crate) fn connections(&self) -> i64 {
+        self.connections.get()
+    }
+
     pub(crate) fn health(&self) -> Health {
         self.health.lock().clone()
     }

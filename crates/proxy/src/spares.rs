@@ -1,7 +1,7 @@
 //! The connections to nodes whose session has ended, and which wait for a client (ADR 0043).
 //!
-//! A spare connection takes the place of a client that has left, and a new client either takes one
-//! or closes them all. The limit on clients therefore also covers their memory and descriptors.
+//! A spare connection takes the place of a client that has left, and a new client takes or closes
+//! at least one. The limit on clients therefore also covers their memory and descriptors.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,6 +16,10 @@ use crate::nodes::{Node, NodeStream, Nodes};
 
 /// Enough for the processes of a web server on one machine.
 const SPARES_MAX: usize = 64;
+
+/// A connection is not reused if its node has more than this many connections above the best
+/// node's. Workers that restart would otherwise never return to a node that has been down.
+const IMBALANCE_MAX: i64 = 2;
 
 pub(crate) struct Spare {
     pub(crate) stream: Box<dyn NodeStream>,
@@ -71,12 +75,20 @@ impl Spares {
             if idle.is_empty() {
                 return None;
             }
-            for node in nodes.candidates(Instant::now()) {
+            let candidates = nodes.candidates(Instant::now());
+            let connections_max = candidates
+                .iter()
+                .find(|node| node.is_working())
+                .map_or(0, |best| best.connections() + IMBALANCE_MAX);
+            for node in candidates {
                 while let Some(index) = idle
                     .iter()
                     .rposition(|spare| Arc::ptr_eq(&spare.node, &node))
                 {
                     let mut spare = idle.remove(index);
+                    if node.connections() > connections_max {
+                        return None;
+                    }
                     if spare.check_usable() {
                         return Some(spare);
                     }

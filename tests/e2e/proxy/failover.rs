@@ -242,6 +242,52 @@ fn the_jobs_of_a_dead_client_or_proxy_are_released() {
     );
 }
 
+/// Runs sessions that alternate between the tubes `home` and `away`, until they have used both
+/// shortcuts. Each one leaves with a job of the other shard, which the next must not inherit.
+fn check_shortcuts_across_shards(node: SocketAddr) {
+    let proxy = start_proxy([node], &[]);
+    let tube = |name: &str| TubeName::parse(name.as_bytes()).expect("a valid name");
+    wait_until("both shortcuts", || {
+        let mut worker = client(proxy.address, "away");
+        for (next, previous, group) in [("home", "away", 0), ("away", "home", 1)].repeat(3) {
+            for (request, reply) in [
+                (Request::Use(tube(next)), Reply::Using(tube(next))),
+                (Request::Watch(tube(next)), Reply::Watching(2)),
+                (Request::Ignore(tube(previous)), Reply::Watching(1)),
+            ] {
+                worker.expect_reply(&request, &reply).expect("the tubes");
+            }
+            let job = put_and_reserve(&mut worker);
+            assert_eq!(job.group().0, group);
+            assert_eq!(job_stat(&mut worker, job, "tube"), next);
+            worker
+                .expect_reply(&Request::Delete(job), &Reply::Deleted)
+                .expect("a delete");
+        }
+        let job = put_and_reserve(&mut worker);
+        quit(worker);
+
+        let mut successor = Client::connect(proxy.address).expect("a connection");
+        wait_until("the release", || {
+            let state = job_stat(&mut successor, job, "state");
+            (state == "ready").then_some(()).ok_or(state)
+        });
+        for (request, reply) in [
+            (Request::ListTubeUsed, Reply::Using(tube("default"))),
+            (Request::ReserveWithTimeout(Seconds(0)), Reply::TimedOut),
+            (Request::Delete(job), Reply::Deleted),
+        ] {
+            successor
+                .expect_reply(&request, &reply)
+                .expect("a new session");
+        }
+        quit(successor);
+        let counts =
+            ["reused_connections_total", "early_replies_total"].map(|name| proxy.metric(name));
+        (!counts.contains(&0)).then_some(()).ok_or(counts)
+    });
+}
+
 #[test]
 fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
     let cluster = Cluster::builder()
@@ -269,6 +315,7 @@ fn with_shards_a_session_is_resumed_if_its_jobs_are_in_the_shard_of_its_node() {
             &[],
         )
     };
+    check_shortcuts_across_shards(cluster.address(followers[0]));
     let first = stats(cluster.address(followers[0])).expect("statistics")["trellis-node"].clone();
     let start_worker = |tube: &str| {
         // A proxy skips a node that is slow to respond.

@@ -30,13 +30,13 @@ pub(super) struct EarlyReplies {
 }
 
 impl EarlyReplies {
-    /// Returns the predicted reply if the client may get it now. Only a node that `has_shortcuts`
-    /// stops at a refused change, instead of running later commands on the wrong tubes.
+    /// Returns the predicted reply if the client may get it now. Without `may_change`, a command
+    /// that changes the session's tubes must wait for the node.
     pub(super) fn admit(
         &mut self,
         request: &Request,
         prediction: Prediction,
-        has_shortcuts: bool,
+        may_change: bool,
         now: Instant,
     ) -> Option<Reply> {
         if self.unconfirmed.len() >= UNCONFIRMED_MAX {
@@ -44,9 +44,7 @@ impl EarlyReplies {
         }
         let reply = match prediction {
             Prediction::NoChange(reply) => reply,
-            Prediction::Changes(reply) if has_shortcuts && self.is_repetition(request, now) => {
-                reply
-            }
+            Prediction::Changes(reply) if may_change && self.is_repetition(request, now) => reply,
             Prediction::Changes(_) => return None,
         };
         self.unconfirmed.push_back(reply.clone());
@@ -67,6 +65,9 @@ impl EarlyReplies {
                 self.recent.pop_front();
             }
             self.recent.push_back((request.clone(), now));
+        } else if matches!(reply, Reply::OutOfMemory | Reply::InternalError) {
+            // The node may now also refuse a command that has succeeded before.
+            self.recent.clear();
         }
     }
 

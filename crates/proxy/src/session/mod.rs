@@ -605,8 +605,11 @@ impl Session {
             return None;
         }
         let prediction = self.client.predict(request)?;
+        // An older node would run later commands on the wrong tubes after refusing a change. A
+        // newer one ends the session, so that the client's jobs would run twice.
+        let may_change = self.node.has_shortcuts && !self.client.has_jobs();
         self.early_replies
-            .admit(request, prediction, self.node.has_shortcuts, now)
+            .admit(request, prediction, may_change, now)
     }
 
     fn answer_early(&mut self, request: &Request, reply: &Reply, now: Instant) {

@@ -537,6 +537,27 @@ fn a_tube_that_may_have_been_removed_waits_for_the_node() {
 }
 
 #[test]
+fn a_client_with_a_job_gets_the_refusal_of_a_tube_and_stays_connected() {
+    let mut fixture = Fixture::after_one_round();
+    fixture.reserve(1);
+    assert_eq!(fixture.client("watch b"), "watch b");
+    fixture.node("OUT_OF_MEMORY");
+    assert_eq!(fixture.received(), "OUT_OF_MEMORY");
+    assert_eq!(fixture.step(false), Step::Stay);
+}
+
+#[test]
+fn after_a_refusal_a_change_waits_for_the_node() {
+    for refusal in ["OUT_OF_MEMORY", "INTERNAL_ERROR"] {
+        let mut fixture = Fixture::after_one_round();
+        fixture.client("watch c");
+        fixture.node(refusal);
+        assert_eq!(fixture.client("watch b"), "watch b");
+        assert_eq!(fixture.received(), refusal);
+    }
+}
+
+#[test]
 fn an_older_node_gets_no_new_line_and_answers_every_change_itself() {
     let mut fixture = Fixture::after_one_round();
     fixture.session.node.has_shortcuts = false;

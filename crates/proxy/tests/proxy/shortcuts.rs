@@ -3,11 +3,16 @@
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{Shutdown, TcpStream},
+    sync::Arc,
     time::Duration,
 };
 
+use tokio::{
+    io::{copy_bidirectional, duplex},
+    sync::Notify,
+};
 use trellis_node::MemoryProbe;
-use trellis_proxy::tcp_connector;
+use trellis_proxy::{Connector, NodeStream, tcp_connector};
 use trellis_wire::beanstalk::proxy::{GUARANTEED_WATCHES, SPARE_TIMEOUT_MS};
 
 use super::*;
@@ -150,6 +155,72 @@ fn a_spare_connection_does_not_delay_a_drain_or_fail_the_next_client() {
     );
     assert_eq!(proxy.metrics().reused_connections(), 0);
     assert_eq!(spare.line(), "");
+}
+
+/// When `signal` is notified, each existing connection stops delivering the node's output. The
+/// node still receives the proxy's next bytes. If `resets`, the connection then closes.
+fn failing_connector(signal: Arc<Notify>, resets: bool) -> Connector {
+    let connect = tcp_connector(None);
+    Box::new(move |address| {
+        let connecting = connect(address);
+        let signal = Arc::clone(&signal);
+        Box::pin(async move {
+            let mut node = connecting.await?;
+            let (near, mut far) = duplex(4_096);
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = signal.notified() => {}
+                    _ = copy_bidirectional(&mut far, &mut node) => return,
+                }
+                let limit = if resets { 1 } else { u64::MAX };
+                let mut input = tokio::io::AsyncReadExt::take(far, limit);
+                drop(tokio::io::copy(&mut input, &mut node).await);
+            });
+            Ok(Box::new(near) as Box<dyn NodeStream>)
+        })
+    })
+}
+
+#[test]
+fn a_silent_or_dead_spare_connection_loses_and_repeats_no_command() {
+    for resets in [false, true] {
+        let (cluster, nodes) = start(&["a"]);
+        let signal = Arc::new(Notify::new());
+        let connector = failing_connector(Arc::clone(&signal), resets);
+        let (proxy, address) = start_proxy(&cluster, connector, &nodes);
+        assert_eq!(run_session(address, "use old"), "USING old|");
+        for (commands, replies) in [
+            (format!("use a|{PUT}"), "USING a|INSERTED 1|"),
+            (PUT.to_owned(), "INSERTED 2|"),
+            ("use a|peek-ready".to_owned(), "USING a|FOUND 1 1|x|"),
+        ] {
+            assert_eq!(proxy.metrics().spare_connections(), 1);
+            signal.notify_waiters();
+            assert_eq!(run_session(address, &commands), replies);
+        }
+        wait_for_connections(&cluster, "a", 0);
+        assert_eq!(total_jobs(&cluster), Some(2));
+        assert_eq!(proxy.metrics().reused_connections(), 0);
+    }
+}
+
+#[test]
+fn workers_that_restart_in_turn_spread_to_an_unused_node() {
+    let (cluster, nodes) = start(&["a", "b", "c"]);
+    let (proxy, address) = start_proxy(&cluster, tcp_connector(None), &nodes[..1]);
+    let start_worker = || {
+        let mut worker = Connection::open(address);
+        assert_eq!(worker.ask("reserve-with-timeout 0"), "TIMED_OUT");
+        worker
+    };
+    let mut workers: Vec<_> = (0..10).map(|_| start_worker()).collect();
+    set_nodes(&proxy, &nodes[..2]);
+    cluster.wait("workers on the second node", |cluster| {
+        assert_eq!(workers.remove(0).ask("quit"), "");
+        workers.push(start_worker());
+        (cluster.node("b").data_plane().counters().workers >= 4).then_some(())
+    });
 }
 
 #[test]
