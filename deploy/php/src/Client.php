@@ -18,10 +18,13 @@ final class Client
     /** During an outage, reports are still sent so that its end is noticed at once, but they wait less. */
     private const OUTAGE_REPORT_SECONDS = 0.5;
     private const OUTAGE_SECONDS = 30.0;
+    private const BRIEF_REPORT_SECONDS = 1.0;
 
     public readonly Converter $converter;
     private readonly Nodes $nodes;
     private float $outageUntil = 0.0;
+    /** @var list<array{string, string, string}> The queue, path and body of each request that waits for `flush`. */
+    private array $deferred = [];
 
     public function __construct(
         Settings $settings,
@@ -35,22 +38,50 @@ final class Client
 
     public function report(string $queue, string $id, Report $report): void
     {
-        $response = $this->send(Path::job($queue, $id) . '/report', $report->json());
-        if ($response->code() === 'queue_not_found') {
-            $this->converter->forget($queue);
+        $this->send($queue, Path::job($queue, $id) . '/report', $report->json());
+    }
+
+    /**
+     * Waits only briefly, and otherwise leaves the report to `flush`. Use this only if the ID gets no further attempt,
+     * because Trellis assigns a report to the latest one.
+     */
+    public function reportOrDefer(string $queue, string $id, Report $report): void
+    {
+        $path = Path::job($queue, $id) . '/report';
+        $json = $report->json();
+        if ($this->deferred === [] && !$this->isOutage()) {
+            $response = $this->nodes->post($path, $json, self::BRIEF_REPORT_SECONDS);
+            if ($response->isFinal()) {
+                $this->handle($queue, $path, $response);
+                return;
+            }
+        }
+        $this->deferred[] = [$queue, $path, $json];
+    }
+
+    /** Tells Trellis at the next `flush` that the work of a failed job has been done elsewhere. */
+    public function supersede(string $queue, string $id): void
+    {
+        $this->deferred[] = [$queue, Path::job($queue, $id) . '/supersede', ''];
+    }
+
+    /** Sends the deferred requests. Call this when the framework has finished with their jobs. */
+    public function flush(): void
+    {
+        while ($this->deferred !== []) {
+            $this->send(...array_shift($this->deferred));
         }
     }
 
-    /** Tells Trellis that the work of a failed job has been done elsewhere. */
-    public function supersede(string $queue, string $id): void
+    private function isOutage(): bool
     {
-        $this->send(Path::job($queue, $id) . '/supersede', '');
+        return $this->clock->seconds() < $this->outageUntil;
     }
 
-    private function send(string $path, string $json): Response
+    private function send(string $queue, string $path, string $json): void
     {
         $start = $this->clock->seconds();
-        $isOutage = $start < $this->outageUntil;
+        $isOutage = $this->isOutage();
         $response = $this->nodes->post($path, $json, $isOutage ? self::OUTAGE_REPORT_SECONDS : self::REPORT_SECONDS);
         $now = $this->clock->seconds();
         if ($response->isFinal()) {
@@ -58,9 +89,16 @@ final class Client
         } elseif (!$isOutage && $now - $start > self::OUTAGE_REPORT_SECONDS) {
             $this->outageUntil = $now + self::OUTAGE_SECONDS;
         }
+        $this->handle($queue, $path, $response);
+    }
+
+    private function handle(string $queue, string $path, Response $response): void
+    {
+        if ($response->code() === 'queue_not_found') {
+            $this->converter->forget($queue);
+        }
         if (!$response->isSuccess()) {
             $this->log->error("lost a report to $path: $response->description");
         }
-        return $response;
     }
 }

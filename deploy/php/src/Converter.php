@@ -7,7 +7,7 @@ namespace Trellis;
 use Trellis\Api\Nodes;
 use Trellis\Api\Path;
 
-/** Converts each tube of a worker once, and repeats the conversions that have failed. */
+/** Converts each tube of a worker, and repeats the conversions that have failed. */
 final class Converter
 {
     private const REQUEST_SECONDS = 2.0;
@@ -16,8 +16,10 @@ final class Converter
     /** These refusals last until an operator acts, and each can add a line to the audit log. */
     private const LASTING_REFUSALS = ['conversion_limit', 'no_token', 'not_allowed'];
     private const REFUSED_RETRY_SECONDS = 300.0;
+    /** A restore or an operator can remove a queue, after which the next job creates a plain tube. */
+    private const CONFIRM_SECONDS = 300.0;
 
-    /** @var array<string, true> */
+    /** @var array<string, float> When each queue was last known to exist. */
     private array $converted = [];
     /** @var array<string, float> The time of the next attempt for each unconverted tube. */
     private array $retryAt = [];
@@ -34,15 +36,23 @@ final class Converter
     ) {
     }
 
-    public function isNew(string $queue): bool
-    {
-        $isKnown = isset($this->converted[$queue]) || isset($this->retryAt[$queue]);
-        return !$isKnown && !$this->settings->excludes($queue);
-    }
-
     public function convertIfNew(string $queue): void
     {
-        if ($this->isNew($queue)) {
+        if (!isset($this->converted[$queue])) {
+            $this->convertIfDue($queue);
+        }
+    }
+
+    public function isDue(string $queue): bool
+    {
+        $isRecent = $this->clock->seconds() < ($this->converted[$queue] ?? -INF) + self::CONFIRM_SECONDS;
+        return !$isRecent && !isset($this->retryAt[$queue]) && !$this->settings->excludes($queue);
+    }
+
+    /** Call this only before a job, so that an idle worker does not bring back a deleted queue. */
+    public function convertIfDue(string $queue): void
+    {
+        if ($this->isDue($queue)) {
             $this->convert($queue);
         }
     }
@@ -75,7 +85,7 @@ final class Converter
         }
         $response = $this->nodes->post(Path::queue($queue) . '/convert', '', self::REQUEST_SECONDS);
         if ($response->isSuccess()) {
-            $this->converted[$queue] = true;
+            $this->converted[$queue] = $start;
             unset($this->retryAt[$queue], $this->logged[$queue]);
             return;
         }

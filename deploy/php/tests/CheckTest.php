@@ -63,7 +63,8 @@ final class CheckTest extends TestCase
 
     public function testATimeoutMustBeBelowTheTimeToRun(): void
     {
-        foreach ([['89', 'ok'], ['90', 'PROBLEM'], ['0', 'PROBLEM'], ['2m', 'PROBLEM']] as [$seconds, $verdict]) {
+        $cases = [['80', 'ok'], ['89', 'warning'], ['90', 'PROBLEM'], ['0', 'PROBLEM'], ['2m', 'PROBLEM']];
+        foreach ($cases as [$seconds, $verdict]) {
             $check = fn (Findings $findings) => (new TimeoutCheck($findings, 'ttr', 90))->run('--timeout', $seconds);
             self::assertPrints("/^$verdict /", $check);
         }

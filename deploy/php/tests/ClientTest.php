@@ -7,6 +7,7 @@ namespace Trellis\Tests;
 use PHPUnit\Framework\TestCase;
 use RuntimeException;
 use Trellis\Api\CurlHttp;
+use Trellis\Api\Nodes;
 use Trellis\Client;
 use Trellis\Log;
 use Trellis\Report;
@@ -65,6 +66,55 @@ final class ClientTest extends TestCase
         self::assertSame(['convert', 'report', 'convert'], array_map('basename', $this->cluster->requests));
     }
 
+    public function testOnlyAJobConfirmsAnOldConversion(): void
+    {
+        $this->convert('mail');
+        $this->cluster->now += 300;
+        $this->convert('mail');
+        self::assertCount(1, $this->cluster->requests);
+        $this->client->converter->convertIfDue('mail');
+        $this->client->converter->convertIfDue('mail');
+        self::assertCount(2, $this->cluster->requests);
+    }
+
+    public function testABatchWaitsOnceBeforeItIsAcknowledged(): void
+    {
+        $this->cluster->freeze();
+        foreach (range(1, 100) as $id) {
+            $this->client->reportOrDefer('mail', "$id", new Report('Error', new RuntimeException()));
+            $this->client->supersede('mail', "10$id");
+        }
+        self::assertEqualsWithDelta(1.0, $this->cluster->now, 0.001);
+        $this->cluster->frozen = [];
+        $this->cluster->requests = [];
+        $this->client->flush();
+        $this->client->flush();
+        self::assertCount(200, $this->cluster->requests);
+        self::assertSame([], $this->log);
+    }
+
+    public function testALoadBalancerIsTriedAgainUnlessItRefuses(): void
+    {
+        $nodes = new Nodes(new Settings('http://a'), $this->cluster, $this->cluster);
+        foreach ([[503, 'unavailable', 3], [403, 'not_allowed', 1]] as [$status, $code, $attempts]) {
+            $this->cluster->requests = [];
+            $this->cluster->refuse('report', $status, $code);
+            $nodes->post('/report', '', 5.0);
+            self::assertCount($attempts, $this->cluster->requests);
+        }
+    }
+
+    public function testTheTokenDoesNotGoToAnOutboundProxy(): void
+    {
+        $node = stream_socket_server('tcp://127.0.0.1:0');
+        $proxy = stream_socket_server('tcp://127.0.0.1:0');
+        $url = 'http://' . stream_socket_get_name($node, false);
+        putenv('http_proxy=http://' . stream_socket_get_name($proxy, false));
+        putenv('no_proxy=invalid');
+        (new CurlHttp(new Settings($url, 'secret')))->post($url, '/', '', 0.1);
+        self::assertFalse(@stream_socket_accept($proxy, 0));
+    }
+
     public function testFrozenNodesDelayOnlyTheFirstReport(): void
     {
         $this->cluster->frozen = ['http://a', 'http://b'];
@@ -94,7 +144,6 @@ final class ClientTest extends TestCase
     {
         $server = stream_socket_server('tcp://127.0.0.1:0');
         $url = 'http://' . stream_socket_get_name($server, false);
-        putenv('no_proxy=127.0.0.1');
         self::assertSame(0, (new CurlHttp(new Settings($url)))->post($url, '/', '', 0.0)->status);
     }
 

@@ -22,6 +22,7 @@ final class FakeCluster extends Clock implements Http
     public array $answers = [
         'convert' => [200, '{"converted": false}'],
         'report' => [204, ''],
+        'supersede' => [204, ''],
         'settle' => [200, '{"results": {}}'],
     ];
 

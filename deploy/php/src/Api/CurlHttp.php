@@ -30,6 +30,8 @@ final class CurlHttp implements Http
             CURLOPT_TIMEOUT_MS => max(1, (int) ($seconds * 1000)),
             // Both frameworks use SIGALRM themselves.
             CURLOPT_NOSIGNAL => true,
+            // With `http_proxy` in the environment, cURL would send the token to the application's outbound proxy.
+            CURLOPT_PROXY => '',
             CURLOPT_RETURNTRANSFER => true,
         ]);
         if ($this->settings->caFile !== '') {

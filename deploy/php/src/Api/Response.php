@@ -41,6 +41,11 @@ final class Response
         return $this->status === 204 || ($this->status === 200 && $hasResult);
     }
 
+    public function isUnavailable(): bool
+    {
+        return $this->status === 0 || $this->status >= 500;
+    }
+
     /** Whether every node would answer the same. Nodes can differ in their version, load and access file. */
     public function isFinal(): bool
     {

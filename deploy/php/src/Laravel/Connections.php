@@ -17,7 +17,12 @@ final class Connections
         if (($connection['driver'] ?? null) !== 'beanstalkd' || $overrides === false) {
             return null;
         }
-        $values = (array) $overrides + (array) config('trellis');
+        $defaults = (array) config('trellis');
+        if (isset($overrides['urls'])) {
+            // Another cluster must not receive this cluster's token.
+            unset($defaults['token']);
+        }
+        $values = (array) $overrides + $defaults;
         $text = fn (string $key): string => implode(',', (array) ($values[$key] ?? []));
         return new Settings($text('urls'), $text('token'), $text('ca_file'), $text('convert_exclude'));
     }

@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Trellis\Laravel;
 
+use Illuminate\Contracts\Mail\Mailable;
 use Illuminate\Contracts\Queue\ShouldQueue;
 use Illuminate\Queue\Attributes\Timeout;
 use Illuminate\Support\Facades\File;
@@ -49,11 +50,30 @@ final class JobTimeouts
     {
         $defaults = $class->getDefaultProperties();
         $usesConnection = ($defaults['connection'] ?? $this->connection) === $this->connection;
-        if (!$class->implementsInterface(ShouldQueue::class) || !$usesConnection) {
+        // `Mail::queue` also accepts a mailable without the interface.
+        $isQueued = $class->implementsInterface(ShouldQueue::class) || $class->implementsInterface(Mailable::class);
+        if (!$isQueued || !$usesConnection) {
             return null;
         }
-        $attribute = $class->getAttributes(Timeout::class)[0] ?? null;
-        $timeout = $attribute?->newInstance()->timeout ?? $defaults['timeout'] ?? null;
+        $timeout = self::timeoutAttribute($class) ?? $defaults['timeout'] ?? null;
         return $timeout === null ? null : (string) $timeout;
+    }
+
+    /**
+     * Laravel 13 also takes the attribute from a trait or a parent, unless a subclass declares the property.
+     *
+     * @param ReflectionClass<object> $class
+     */
+    private static function timeoutAttribute(ReflectionClass $class): ?int
+    {
+        foreach ([$class, ...$class->getTraits()] as $source) {
+            $attribute = $source->getAttributes(Timeout::class)[0] ?? null;
+            if ($attribute !== null) {
+                return $attribute->newInstance()->timeout;
+            }
+        }
+        $declaresProperty = $class->hasProperty('timeout') && $class->getProperty('timeout')->class === $class->name;
+        $parent = $class->getParentClass();
+        return $declaresProperty || $parent === false ? null : self::timeoutAttribute($parent);
     }
 }

@@ -7,6 +7,7 @@ namespace Trellis\Laravel;
 use BackedEnum;
 use Closure;
 use Illuminate\Broadcasting\BroadcastEvent;
+use Illuminate\Database\Eloquent\Model;
 use Illuminate\Events\CallQueuedListener;
 use Illuminate\Mail\SendQueuedMailable;
 use Illuminate\Notifications\SendQueuedNotifications;
@@ -19,7 +20,7 @@ final class Tenant
     /**
      * The application must ask for this, because tenancy packages act on the same field.
      *
-     * @param ?Closure(): mixed $current Returns the tenant of a job that has no public `$tenantId`.
+     * @param ?Closure(): mixed $current Returns the tenant's ID or model for a job that has no public `$tenantId`.
      */
     public static function addToJobs(?Closure $current = null): void
     {
@@ -59,7 +60,12 @@ final class Tenant
 
     private static function key(mixed $tenant): int|string
     {
-        $value = $tenant instanceof BackedEnum ? $tenant->value : $tenant;
+        $value = match (true) {
+            $tenant instanceof BackedEnum => $tenant->value,
+            // As a string, a model is the JSON of all its attributes.
+            $tenant instanceof Model => $tenant->getKey(),
+            default => $tenant,
+        };
         if (is_int($value)) {
             return $value;
         }

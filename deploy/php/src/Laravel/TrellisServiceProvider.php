@@ -10,6 +10,7 @@ use Illuminate\Queue\Events\JobFailed;
 use Illuminate\Queue\Events\JobProcessing;
 use Illuminate\Queue\Events\JobTimedOut;
 use Illuminate\Queue\Events\Looping;
+use Illuminate\Queue\Events\WorkerStopping;
 use Illuminate\Support\ServiceProvider;
 
 /** Laravel discovers this provider through composer.json. */
@@ -27,6 +28,9 @@ final class TrellisServiceProvider extends ServiceProvider
         $events->listen(JobProcessing::class, [WorkerListener::class, 'beforeJob']);
         $failures = [JobFailed::class, JobExceptionOccurred::class, JobTimedOut::class];
         $events->listen($failures, [WorkerListener::class, 'afterFailure']);
+        $events->listen(WorkerStopping::class, [WorkerListener::class, 'flush']);
+        // `queue:work --once` does not raise that event.
+        $this->app->terminating(fn (WorkerListener $listener) => $listener->flush());
         $this->commands([CheckCommand::class]);
     }
 }

@@ -30,6 +30,7 @@ final class WorkerListener
 
     public function betweenJobs(Looping $event): void
     {
+        $this->flush();
         $this->guard($event->connectionName, 'could not convert a tube', function (Client $client) use ($event): void {
             $client->converter->retryFailed();
             foreach (array_filter(explode(',', (string) $event->queue)) as $queue) {
@@ -44,8 +45,8 @@ final class WorkerListener
         $connection = $event->connectionName;
         // `queue:work --once` and `queue:listen` do not raise the event `Looping`.
         $this->guard($connection, 'could not convert a tube', function (Client $client) use ($job): void {
-            if ($client->converter->isNew($job->getQueue())) {
-                $this->withoutTimeout(fn () => $client->converter->convertIfNew($job->getQueue()));
+            if ($client->converter->isDue($job->getQueue())) {
+                $this->withoutTimeout(fn () => $client->converter->convertIfDue($job->getQueue()));
             }
         });
         $this->guard($connection, 'could not update failed_jobs', fn () => $this->forgetFailure($job));
@@ -61,8 +62,17 @@ final class WorkerListener
             }
             $error = $event->exception ?? TimeoutExceededException::forJob($job);
             $report = new Report(class_basename(get_debug_type($error)), $error);
-            $this->withoutTimeout(fn () => $client->report($job->getQueue(), (string) $job->getJobId(), $report));
+            // At `JobFailed`, Laravel has deleted the job, but has not yet written it to `failed_jobs`.
+            $send = $event instanceof JobFailed ? $client->reportOrDefer(...) : $client->report(...);
+            $this->withoutTimeout(fn () => $send($job->getQueue(), (string) $job->getJobId(), $report));
         });
+    }
+
+    public function flush(): void
+    {
+        foreach ($this->clients as $client) {
+            $this->log->guard('lost a report', $client->flush(...));
+        }
     }
 
     /** @param Closure(Client): mixed $action Runs only if the connection leads to Trellis. */

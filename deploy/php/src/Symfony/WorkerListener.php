@@ -12,6 +12,7 @@ use Symfony\Component\Messenger\Event\WorkerMessageFailedEvent;
 use Symfony\Component\Messenger\Event\WorkerMessageHandledEvent;
 use Symfony\Component\Messenger\Event\WorkerMessageReceivedEvent;
 use Symfony\Component\Messenger\Event\WorkerRunningEvent;
+use Symfony\Component\Messenger\Event\WorkerStoppedEvent;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
 use Symfony\Component\Messenger\Stamp\SerializerStamp;
 use Trellis\Api\Path;
@@ -45,11 +46,18 @@ final class WorkerListener implements EventSubscriberInterface
             // of 0.5.0 has priority 0, and would mistake this listener's stamp for that of an earlier failure.
             WorkerMessageFailedEvent::class => ['afterFailure', -10],
             WorkerMessageHandledEvent::class => 'afterSuccess',
+            WorkerStoppedEvent::class => 'flush',
         ];
+    }
+
+    public function flush(): void
+    {
+        $this->log->guard('lost a report', $this->client->flush(...));
     }
 
     public function betweenMessages(): void
     {
+        $this->flush();
         $this->log->guard('could not convert a tube', $this->client->converter->retryFailed(...));
     }
 
@@ -57,7 +65,7 @@ final class WorkerListener implements EventSubscriberInterface
     {
         $job = $event->getEnvelope()->last(BeanstalkdReceivedStamp::class);
         if ($job !== null) {
-            $convert = fn () => $this->client->converter->convertIfNew($job->getTube());
+            $convert = fn () => $this->client->converter->convertIfDue($job->getTube());
             $this->log->guard('could not convert a tube', $convert);
         }
     }
@@ -95,7 +103,9 @@ final class WorkerListener implements EventSubscriberInterface
         if ($error instanceof HandlerFailedException) {
             $error = $error->getPrevious() ?? $error;
         }
-        $this->client->report($job->getTube(), $job->getId(), new Report(get_debug_type($error), $error, !$givesUp));
+        // Messenger has sent the copy for a retry, but has not deleted the original. After a long wait, both would run.
+        $report = new Report(get_debug_type($error), $error, !$givesUp);
+        $this->client->reportOrDefer($job->getTube(), $job->getId(), $report);
     }
 
     /** @return array<string, mixed> */

@@ -104,4 +104,7 @@ Artisan::command('failures', function (): void {
         $this->line(strtok($job->exception, "\n"));
     }
 });
-exit($kernel->handle(new ArgvInput(), new ConsoleOutput()));
+$input = new ArgvInput();
+$status = $kernel->handle($input, new ConsoleOutput());
+$kernel->terminate($input, $status);
+exit($status);

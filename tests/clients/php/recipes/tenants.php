@@ -55,6 +55,8 @@ Artisan::command('tenants:wrapped', function (): void {
     Notification::send($recipient, new Reminder());
     dispatch(static fn () => null);
     Step::dispatch('own', null, 'job');
+    Context::add('tenant_id', (new User())->forceFill(['id' => 8, 'secret' => 'key']));
+    Step::dispatch('model');
     Context::add('tenant_id', new stdClass());
     Step::dispatch('invalid');
     while ($job = Queue::pop()) {

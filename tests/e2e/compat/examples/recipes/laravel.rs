@@ -29,6 +29,10 @@ const QUEUE_CONFIG: &str = "<?php return [
     'failed' => ['driver' => 'database-uuids', 'database' => 'sqlite', 'table' => 'failed_jobs'],
 ];";
 
+const INHERITED_TIMEOUT: &str = r"<?php namespace App\Jobs;
+#[\Illuminate\Queue\Attributes\Timeout(130)] trait Slow {}
+class Digest extends \Illuminate\Mail\Mailable { use Slow; }";
+
 const SKELETON: &str = r#"mkdir -p app bootstrap/cache database storage/logs storage/framework/views
 touch database/database.sqlite
 echo '<?php return [App\Providers\AppServiceProvider::class];' >bootstrap/providers.php
@@ -106,10 +110,18 @@ fn notify_and_check(shell: &Shell) {
     shell.run("php artisan mail:send '<nobody>'; php artisan queue:work --max-jobs=2");
     slack.wait_for_output("SendMail failed: invalid address: &lt;nobody&gt;");
 
+    shell.run(r#"sh "$TESTS"/clients/php/recipes/deferred.sh"#);
+
     shell.run("sed -i '/use Dispatchable/a public $timeout = 120;' app/Jobs/SendMail.php");
+    shell.write("app/Jobs/Digest.php", INHERITED_TIMEOUT);
     let check = shell.try_run("BEANSTALKD_PORT=11300 php artisan trellis:check --queue=mail:high");
     let output = check.expect_err("the check finds problems");
-    for problem in ["there is no proxy", "Rename the queue", "SendMail is 120 s"] {
+    for problem in [
+        "there is no proxy",
+        "Rename the queue",
+        "SendMail is 120 s",
+        "Digest is 130 s",
+    ] {
         assert_contains(&output, problem);
     }
 }
@@ -133,7 +145,7 @@ fn share_workers(shell: &Shell) {
     shell.run(r#"cp "$TESTS"/clients/php/recipes/tenants.php routes/console.php"#);
     assert_eq!(
         shell.run("php artisan tenants:wrapped"),
-        "- event event mail notification 7 current job - "
+        "- event event mail notification 7 current job 8 - "
     );
     page.run(shell, "--per-key-fair");
     shell.run("touch hold-slow-{0..19}; php artisan dispatch:for big slow-{0..19}");
