@@ -190,7 +190,10 @@ check-dashboard:
 # `make recipe-check` tests the package in the frameworks.
 check-php:
 	@$(INSTALL) php
-	@cd deploy/php && phpcs -q && phpmd src text phpmd.xml && phpunit --do-not-cache-result --bootstrap tests/bootstrap.php tests
+	@cd deploy/php && for words in "phpcs -q" "phpmd src text phpmd.xml"; do \
+		if command -v $${words%% *} >/dev/null || [ -n "$${CI:-}" ]; then $$words || exit 1; \
+		else echo "check-php: skipped $${words%% *}, which this system lacks; CI runs it" >&2; fi; done
+	@cd deploy/php && phpunit --do-not-cache-result --bootstrap tests/bootstrap.php tests
 	@. tests/scripts/cache.sh; sh deploy/php/archive.sh "$$BUILD_CACHE/php"
 
 check-scripts:

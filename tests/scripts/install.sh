@@ -127,7 +127,7 @@ missing_packages() {
             ;;
         dashboard) missing_tools node=nodejs npm=npm ;;
         php)
-            missing_tools php=php-cli phpcs=php-codesniffer phpmd=phpmd phpunit=phpunit
+            missing_tools php=php-cli phpunit=phpunit
             php --ri curl >/dev/null 2>&1 || echo php-curl
             ;;
         deploy)
@@ -153,6 +153,7 @@ install_into_cache() {
         frameworks) install_frameworks ;;
         sqs) unpack haproxy haproxy; install_venv sqs tests/sqs/requirements.txt; install_query_model ;;
         dashboard) install_dashboard ;;
+        php) install_php_linters ;;
         deploy) unpack promtool prometheus; unpack haproxy haproxy; install_helm ;;
         package) install_helm ;;
         docs) install_mdbook ;;
@@ -244,6 +245,13 @@ install_dashboard() {
     cp $wanted "$place/"
     npm install --silent --no-audit --no-fund --no-package-lock --prefix "$place" >&2 || die "npm can't install what $wanted names"
     cp $wanted "$place/installed.json"
+}
+
+# Not every release of Debian has these, and `make check-php` requires them only in CI.
+install_php_linters() {
+    for package in $(missing_tools phpcs=php-codesniffer phpmd=phpmd); do
+        (apt_install "$package") || say "install: continuing without $package"
+    done
 }
 
 # Unpacks the PHP libraries of Debian's testing suite, and creates a `php` that uses them. The system's packages and apt
