@@ -65,12 +65,30 @@ fn a_moved_tenant_keeps_its_settings_although_workers_convert_its_tubes() {
     Outcome::wait_for(placing).expect_exit(0, "now belongs");
 
     let to = shell.cluster.address(0);
-    shell.ok(&format!(
-        "import --backup move.trellis --tube a.mail --to {to} --progress move.txt"
-    ));
-    shell.ok("queues set a.mail --closed=false");
-    shell.ok("queues resume a.mail");
+    shell.prints(
+        &format!("import --backup move.trellis --tube a.mail --to {to} --progress move.txt"),
+        "gets the backup's settings",
+    );
+    // The queue is already in use, so it is neither closed nor paused.
     let moved = shell.get("a.mail");
     assert_eq!(moved["settings"], settings);
     assert_eq!(moved["ready"], 1);
+    assert_eq!(moved["pause_left_s"], 0);
+}
+
+#[test]
+fn an_import_outside_a_move_keeps_the_settings_of_a_conversion() {
+    let shell = Shell::new();
+    shell.ok("queues create mail --closed");
+    shell.ok("backup save old.trellis");
+    shell.ok("queues delete mail --yes");
+    assert!(convert(&shell, "mail"));
+    let settings = shell.get("mail")["settings"].clone();
+
+    let to = shell.cluster.address(0);
+    shell.prints(
+        &format!("import --backup old.trellis --tube mail --to {to}"),
+        "mail exists and keeps",
+    );
+    assert_eq!(shell.get("mail")["settings"], settings);
 }

@@ -24,7 +24,7 @@ use trellis_cli::{
     queues::backlog,
 };
 use trellis_push::{Annotations as QueueAnnotations, DeliveryKind};
-use trellis_queue::managed::{Policy, QueueConfig};
+use trellis_queue::managed::QueueConfig;
 use trellis_types::{JobId, TubeName};
 use trellis_wire::binlog::LoggedJob;
 
@@ -173,10 +173,19 @@ impl RestorePlan {
                 deleting: _,
             } = queue;
             let saved = settings_json(policy);
-            if let Some(existing) = self.api.queue(current.as_str())?
+            let existing = self.api.queue(current.as_str())?;
+            let mut pause = managed.pause_remaining(current);
+            // A move to another shard closes and pauses a queue, saves it and deletes it. A worker
+            // can convert the name again before the import, and the tenant must not lose its
+            // settings to those defaults.
+            let is_converted_during_move = policy.closed
+                && pause.is_some()
+                && !progress_file.is_unfinished(current)
+                && existing.as_ref().is_some_and(has_conversion_defaults);
+            if let Some(existing) = existing
                 && let Some(settings) = &existing.settings
                 && !progress_file.is_unfinished(current)
-                && !is_converted_during_move(&existing, policy)
+                && !is_converted_during_move
             {
                 if current == name {
                     self.check_existing(name, &existing, settings, &saved, load)?;
@@ -184,6 +193,14 @@ impl RestorePlan {
                 break;
             }
             let mut change = parse_change(&saved, None)?;
+            if is_converted_during_move {
+                // The queue is in use, so the import must not stop its producers or workers.
+                change.settings.closed = Some(false);
+                pause = None;
+                self.warnings.push(format!(
+                    "{current} exists with the default settings of a conversion, and gets the backup's settings"
+                ));
+            }
             if policy.failed_history.is_some()
                 && !supports_failed_history(&self.api, current.as_str())?
             {
@@ -205,7 +222,7 @@ impl RestorePlan {
                 settings,
                 limits,
                 consumer,
-                pause: managed.pause_remaining(current),
+                pause,
             });
             next = policy.dead_letter_queue.as_ref();
         }
@@ -374,14 +391,10 @@ impl RestorePlan {
     }
 }
 
-/// Whether `existing` must get the `saved` policy as if it were still a plain tube.
-///
-/// A move to another shard closes a queue, saves it and deletes it. A worker can convert the name
-/// again before the import, and those default settings must not replace the tenant's own.
-fn is_converted_during_move(existing: &Queue, saved: &Policy) -> bool {
+/// Whether nobody has configured `existing` since it was converted.
+fn has_conversion_defaults(existing: &Queue) -> bool {
     let defaults = Settings::from(&conversion::default_policy());
-    saved.closed
-        && existing.consumer.is_none()
+    existing.consumer.is_none()
         && existing.sqs.is_none()
         && json!(existing.settings) == json!(defaults)
 }
