@@ -24,3 +24,9 @@ exports.open = () =>
       '--disable-sync',
     ],
   });
+
+/** Expands all groups of a queue's settings. @param {import('playwright-core').Page} page */
+exports.expandSettings = async (page) => {
+  await page.locator('.settings').waitFor();
+  await page.locator('.group').evaluateAll((groups) => groups.forEach((group) => group.setAttribute('open', '')));
+};

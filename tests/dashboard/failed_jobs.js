@@ -124,7 +124,8 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
       await page.getByText(/^Retried as msg_/).waitFor();
       assert.equal(await button(page, 'Send again…').count(), 0);
       await page.goto(`${nodes[0]}/#/queues/f-mail`);
-      await page.locator('.names .settled').waitFor();
+      await page.locator('.names').waitFor();
+      await page.locator('.names .error').first().waitFor({ state: 'detached' });
       await page.locator('main .bad').first().waitFor({ state: 'detached' });
       assert.deepEqual(await counts('f-mail'), { ready: 1, failed: 0 });
     },
@@ -142,11 +143,12 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     series.steps = [{ ...series.steps[0], done: 10, done_in_plain_tubes: 10 }];
     await page.route('**/observability?*', (route) => route.fulfill({ json: series }));
     await page.goto(`${nodes[0]}/#/queues/f-plain/messages`);
-    await page.getByText('No ready messages.').waitFor();
+    await page.getByText('No ready jobs.').waitFor();
     await page.goto(`${nodes[0]}/#/failed`);
     await page.getByRole('main').getByRole('link', { name: 'f-plain' }).click();
     const tag = page.locator('.tag.bad', { hasText: 'unrecorded failures' });
     await tag.waitFor();
+    await page.locator('.health code', { hasText: /^trellis tubes convert 'f-plain'$/ }).waitFor();
     await page.locator('.legend').getByText('done 10').waitFor();
     assert.doesNotMatch(await page.locator('main').innerText(), /succeeded|failed jobs/i);
     await button(page, 'Convert and keep its behavior').click();
@@ -171,11 +173,11 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     await button(page, 'Cancel').click();
     await button(page, 'Move…').click();
     await page.getByLabel('Destination queue').fill('f-invioces');
-    await button(page, 'Move 1 message').click();
+    await button(page, 'Move 1 job').click();
     await page.getByText('Did you mean f-invoices?').waitFor();
     await page.getByLabel('Destination queue').fill('f-invoices');
-    await button(page, 'Move 1 message').click();
-    await page.getByText('Moved 1 message').waitFor();
+    await button(page, 'Move 1 job').click();
+    await page.getByText('Moved 1 job').waitFor();
   });
 
   browserTest(
@@ -206,7 +208,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
 
   for (const [state, offer, confirm, result] of [
     ['failed', 'Retry the failed matches…', 'Retry 3 jobs', 'Retried 2 jobs'],
-    ['dropped', 'Send the dropped matches again…', 'Send again', 'Sent 2 messages again'],
+    ['dropped', 'Send the dropped matches again…', 'Send again', 'Sent 2 jobs again'],
   ]) {
     browserTest(`${state} jobs that are past their deadline or have a full key hold up no others`, async (page) => {
       const path = `/queues/f-${state}`;
@@ -236,7 +238,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     const [{ arguments_summary: text }] = (await callApi('GET', '/queues/f-decoded/messages?state=ready')).messages;
     await page.goto(`${nodes[0]}/#/queues/f-decoded/messages?${new URLSearchParams({ text })}`);
     await button(page, 'Delete…').click();
-    await page.getByRole('dialog', { name: 'Delete 0 messages' }).getByText('select them in the list').waitFor();
+    await page.getByRole('dialog', { name: 'Delete 0 jobs' }).getByText('select them in the list').waitFor();
   });
 
   browserTest('Find tries a text as an ID, body, error and queue name', async (page) => {
@@ -245,7 +247,7 @@ function failedJobTests(browserTest, nodes, beanstalkd) {
     await page.goto(`${nodes[0]}/#/find`);
     for (const [text, section, name] of [
       ['911500911', 'Body contains', id],
-      [id.slice(4), 'Message ID', id],
+      [id.slice(4), 'Job ID', id],
       ['carrier is', 'Error contains', id],
       ['lookup', 'Queue name', 'f-lookup'],
     ]) {

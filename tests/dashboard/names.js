@@ -66,12 +66,12 @@ function nameTests(browserTest, nodes, beanstalkd) {
     assert.deepEqual([messages.length, atob(messages[0].body_base64)], [4, long]);
 
     for (const key of ['j', 'j', 'x']) await page.keyboard.press(key);
-    await page.getByText('1 selected message').waitFor();
+    await page.getByText('1 selected job').waitFor();
     for (const key of ['j', 'j', 'X']) await page.keyboard.press(key);
-    await page.getByText('3 selected messages').waitFor();
+    await page.getByText('3 selected jobs').waitFor();
     await page.keyboard.press('r');
-    await page.getByRole('button', { name: 'Retry 3 messages' }).press('Enter');
-    await page.getByRole('heading', { name: 'Retried 3 messages' }).waitFor();
+    await page.getByRole('button', { name: 'Retry 3 jobs' }).press('Enter');
+    await page.getByRole('heading', { name: 'Retried 3 jobs' }).waitFor();
     assert.equal((await callApi('GET', '/queues/plain-jobs')).buried, 1);
   });
 }

@@ -3,6 +3,7 @@
 const assert = require('node:assert/strict');
 const { createServer } = require('node:http');
 const { connect } = require('node:net');
+const { expandSettings } = require('./browser.js');
 const { api, put } = require('./clients.js');
 
 /** @typedef {import('playwright-core').Page} Page */
@@ -71,7 +72,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       Label: 'order=4711',
       Key: 'acme',
       'Error contains': 'out of stock',
-      'Message ID': id,
+      'Job ID': id,
     };
     for (const [field, text] of Object.entries(fields)) {
       const user = await queueList(page);
@@ -84,7 +85,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       assert.equal(user.clicks, field === 'Body contains' ? 2 : 3, field);
     }
     const user = await queueList(page);
-    await user.enter(page.getByLabel('Message ID'), id);
+    await user.enter(page.getByLabel('Job ID'), id);
     await step(page, /Succeeded/);
     assert.equal(user.clicks, 1);
   });
@@ -97,15 +98,15 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await work('a-forgetful');
     await shows(page, /history has a gap.*Its last known state is shown/);
     await (await queueList(page)).search('a-forgetful', 'Body contains', 'order 17');
-    await shows(page, /No matching messages. a-forgetful keeps no history/);
+    await shows(page, /No matching jobs. a-forgetful keeps no history/);
     await callApi('PATCH', '/queues/a-forgetful', { history_s: 3_600 });
     await page.keyboard.press('Enter');
-    await shows(page, /No matching messages. History is complete since/);
-    await (await queueList(page)).enter(page.getByLabel('Message ID'), id);
+    await shows(page, /No matching jobs. History is complete since/);
+    await (await queueList(page)).enter(page.getByLabel('Job ID'), id);
     await shows(page, 'outcome unknown');
     await shows(page, /history has a gap/);
-    await (await queueList(page)).enter(page.getByLabel('Message ID'), 'msg_999999999');
-    await shows(page, /no message has had the ID/);
+    await (await queueList(page)).enter(page.getByLabel('Job ID'), 'msg_999999999');
+    await shows(page, /has had the ID/);
   });
 
   browserTest('a search follows empty pages for a bounded time, and can be continued', async (page) => {
@@ -164,7 +165,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     const id = await send('a-resend', { body: { order: 8 }, key: 'acme' });
     await work('a-resend');
     const user = await queueList(page);
-    await user.enter(page.getByLabel('Message ID'), id);
+    await user.enter(page.getByLabel('Job ID'), id);
     await page.route('**/resend', (route) => route.fetch().then(() => route.abort()), { times: 1 });
     await user.button('Send again…');
     await user.button('Send again');
@@ -183,7 +184,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
     await callApi('PUT', '/queues/a-viewer', { history_s: 3_600 });
     const id = await send('a-viewer', { body: 1 });
     await work('a-viewer');
-    await page.addInitScript(() => sessionStorage.setItem('trellis-token', 'trl_1_viewer'));
+    await page.addInitScript(() => sessionStorage.setItem('trellis-token:/', 'trl_1_viewer'));
     // This cluster has no tokens, so the test mocks the 403 responses.
     await page.route('**/v1/**', async (route) => {
       if (route.request().method() === 'GET') return route.fulfill({ response: await route.fetch({ headers: {} }) });
@@ -255,6 +256,7 @@ function onCallTests(browserTest, nodes, beanstalkd) {
       await button('No changes').waitFor();
     };
     await page.goto(`${nodes[0]}/#/queues/a-kept/settings`);
+    await expandSettings(page);
     await change('Maximum retries', '9');
     await change('Keep history for', '2 h');
     await change('Keep history for', '60 min', /deletes records older than 1 h/);

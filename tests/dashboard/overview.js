@@ -2,7 +2,7 @@
 
 const assert = require('node:assert/strict');
 const { connect } = require('node:net');
-const { api } = require('./clients.js');
+const { CONVERTED, api, laravelJob } = require('./clients.js');
 
 /**
  * @param {(name: string, run: (page: import('playwright-core').Page) => Promise<void>) => unknown} browserTest
@@ -33,6 +33,41 @@ function overviewTests(browserTest, nodes, beanstalkd) {
       await page.locator('tbody tr').first().getByText('zed').waitFor();
     },
   );
+
+  browserTest('a converted tube shows only what applies to it, and is green only while that is known', async (page) => {
+    await callApi('PUT', '/queues/y-calm', CONVERTED);
+    const messages = ['Short', 'Short', 'Tall', 'Tall'].map((name) => ({ body: JSON.parse(laravelJob(name, '1')) }));
+    await callApi('POST', '/queues/y-calm/messages', { messages });
+    const [job] = (await callApi('POST', '/queues/y-calm/pull', {})).messages;
+    await callApi('POST', '/queues/y-calm/settle', { ack: [job.lease_id] });
+    // The test hides the queues of other tests, and any warnings that a slow machine causes.
+    const queue = { ...(await callApi('GET', '/queues?prefix=y-calm')).queues[0], workers: 1 };
+    const totals = { ...queue, queues: 1, sent: 4 };
+    const assessment = { failure_tolerance: 1, voters: [], warnings: [] };
+    await page.route('**/v1/cluster', (route) =>
+      route.fulfill({ json: { ready: true, leader: 'a', members: [], assessment } }),
+    );
+    await page.route('**/v1/queues?*', (route) => route.fulfill({ json: { totals, queues: [queue] } }));
+    await page.route(/needs_attention/, (route) => route.fulfill({ json: { totals, queues: [] } }));
+    await page.goto(nodes[0]);
+    await page.locator('.verdict.good').waitFor();
+    await page.locator('[data-label="median wait"]', { hasText: /\d m?s/ }).waitFor();
+    await page.locator('.names tbody tr').first().getByText('Tall').waitFor();
+    assert.doesNotMatch(await page.locator('main').innerText(), /dead|dropped|memory/i);
+    const json = { status: 503, code: 'no_majority', title: 'says the test' };
+    await page.route(/needs_attention/, (route) => route.fulfill({ status: 503, json }));
+    await page.locator('.verdict.neutral', { hasText: 'unknown' }).waitFor();
+
+    await page.goto(`${nodes[0]}/#/queues/y-calm/settings`);
+    await page.locator('.settings').waitFor();
+    assert.deepEqual(await page.locator('.group[open] > summary').allTextContents(), ['History']);
+    await page.setViewportSize({ width: 360, height: 740 });
+    await page.getByRole('link', { name: 'Jobs', exact: true }).click();
+    await page.locator('.messages').waitFor();
+    assert.ok(await page.getByLabel('Job name').isHidden());
+    await page.getByRole('button', { name: 'Filters' }).click();
+    await page.getByLabel('Job name').waitFor();
+  });
 
   browserTest('a chart draws neither the time before the first activity nor the incomplete step', async (page) => {
     await callApi('PUT', '/queues/z-chart', {});

@@ -22,8 +22,7 @@ async function takeScreenshots(url, directory, retried) {
     const save = (/** @type {string} */ name) => page.screenshot({ path: join(directory, `${name}.png`) });
     await page.goto(url);
     await page.locator('.uplot canvas').first().waitFor();
-    await page.locator('.failures .error').first().waitFor();
-    await page.locator('.tile', { hasText: /\dsent per second/ }).waitFor();
+    await page.getByText('Median wait').waitFor();
     await page.locator('.names .error').first().waitFor();
     await save('dashboard');
     await page.goto(`${url}/#/queues/laravel/messages?state=failed`);

@@ -8,11 +8,12 @@ const { readFileSync } = require('node:fs');
 const { createServer } = require('node:http');
 const { after, before, beforeEach, test } = require('node:test');
 const { api, put, sendCommands } = require('./clients.js');
-const { open } = require('./browser.js');
+const { expandSettings, open } = require('./browser.js');
 const { failedJobTests } = require('./failed_jobs.js');
 const { nameTests } = require('./names.js');
 const { onCallTests } = require('./on_call.js');
 const { overviewTests } = require('./overview.js');
+const { sessionTests } = require('./sessions.js');
 const { triageTests } = require('./triage.js');
 
 /** @typedef {import('playwright-core').Page} Page */
@@ -36,7 +37,7 @@ after(() => browser.close());
 
 beforeEach(async () => {
   await page?.context().close();
-  page = await browser.newPage();
+  page = await (await browser.newContext()).newPage();
   page.setDefaultTimeout(15_000);
   pageErrors = [];
   page.on('pageerror', (error) => pageErrors.push(String(error.stack)));
@@ -124,7 +125,7 @@ browserTest('a new queue drops no jobs, also where failed jobs cannot have their
 // Contains every kind of character that is valid in a tube name.
 const TUBE = 'old/tube+1;2.$_(x)-y';
 
-browserTest('every node shows the same queues, plain tubes too, and each of their pages', async () => {
+browserTest('every node shows the same queues, plain tubes too, and each of their pages opens', async () => {
   await sendCommands(beanstalkd, `use ${TUBE}\r\n${put('a job')}`, 2);
   await callApi('PUT', '/queues/new-queue', {});
   await send('new-queue', 3, (i) => ({ body: i, key: 'ann' }));
@@ -134,15 +135,15 @@ browserTest('every node shows the same queues, plain tubes too, and each of thei
     await row.getByText('tube', { exact: true }).waitFor();
     await page.getByRole('row', { name: 'new-queue' }).getByRole('link', { name: '3', exact: true }).click();
     await page.getByRole('link', { name: /^msg_/ }).first().waitFor();
-    await link('Overview').last().click();
-    await page.locator('.uplot canvas').first().waitFor();
-    await link('Keys').click();
-    await page.getByRole('row', { name: 'ann' }).waitFor();
-    await link('Settings').click();
-    await page.getByLabel('Maximum retries').waitFor();
-    await link('Cluster').click();
-    await shows('Can tolerate one node failure.');
   }
+  await link('Overview').last().click();
+  await page.locator('.uplot canvas').first().waitFor();
+  await link('Keys').click();
+  await page.getByRole('row', { name: 'ann' }).waitFor();
+  await link('Settings').click();
+  await page.getByLabel('Maximum retries').waitFor();
+  await link('Cluster').click();
+  await shows('Can tolerate one node failure.');
   await visit(`queues/${encodeURIComponent(TUBE)}/messages`);
   await page.getByRole('link', { name: /^msg_/ }).click();
   await shows('a job');
@@ -237,7 +238,7 @@ browserTest('dead letters count for their source, and one cause is retried in th
   await page.locator('[data-label=dead]').getByRole('link', { name: '21' }).first().click();
   const causes = page.getByRole('region', { name: 'Causes' }).getByRole('listitem');
   await causes.filter({ hasText: 'card # declined' }).getByRole('button', { name: 'Retry these' }).click();
-  await button('Retry 14 messages').click();
+  await button('Retry 14 jobs').click();
   await button('Close').click();
   await causes.filter({ hasText: 'card # declined' }).waitFor({ state: 'detached' });
   await link('no account').click();
@@ -274,7 +275,7 @@ browserTest('a schedule is previewed, created, run, paused, edited and deleted',
   await page.locator('small', { hasText: /^On Monday at 09:00$/ }).waitFor();
   await page.locator('.preview', { hasText: /Next: Mon.* 09:00 .in \d/ }).waitFor();
   await page.getByLabel('Queue', { exact: true }).fill('reports');
-  await page.getByLabel('Message body').fill('{"kind": 12345678901234567890}');
+  await page.getByLabel('Job body').fill('{"kind": 12345678901234567890}');
   await button('Create').click();
   await button('Create queue reports').click();
   await shows(/^Created reports/);
@@ -297,7 +298,7 @@ browserTest('a schedule is previewed, created, run, paused, edited and deleted',
     [['report', 'reports', '*/15 * * * *', false]],
   );
   await link('reports').click();
-  await link('Messages').click();
+  await link('Jobs').click();
   await shows('{"kind": 12345678901234567890}');
   await link('Schedules').click();
   await button('Remove… report').click();
@@ -353,6 +354,7 @@ browserTest('webhooks are signed with a secret that is shown once', async () => 
     await callApi('PUT', '/queues/hooks', {});
     await send('hooks', 1, () => ({ body: { order: 17 } }));
     await visit('queues/hooks/settings');
+    await expandSettings(page);
     await button('Add webhook…').click();
     await page.getByRole('textbox', { name: /^URL/ }).fill('http://10.1.1.1/');
     await button('Save webhook').click();
@@ -386,7 +388,7 @@ browserTest('webhooks are signed with a secret that is shown once', async () => 
     await button('Done').click();
     await button('Remove consumer…').click();
     await button('Remove consumer').click();
-    await shows(/^Workers pull messages/);
+    await shows(/^Workers pull jobs/);
     assert.equal((await callApi('GET', '/queues/hooks')).consumer, undefined);
   } finally {
     receiver.close();
@@ -466,7 +468,10 @@ browserTest('every page is accessible in dark and light mode, on a phone, and wi
   for (const path of pages) {
     await visit(path);
     await page.locator('tbody tr, .uplot canvas, .settings, .json, .causes').first().waitFor();
+    if (path.endsWith('settings')) await expandSettings(page);
     await check(`${path}, dark`, {});
+    const labels = await page.locator('h1, h2, a, button, th, label, summary, .tile').allInnerTexts();
+    assert.doesNotMatch(labels.join('\n'), /\bmessages?\b/i, `${path} must say "job"`);
   }
   await page.emulateMedia({ colorScheme: 'light' });
   await page.setViewportSize({ width: 1180, height: 740 });
@@ -487,7 +492,7 @@ browserTest('a dead letter is found, read and retried with the keyboard alone', 
   await send('letters', 1, () => ({ body: { order: 7 } }));
   await fail('letters', 'no such order');
   await visit('queues/letters');
-  await link('Messages').waitFor();
+  await link('Jobs').waitFor();
   /** @param {string} name */
   const press = async (name) => {
     for (let i = 0; i < 60; i++) {
@@ -497,12 +502,12 @@ browserTest('a dead letter is found, read and retried with the keyboard alone', 
     }
     throw new Error(`Tab does not reach ${name}`);
   };
-  await press('Messages');
+  await press('Jobs');
   await shows('no such order');
   await press('Retry…');
-  await page.getByRole('heading', { name: 'Retry 1 message in letters' }).waitFor();
-  await press('Retry 1 message');
-  await page.getByRole('heading', { name: 'Retried 1 message' }).waitFor();
+  await page.getByRole('heading', { name: 'Retry 1 job in letters' }).waitFor();
+  await press('Retry 1 job');
+  await page.getByRole('heading', { name: 'Retried 1 job' }).waitFor();
   await page.keyboard.press('Enter');
   await shows('No dead letters');
   assert.equal((await callApi('GET', '/queues/letters')).ready, 1);
@@ -523,13 +528,13 @@ browserTest('a user can find the failing queue, its error, and the result of a r
     .click();
   await shows('no such doctor');
   await button('Retry…').click();
-  await button('Retry 80 messages').click();
+  await button('Retry 80 jobs').click();
   await shows('Remaining: 80.');
   const { messages } = await callApi('POST', '/queues/patients/pull', { max: 80 });
   await callApi('POST', '/queues/patients/settle', {
     ack: messages.map((/** @type {any} */ message) => message.lease_id),
   });
-  await shows(/patients has finished 80 messages with 0 failed attempts. Remaining: 0/);
+  await shows(/patients has finished 80 jobs with 0 failed attempts. Remaining: 0/);
 });
 
 browserTest('dead letters move from a dead-letter queue back to their source', async () => {
@@ -540,9 +545,9 @@ browserTest('dead letters move from a dead-letter queue back to their source', a
   await send('morgue', 1, () => ({ body: 'born here' }));
   await visit('queues/morgue/messages?state=ready');
   await button('Redrive…').click();
-  await button('Redrive 31 messages').click();
-  await page.getByRole('heading', { name: 'Redrove 30 messages' }).waitFor();
-  await shows('Skipped 1 message');
+  await button('Redrive 31 jobs').click();
+  await page.getByRole('heading', { name: 'Redrove 30 jobs' }).waitFor();
+  await shows('Skipped 1 job');
   await button('Close').click();
   assert.deepEqual(
     [(await callApi('GET', '/queues/ward')).ready, (await callApi('GET', '/queues/morgue')).ready],
@@ -562,12 +567,12 @@ browserTest('only what was counted is deleted, and only what matches the filter'
   await page.goBack();
   await link('kind=odd ✕').waitFor();
   await button('Delete…').click();
-  await page.getByRole('heading', { name: 'Delete 350 messages in bulk' }).waitFor();
+  await page.getByRole('heading', { name: 'Delete 350 jobs in bulk' }).waitFor();
   await send('bulk', 1, () => ({ body: 'late', labels: { kind: 'odd' } }));
-  assert.equal(await button('Delete 350 messages').isDisabled(), true, 'the name is not typed yet');
+  assert.equal(await button('Delete 350 jobs').isDisabled(), true, 'the name is not typed yet');
   await page.getByLabel('Type bulk to confirm').fill('bulk');
-  await button('Delete 350 messages').click();
-  await page.getByRole('heading', { name: 'Deleted 350 messages' }).waitFor();
+  await button('Delete 350 jobs').click();
+  await page.getByRole('heading', { name: 'Deleted 350 jobs' }).waitFor();
   await button('Close').click();
   await shows('"late"');
   assert.equal((await callApi('GET', '/queues/bulk')).ready, 351);
@@ -577,11 +582,11 @@ browserTest('long numbers and long bodies stay exact, also in an edited copy', a
   await callApi('PUT', '/queues/exact', {});
   await send('exact', 1, () => ({ body: 'x'.repeat(131_000) }));
   await visit('queues/exact');
-  await button('Send a message').click();
+  await button('Send a job').click();
   await page.getByLabel('Body').fill('{"id": 12345678901234567890123, "price": 1.10}');
   await button('Send').click();
-  await link('Messages').click();
-  await shows('131 KB; open the message to view it');
+  await link('Jobs').click();
+  await shows('131 KB; open the job to view it');
   await page.getByRole('link', { name: /^msg_/ }).nth(1).click();
   await shows('12345678901234567890123');
   await button('Edit and send…').click();
@@ -625,9 +630,10 @@ browserTest('a retention that discards messages is saved only after a confirmati
   await callApi('PUT', '/queues/backlog', {});
   await send('backlog', 5, (i) => ({ body: i }));
   await visit('queues/backlog/settings');
+  await expandSettings(page);
   await page.getByLabel('Retention').fill('50 s');
   await button('Save 1 change').click();
-  await shows(/discards 5 messages/);
+  await shows(/discards 5 jobs/);
   await button('Cancel').click();
   assert.equal((await callApi('GET', '/queues/backlog')).settings.retention_s, null);
   await button('Save 1 change').click();
@@ -639,6 +645,7 @@ browserTest('a retention that discards messages is saved only after a confirmati
 browserTest('keys from the body and limits per key are editable, and the keys say why they wait', async () => {
   await callApi('PUT', '/queues/tenants', {});
   await visit('queues/tenants/settings');
+  await expandSettings(page);
   await page.locator('[name="from_body.key"]').fill('/tenant');
   await page.locator('[name="from_body.labels"]').fill('job=/a=b');
   await page.locator('[name="from_body.dedup.id"]').fill('*');
@@ -688,7 +695,7 @@ browserTest('a queue is paused, resumed, and deleted with its messages only afte
   await button('Pause').waitFor();
   await link('Settings').click();
   await button('Delete queue…').click();
-  await shows('20 messages');
+  await shows('20 jobs');
   await page.getByLabel('Type short to confirm').fill('shor');
   assert.equal(await button('Delete').isDisabled(), true);
   await page.getByLabel('Type short to confirm').fill('short');
@@ -738,8 +745,9 @@ triageTests(browserTest, nodes);
 nameTests(browserTest, nodes, beanstalkd);
 failedJobTests(browserTest, nodes, beanstalkd);
 overviewTests(browserTest, nodes, beanstalkd);
+sessionTests(browserTest, nodes);
 
-browserTest('a token is requested, stored per tab, and determines which buttons are shown', async () => {
+browserTest('a token is requested, survives a reload, and determines which buttons are shown', async () => {
   await callApi('PUT', '/queues/guarded', {});
   await send('guarded', 1, () => ({ body: 1 }));
   // The node requires no token, so the test mocks authentication.
@@ -758,11 +766,11 @@ browserTest('a token is requested, stored per tab, and determines which buttons 
   await page.getByLabel('API token').fill('trl_1_viewer');
   await button('Sign in').click();
   // A denied move may concern the destination queue, so it must not hide this queue's buttons.
-  await link('Messages').click();
+  await link('Jobs').click();
   await page.getByLabel(/^Select msg_/).check();
   await button('Move…').click();
   await page.getByLabel('Destination queue').fill('elsewhere');
-  await button('Move 1 message').click();
+  await button('Move 1 job').click();
   await button('Move anyway').click();
   await shows('says the test');
   await button('Cancel').click();
@@ -774,8 +782,6 @@ browserTest('a token is requested, stored per tab, and determines which buttons 
   await button('Pause').waitFor({ state: 'detached' });
   await page.reload();
   await page.getByRole('heading', { name: 'guarded' }).waitFor();
-  await button('Forget token').click();
-  await page.getByLabel('API token').waitFor();
 });
 
 browserTest('10,000 tubes cost no more than 50', async () => {

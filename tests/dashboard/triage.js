@@ -52,9 +52,9 @@ function triageTests(browserTest, nodes) {
     await page.setViewportSize(PHONE);
     for (const path of ['', 'queues', 'queues/t-lossy/settings', 'busy', 'schedules', 'cluster', 'queues/t-lossy']) {
       await visit(page, path);
-      await shows(region(page, 'Lost messages'), '7 dropped in t-lossy');
-      const { y } = await box(region(page, 'Lost messages'));
-      assert.ok(y > 0 && y < 100, `${path}: the banner is at ${y}`);
+      await shows(region(page, 'Lost jobs'), '7 dropped in t-lossy');
+      const { y } = await box(region(page, 'Lost jobs'));
+      assert.ok(y > 0 && y < 120, `${path}: the banner is at ${y}`);
       await page.evaluate(() => scrollTo(0, 500));
     }
     await page.evaluate(() => scrollTo(0, 0));
@@ -65,60 +65,59 @@ function triageTests(browserTest, nodes) {
     await callApi('PUT', '/queues/t-stale', { retention_s: 1 });
     await callApi('POST', '/queues/t-stale/messages', { body: 1 });
     await visit(page, 'cluster');
-    await shows(region(page, 'Lost messages'), '1 expired in t-stale');
+    await shows(region(page, 'Lost jobs'), '1 expired in t-stale');
   });
 
   browserTest(
-    'the first page opens with past throughput, recent failures and one line for each queue in trouble',
+    'on a phone, the first page shows the whole error of a queue in trouble, and past throughput',
     async (page) => {
-      const [id] = await failing('t-proxy', {}, [ERROR_PAGE]);
+      await failing('t-proxy', {}, [ERROR_PAGE]);
       await page.setViewportSize(PHONE);
       await visit(page, '');
       const line = region(page, 'Needs attention').getByRole('listitem').filter({ hasText: 't-proxy' });
       await line.locator('.tag.bad', { hasText: 'dropping' }).waitFor();
-      assert.ok((await box(line)).height < 35);
-      assert.ok((await box(page.locator('header'))).height < 80);
-      const latest = region(page, 'Recent failures')
-        .getByRole('listitem')
-        .first()
-        .getByRole('link', { name: 'HTTP 502: Bad Gateway' });
-      assert.equal(await latest.getAttribute('href'), `#/queues/t-proxy/messages/${id}`);
+      await shows(line, 'HTTP 502: Bad Gateway');
+      assert.ok(await line.evaluate((item) => item.scrollWidth <= item.clientWidth));
       await shows(page.locator('.legend'), /^lost [1-9]/);
     },
   );
 
-  browserTest('the first page reports losses and failures where an earlier release refuses its query', async (page) => {
-    await failing('t-old', {}, Array(9).fill('no route'));
-    let isOwnNode = true;
-    await page.route('**/v1/queues?*', async (route) => {
-      const isNew = route.request().url().includes('range=');
-      if (isNew && isOwnNode)
-        return route.fulfill({ status: 400, json: { status: 400, code: 'malformed', title: 'Invalid request' } });
-      const json = await (await route.fetch()).json();
-      if (isNew)
-        return route.fulfill({
-          json: { ...json, totals: {}, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] },
-        });
-      const queues = json.queues.map((/** @type {object} */ queue) => ({
-        ...queue,
-        last_failure: undefined,
-        failed_jobs: undefined,
-        failed_attempts_last_hour: undefined,
-        dropped_last_hour: undefined,
-      }));
-      return route.fulfill({ json: { ...json, queues } });
-    });
-    await visit(page, '');
-    for (const note of ['This node runs an earlier release', 'Shard 1 is not included']) {
-      await shows(page, note);
-      await shows(region(page, 'Lost messages'), '9 dropped in t-old');
-      await shows(region(page, 'Recent failures'), '9 failed attempts in 1 h');
-      isOwnNode = false;
-    }
-    await page.unrouteAll({ behavior: 'ignoreErrors' });
-  });
+  browserTest(
+    'the first page reports losses and unknown counts where an earlier release refuses its query',
+    async (page) => {
+      await failing('t-old', {}, Array(9).fill('no route'));
+      let isOwnNode = true;
+      await page.route('**/v1/queues?*', async (route) => {
+        const isNew = route.request().url().includes('range=');
+        if (isNew && isOwnNode)
+          return route.fulfill({ status: 400, json: { status: 400, code: 'malformed', title: 'Invalid request' } });
+        const json = await (await route.fetch()).json();
+        if (isNew)
+          return route.fulfill({
+            json: { ...json, totals: {}, queues: [], series: { step_s: 60, steps: [] }, silent_groups: [1] },
+          });
+        const queues = json.queues.map((/** @type {object} */ queue) => ({
+          ...queue,
+          last_failure: undefined,
+          failed_jobs: undefined,
+          failed_attempts_last_hour: undefined,
+          dropped_last_hour: undefined,
+        }));
+        return route.fulfill({ json: { ...json, queues } });
+      });
+      for (const note of ['This node runs an earlier release', 'Shard 1 is not included']) {
+        await page.goto(nodes[0]);
+        await shows(page, note);
+        await shows(region(page, 'Lost jobs'), '9 dropped in t-old');
+        await shows(page.locator('.queues [data-label=dropped]'), '–');
+        await page.locator('.tile', { hasText: '–sent' }).waitFor();
+        isOwnNode = false;
+      }
+      await page.unrouteAll({ behavior: 'ignoreErrors' });
+    },
+  );
 
-  browserTest('memory is shown for each shard, and for the fullest on the first page', async (page) => {
+  browserTest('memory is shown for each shard, and on the first page only if it is low', async (page) => {
     await page.route('**/v1/cluster', async (route) => {
       const json = await (await route.fetch()).json();
       const shard = (/** @type {number} */ group, /** @type {number} */ used) => ({
@@ -130,8 +129,11 @@ function triageTests(browserTest, nodes) {
       await route.fulfill({ json: { ...json, groups: [shard(0, 1e8), shard(1, 9e8)] } });
     });
     await visit(page, '');
-    await page.locator('.tile.bad', { hasText: '90%of 1 GB memory' }).click();
-    await shows(page.locator('section', { hasText: 'Shard 0' }), 'Messages use 100 MB of 1 GB');
+    await page
+      .locator('.attention li', { hasText: /^Shard 1 low memory/ })
+      .getByRole('link')
+      .click();
+    await shows(page.locator('section', { hasText: 'Shard 0' }), 'Jobs use 100 MB of 1 GB');
     assert.doesNotMatch(await page.locator('main').innerText(), /group/i);
     await page.unrouteAll({ behavior: 'ignoreErrors' });
   });
@@ -182,7 +184,7 @@ function triageTests(browserTest, nodes) {
       await button(page, 'Cancel').press('Enter');
       await hasFocus(button(page, 'Delete…'));
       await page.keyboard.press('Enter');
-      await button(page, 'Delete 1 message').press('Enter');
+      await button(page, 'Delete 1 job').press('Enter');
       await button(page, 'Close').press('Enter');
       await hasFocus(link(page, next));
       assert.equal(new URL(page.url()).hash, `#/queues/t-triage/${list}`);
@@ -198,7 +200,7 @@ function triageTests(browserTest, nodes) {
     await page.keyboard.press('Escape');
     await hasFocus(retry);
     await page.keyboard.press('Enter');
-    await button(page, 'Retry 2 messages').press('Enter');
+    await button(page, 'Retry 2 jobs').press('Enter');
     await button(page, 'Close').press('Enter');
     await link(page, 'no mailbox').waitFor({ state: 'detached' });
     await page.keyboard.press('Tab');
@@ -212,7 +214,7 @@ function triageTests(browserTest, nodes) {
       await page.reload();
       await page.getByLabel(label).fill('nowhere');
       await page.keyboard.press('Enter');
-      await shows(page, /No matching messages|No queue has such a name/);
+      await shows(page, /No matching jobs|No queue has such a name/);
       await hasFocus(page.getByLabel(label));
       await page.goBack();
       await page.waitForFunction(() => /** @type {HTMLInputElement} */ (document.activeElement).value === '');

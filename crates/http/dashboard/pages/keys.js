@@ -46,7 +46,7 @@ export function KeysPage({ queue: { name, ready, failed_jobs: failedJobs } }) {
   const order = (/** @type {string} */ its) =>
     html`<a href=${to(['queues', name, 'keys'], { sort: its })} aria-current=${its === data?.sort ? 'true' : undefined}>Sort by ${its}</a>`;
   if (data?.keys.length === 0 && !cursor) {
-    return html`<${Empty}>No jobs have a key. Use keys, such as customer IDs, for FIFO ordering
+    return html`<${Empty}>No queued job has a key. Use keys, such as customer IDs, for FIFO ordering
       or fair scheduling. The queue’s settings can take them from the bodies.<//>`;
   }
   const messages = (/** @type {string} */ key, /** @type {string} */ state) =>

@@ -42,10 +42,11 @@ const COLUMNS = [
     period: 'unresolved',
     value: (row) => row.failed_jobs,
     link: ['messages', 'failed'],
+    isOptional: true,
     needsHistory: true,
   },
   { label: 'Dead', period: 'now', value: (row) => row.dead, link: ['messages', 'dead'], isOptional: true },
-  { label: 'Failed attempts', value: failedAttemptsOfName, needsHistory: true },
+  { label: 'Failed attempts', value: failedAttemptsOfName, isOptional: true, needsHistory: true },
   { label: 'Postponed', value: (row) => row.postponed, needsHistory: true, isOptional: true },
   { label: 'Median run time', value: (row) => row.run_p50_ms, format: millis, needsHistory: true },
   { label: '95th percentile', value: (row) => row.run_p95_ms, format: millis, needsHistory: true },
@@ -123,7 +124,7 @@ function Table({ all, ...options }) {
   const [shortest, longest] = [span(Math.min(...periods), 1), span(Math.max(...periods), 1)];
   const covered = `last ${shortest === longest ? longest : `${shortest} to ${longest}`}`;
   const columns = COLUMNS.filter(({ needsHistory }) => !needsHistory || periods.length > 0)
-    .filter(({ isOptional, value }) => !isOptional || all.some(value))
+    .filter(({ isOptional, value }) => !isOptional || all.some((row) => value(row) !== 0))
     .map((column) => ({ period: covered, ...column }));
   const heading = (
     /** @type {Column} */ column,

@@ -1,7 +1,7 @@
 // The first page: what needs attention, and the length, workers and wait of each queue. Job names
 // and throughput follow.
 
-import { at, request } from '../api.js';
+import { at, downSince, request } from '../api.js';
 import { useLive } from '../live.js';
 import { Command, Fault, Missing, Tile } from '../parts.js';
 import { to } from '../route.js';
@@ -46,7 +46,7 @@ export function OverviewPage({ activity, cluster, isClusterStale, Names }) {
     <${Missing} shards=${data?.silent_groups} />
     ${problem?.code === 'not_allowed' && html`<${ByName} />`}
     <${Attention} data=${attention.data} nodes=${clusterConcerns(cluster)} others=${others}>
-      <${Verdict} list=${attention.data && data} hasFailed=${Boolean(failure)} cluster=${isClusterStale ? undefined : cluster} />
+      <${Verdict} list=${attention.data && data} hasFailed=${Boolean(failure || downSince.value)} cluster=${isClusterStale ? undefined : cluster} />
     <//>
     ${totals?.sent === 0 && html`<${First} />`}
     ${
