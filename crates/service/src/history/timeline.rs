@@ -246,7 +246,7 @@ fn summarize(id: &str, message: Option<&Message>, caller: &Caller) -> (TimelineS
         ", or this token may not read its queue"
     };
     let gap = format!(
-        "history has a gap: the message finished while no history was kept, or its records were deleted since{unreadable}"
+        "history has a gap: the job finished while no history was kept, or its records were deleted since{unreadable}"
     );
     let Some(message) = message else {
         return (
