@@ -1,12 +1,13 @@
-//! A node with more clients than file descriptors.
+//! A node with more clients or webhooks than file descriptors.
 
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    net::{SocketAddr, TcpListener, TcpStream},
     time::Duration,
 };
 
+use serde_json::json;
 use trellis_testkit::{
     admin::http_request,
     process::{Nodes, trellis_binary},
@@ -93,4 +94,47 @@ fn a_proxys_spare_connection_is_closed_when_descriptors_run_short() {
     });
     let _silent = connect(nodes.address(0), 170);
     assert!(spare.next().is_none());
+}
+
+#[test]
+fn a_silent_webhook_receiver_leaves_descriptors_for_storage_and_clients() {
+    let mut nodes = Nodes::prepare(1, &trellis_binary().expect("the binary was built"));
+    let mut api = nodes.address(0);
+    api.set_port(api.port() + 3);
+    let launch = nodes.launch(0);
+    launch.wrapper = ["sh", "-c", r#"ulimit -n 128 && exec "$@""#, "sh"]
+        .map(String::from)
+        .into();
+    launch.variables = vec![
+        ("TRELLIS_API_LISTEN".into(), api.to_string()),
+        ("TRELLIS_PUSH_ALLOW".into(), "127.0.0.1/32".into()),
+    ];
+    nodes.start_all();
+    let call = |method: &str, path: &str, body: &str| {
+        let path = format!("/v1/queues/hooks{path}");
+        let response = http_request(api, method, &path, body, TIMEOUT).expect("a response");
+        assert_eq!(response.status, 200, "{}", response.body);
+        response.body
+    };
+
+    let receiver = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}/", receiver.local_addr().expect("an address"));
+    let messages = vec![json!({ "body": "x" }); 100];
+    let consumer = json!({ "kind": "url", "url": url, "concurrency": 100 });
+    call("PUT", "", r#"{"processing_timeout_s": 600}"#);
+    call(
+        "POST",
+        "/messages",
+        &json!({ "messages": messages }).to_string(),
+    );
+    call("PUT", "/consumer", &consumer.to_string());
+    wait_until("a refused webhook", || {
+        let queue = call("GET", "", "");
+        queue
+            .contains("too few file descriptors")
+            .then_some(())
+            .ok_or(queue)
+    });
+    let response = http_request(nodes.admin_address(0), "POST", "/v1/snapshot", "", TIMEOUT);
+    assert_eq!(response.expect("a response").status, 200);
 }

@@ -12,7 +12,10 @@ use reqwest::{Client, Request, Response, Url, redirect};
 use tokio::time::Instant;
 use trellis_tls::ClientConfig;
 
-use super::url_policy::{Lookup, PolicyResolver, UrlPolicy};
+use super::{
+    descriptors::DescriptorLimit,
+    url_policy::{Lookup, PolicyResolver, UrlPolicy},
+};
 
 /// The available connect timeouts, each of which needs its own HTTP client. A delivery uses the
 /// longest that is shorter than its own timeout, so that an unreachable receiver is not mistaken
@@ -61,6 +64,7 @@ impl Connections {
             Client::builder()
                 .tls_backend_preconfigured(tls.clone())
                 .dns_resolver(Arc::new(resolver))
+                .connector_layer(DescriptorLimit)
                 // A redirect or a proxy would bypass the URL policy.
                 .redirect(redirect::Policy::none())
                 .no_proxy()

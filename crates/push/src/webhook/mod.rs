@@ -9,6 +9,7 @@ mod capacity;
 mod config;
 mod connections;
 mod delivery;
+mod descriptors;
 mod dispatcher;
 mod headers;
 mod queue_worker;

@@ -1,0 +1,75 @@
+//! Keeps webhooks from using up the file descriptors. Storage would treat a failure to open a file
+//! as a disk failure.
+
+use std::{
+    future::poll_fn,
+    io,
+    os::fd::{AsFd as _, AsRawFd as _},
+    task::{Context, Poll},
+};
+
+use futures::future::BoxFuture;
+use rustix::process::{Resource, getrlimit};
+use tower::{BoxError, Layer, Service};
+
+/// Webhooks leave a fifth of the descriptors, up to this number. That is twice what clients leave,
+/// so that a slow receiver cannot lock out all clients.
+const RESERVED_MAX: u64 = 256;
+
+const SHORTAGE: &str = "too few file descriptors are left: raise the node's limit (ulimit -n)";
+
+/// The kernel assigns the lowest free number, so all descriptors below a new one are open.
+fn has_spare_descriptor() -> bool {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let usable = limit - (limit / 5).min(RESERVED_MAX);
+    let probe = io::stderr().as_fd().try_clone_to_owned();
+    probe.is_ok_and(|probe| (probe.as_raw_fd() as u64) < usable)
+}
+
+/// Makes new connections fail while only reserved descriptors are left. Open ones stay in use.
+#[derive(Clone)]
+pub(super) struct DescriptorLimit;
+
+impl<S> Layer<S> for DescriptorLimit {
+    type Service = LimitedConnector<S>;
+
+    fn layer(&self, connector: S) -> Self::Service {
+        LimitedConnector(connector)
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct LimitedConnector<S>(S);
+
+impl<S, R> Service<R> for LimitedConnector<S>
+where
+    S: Service<R, Error = BoxError>,
+    S::Response: 'static,
+    S::Future: Send + 'static,
+{
+    type Response = S::Response;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<S::Response, BoxError>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, destination: R) -> Self::Future {
+        limit_attempt(Box::pin(self.0.call(destination)))
+    }
+}
+
+/// Checks at every poll, because an attempt opens its sockets only after the DNS lookup. All
+/// attempts of a burst would pass a single check at their start.
+fn limit_attempt<T: 'static>(
+    mut attempt: BoxFuture<'static, Result<T, BoxError>>,
+) -> BoxFuture<'static, Result<T, BoxError>> {
+    Box::pin(poll_fn(move |cx| {
+        if has_spare_descriptor() {
+            attempt.as_mut().poll(cx)
+        } else {
+            Poll::Ready(Err(BoxError::from(SHORTAGE)))
+        }
+    }))
+}
