@@ -220,6 +220,11 @@ pub struct QueueSummary {
     pub name: String,
     /// False for a plain tube, which does not count `failed_jobs`.
     pub managed: bool,
+    /// Whether it keeps history. If not, `failed_jobs` is 0 even if jobs have failed. Omitted by
+    /// earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = bool, required = false)]
+    pub keeps_history: Option<bool>,
     /// Messages that are due, including those held back by their key, a pause or a limit.
     pub ready: u64,
     /// Messages that are not yet due.

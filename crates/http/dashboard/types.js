@@ -15,6 +15,7 @@
  * @property {number} pause_left_s
  * @property {number | null} [failures_last_hour]
  * @property {number} [failed_attempts_last_hour]
+ * @property {boolean} [keeps_history] Without history, the number of failed jobs is unknown.
  * @property {number} [failed_jobs] The number of unresolved failed jobs.
  * @property {number} [expired_failed_jobs]
  * @property {number} [dropped_last_hour]

@@ -42,6 +42,8 @@ fn every_view_shows_failed_jobs_or_points_to_them() {
     }
     shell.prints("top", "2 failed jobs");
     shell.prints("queues list", "failed jobs  status");
+    shell.ok("queues create without-history");
+    shell.prints("queues list", " -  idle");
     shell
         .run("queues purge mail --state failed", "")
         .expect_exit(64, "queues dismiss");

@@ -96,8 +96,9 @@ pub(crate) fn queue_table(heading: &str, queues: &[QueueSummary]) -> String {
         let oldest = queue.oldest_age_s.filter(|_| ready > 0);
         let oldest = oldest.map_or_else(|| "-".to_owned(), format_duration);
         let workers = format_worker_count(queue.workers, queue.workers_found);
-        // A plain tube does not know whether its jobs have failed.
-        let failed_jobs = optional_cell(queue.managed.then_some(queue.failed_jobs));
+        // Failed jobs are counted in history, so their number is unknown without it.
+        let is_counted = queue.keeps_history.unwrap_or(queue.managed);
+        let failed_jobs = optional_cell(is_counted.then_some(queue.failed_jobs));
         let line = format!(
             "{name:width$} {ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {workers:>8} {oldest:>8}{}  {}",
             failed_cell(&failed_jobs),

@@ -125,6 +125,7 @@ const COLUMNS = [
     label: 'Failed jobs',
     period: 'unresolved',
     ...managedCount((queue) => queue.failed_jobs),
+    value: (queue) => ((queue.keeps_history ?? queue.managed) ? queue.failed_jobs : undefined),
     link: inState('failed'),
     isAlarming: (queue) => queue.failed_jobs,
   },

@@ -170,6 +170,7 @@ pub fn list_page(
             let vanished = scanned.vanished.iter().filter(|tube| filter.matches(tube));
             found.extend(vanished.map(|tube| QueueSummary {
                 name: tube.to_string(),
+                keeps_history: Some(false),
                 ..QueueSummary::default()
             }));
         }
@@ -282,6 +283,7 @@ fn summarize(machine: &Machine, tube: &TubeName, now: Timestamp) -> Option<Queue
     Some(QueueSummary {
         name: view.name.as_str().to_owned(),
         managed: machine.is_queue(tube),
+        keeps_history: Some(machine.history(tube).is_some()),
         ready: view.ready,
         delayed: view.delayed,
         in_flight: view.reserved,
