@@ -14,7 +14,7 @@ use trellis_api::{
     import::{IMPORTED_MESSAGE_BYTES_MAX, ImportedMessages},
     queues::{Pause, ProposedChange, Queue},
     routes::{ImportMessages, PatchQueue, PauseQueue, PutConsumer, PutQueue},
-    settings::{ChangedSettings, Settings, settings_json},
+    settings::{ChangedSettings, Settings, setting_names, settings_json},
 };
 use trellis_cli::{
     client::Client,
@@ -260,7 +260,9 @@ impl RestorePlan {
         load: &QueueLoad<'_>,
     ) -> Result<(), Failure> {
         let current = json!(settings);
-        for (setting, saved) in saved.iter().filter(|(key, saved)| current[key] != **saved) {
+        // Some settings, such as `history_s`, are omitted unless they are set.
+        let saved = setting_names().map(|key| (key, saved.get(key).unwrap_or(&Value::Null)));
+        for (setting, saved) in saved.filter(|(key, saved)| current[*key] != **saved) {
             self.warnings.push(format!(
                 "{name} exists and keeps {setting} {}; the backup has {}",
                 setting_text(setting, &current[setting]),
