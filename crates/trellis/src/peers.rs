@@ -21,8 +21,32 @@ pub(crate) type PeerResponses = Vec<(Member, Result<SurveyResponse, NoResponse>)
 /// Why a member did not respond.
 pub(crate) struct NoResponse {
     pub(crate) reason: String,
-    /// Whether nothing accepts connections at its address. Otherwise the member may be serving.
-    is_absent: bool,
+    presence: Presence,
+}
+
+/// What a connection attempt shows about a member that did not respond.
+#[derive(PartialEq)]
+enum Presence {
+    /// Its machine refuses the connection.
+    Stopped,
+    /// Its machine is either lost or behind a network partition.
+    Unreachable,
+    /// It accepts connections, or the attempt failed for a local reason.
+    Unknown,
+}
+
+impl Presence {
+    fn from_error(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::ConnectionRefused => Self::Stopped,
+            ErrorKind::HostUnreachable
+            | ErrorKind::NetworkUnreachable
+            | ErrorKind::NotFound
+            | ErrorKind::TimedOut => Self::Unreachable,
+            // Any other error, such as a lack of file descriptors, says nothing about the member.
+            _ => Self::Unknown,
+        }
+    }
 }
 
 /// Asks `members` for their identity and Raft state, using the node's peer TLS settings.
@@ -52,27 +76,32 @@ async fn probe(network: &dyn Network, address: &str, reason: String) -> NoRespon
     match network.probe(address).await {
         Ok(()) => NoResponse {
             reason: format!("accepts connections but does not answer: {reason}"),
-            is_absent: false,
+            presence: Presence::Unknown,
         },
-        // Any other error, such as a lack of file descriptors, says nothing about the member.
         Err(error) => NoResponse {
             reason,
-            is_absent: matches!(
-                error.kind(),
-                ErrorKind::ConnectionRefused
-                    | ErrorKind::HostUnreachable
-                    | ErrorKind::NetworkUnreachable
-                    | ErrorKind::NotFound
-                    | ErrorKind::TimedOut
-            ),
+            presence: Presence::from_error(error.kind()),
         },
     }
+}
+
+/// Returns a warning line for each unreachable member. Such a member causes no refusal, because
+/// lost machines are the usual reason to restore or recover.
+pub(crate) fn unreachable_warnings(responses: &PeerResponses) -> String {
+    responses.iter().filter_map(|(member, result)| match result {
+        Err(failure) if failure.presence == Presence::Unreachable => Some(format!(
+            "warning: {} is unreachable from here and may still be serving; make sure that it is stopped before you \
+             start this node, or two clusters could run the same jobs\n",
+            member.address
+        )),
+        _ => None,
+    }).collect()
 }
 
 /// Returns a refusal if a member has not responded but may be running.
 pub(crate) fn unanswered(responses: &PeerResponses) -> Option<String> {
     responses.iter().find_map(|(member, result)| match result {
-        Err(failure) if !failure.is_absent => Some(format!(
+        Err(failure) if failure.presence == Presence::Unknown => Some(format!(
             "cannot tell whether {} at {} is still serving ({}); with peer TLS, pass the node's configuration with \
              --config FILE; otherwise check the certificates and peer_allow, and stop that process if it hangs; if you \
              are sure that no node of the cluster runs there, pass --force",
@@ -97,4 +126,31 @@ pub(crate) fn configured(settings: &Settings) -> Vec<Member> {
             address: address.clone(),
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_connection_shows_that_a_member_is_stopped() {
+        for (kind, warns, refuses) in [
+            (ErrorKind::ConnectionRefused, false, false),
+            (ErrorKind::TimedOut, true, false),
+            (ErrorKind::Other, false, true),
+        ] {
+            let member = Member {
+                id: NodeId::default(),
+                name: "n2".to_owned(),
+                address: "n2:11301".to_owned(),
+            };
+            let failure = NoResponse {
+                reason: kind.to_string(),
+                presence: Presence::from_error(kind),
+            };
+            let responses = vec![(member, Err(failure))];
+            assert_eq!(unreachable_warnings(&responses).contains("n2:11301"), warns);
+            assert_eq!(unanswered(&responses).is_some(), refuses);
+        }
+    }
 }

@@ -9,7 +9,7 @@
 use serde::Serialize;
 use serde_json::json;
 use trellis_cli::{
-    output::{job_count, print, sorted_json},
+    output::{job_count, print, print_stderr, sorted_json},
     utc,
 };
 use trellis_consensus::{Member, Position};
@@ -158,6 +158,7 @@ pub(crate) fn run(
     if let Some(reason) = &report.refused {
         return Err(Failure::new(Exit::Failed, reason));
     }
+    print_stderr(&peers::unreachable_warnings(&responses));
     let new_cluster = survivor.force_new_cluster().map_err(write_failure)?;
     if as_json {
         print(&sorted_json(&RecoveryReport {

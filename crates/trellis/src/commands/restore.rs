@@ -174,6 +174,7 @@ fn skip_reason(
             };
         }
         if !if_empty {
+            print_stderr(&peers::unreachable_warnings(&survey));
             return match peers::unanswered(&survey) {
                 Some(refusal) if !force => Err(Failure::new(Exit::Failed, refusal)),
                 _ => Ok(None),
