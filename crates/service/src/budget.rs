@@ -6,7 +6,7 @@ use trellis_types::limits;
 pub use trellis_types::limits::UNBUDGETED_BYTES;
 
 /// The memory that building a typical page of results takes.
-const PAGE_BYTES: usize = 256 * 1024;
+pub(crate) const PAGE_BYTES: usize = 256 * 1024;
 
 /// The resource limits of one port.
 #[derive(Clone, Copy, Debug)]

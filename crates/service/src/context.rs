@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use trellis_api::{RawRequest, RawResponse, Route, json_response};
@@ -51,9 +52,14 @@ impl Context<'_> {
     }
 }
 
+enum Body<T> {
+    Value(T),
+    Json(Bytes),
+}
+
 /// A response body with its metadata.
 pub(crate) struct Reply<T> {
-    body: T,
+    body: Body<T>,
     version: Option<u64>,
     permit: Option<Permit>,
     leases: Option<NewLeases>,
@@ -61,6 +67,17 @@ pub(crate) struct Reply<T> {
 
 impl<T> From<T> for Reply<T> {
     fn from(body: T) -> Self {
+        Self::new(Body::Value(body))
+    }
+}
+
+impl<T> Reply<T> {
+    /// Takes the JSON of a `T` that is too large to hold both as a value and as text.
+    pub(crate) fn from_json(json: Bytes) -> Self {
+        Self::new(Body::Json(json))
+    }
+
+    fn new(body: Body<T>) -> Self {
         Self {
             body,
             version: None,
@@ -99,7 +116,10 @@ impl<T: Serialize> Reply<T> {
             *response.status_mut() = StatusCode::NO_CONTENT;
             return response;
         }
-        let mut response = json_response(&self.body);
+        let mut response = match self.body {
+            Body::Value(value) => json_response(&value),
+            Body::Json(json) => json_response(&()).map(|_| json),
+        };
         if let Some(tag) = self
             .version
             .and_then(|version| format!("\"{version}\"").parse().ok())

@@ -28,7 +28,7 @@ use trellis_types::{GroupId, JobId, Seconds, Timestamp, TubeName, limits};
 
 use crate::{
     auth::{access::Caller, token_file::TokenRecord},
-    budget::{Budget, Capacity, Permit, UNBUDGETED_BYTES},
+    budget::{Budget, Capacity, PAGE_BYTES, Permit, UNBUDGETED_BYTES},
     calendar::Calendar,
     error::command_problem,
     history::cache::ScanCache,
@@ -550,6 +550,25 @@ impl LocalQueues {
             .reserve(queue, bytes, RESPONSE_WAIT)
             .await;
         permit.ok_or_else(|| Overload::Responses.refuse(&format_args!("queue {queue}")))
+    }
+
+    /// Reserves memory for a list before it is built. All clients use one share for each `list`, so
+    /// a list that exceeds a share exists only once at a time.
+    pub(crate) async fn reserve_list_memory(
+        &self,
+        list: &str,
+        bytes: usize,
+    ) -> Result<Permit, Problem> {
+        // The limit on concurrent reads covers a small list, so it need not wait for pulls.
+        if bytes <= PAGE_BYTES {
+            return Ok(Permit::default());
+        }
+        let permit = self
+            .shared
+            .responses
+            .reserve(list, bytes, RESPONSE_WAIT)
+            .await;
+        permit.ok_or_else(|| Overload::Responses.refuse(&list))
     }
 
     /// As [`Self::reserve_memory`], for messages that are being delivered. Their processing timeout

@@ -14,7 +14,7 @@ use trellis_queue::{Feature, Machine, managed::DocumentKind};
 
 use super::token_file::{AccessFile, GeneratedToken, expiry_in};
 use crate::{
-    context::Context,
+    context::{Context, Reply},
     local::{LocalQueues, StateView},
 };
 
@@ -72,14 +72,35 @@ pub fn earliest_token_expiry(data_plane: &DataPlane, file: Option<&AccessFile>) 
 pub(crate) async fn list(
     cx: &Context<'_>,
     _: Request<routes::ListTokens>,
-) -> Result<Tokens, Problem> {
+) -> Result<Reply<Tokens>, Problem> {
+    // A token's document is larger than its part of the list.
+    let measure = |replica: &StateView<'_>| {
+        let documents = replica.machine.documents(DocumentKind::Token);
+        documents
+            .map(|document| document.value.len())
+            .sum::<usize>()
+    };
+    let bytes = cx.local.read_linearizable(measure).await?;
+    let permit = cx
+        .local
+        .reserve_list_memory("the list of tokens", bytes)
+        .await?;
     let documents = cx
         .local
-        .read_linearizable(|replica| token_documents(replica.machine))
-        .await?;
-    Ok(Tokens {
-        tokens: documents.into_iter().filter_map(parse_document).collect(),
-    })
+        .read_local(|replica| token_documents(replica.machine))?;
+
+    // The list has no pages, and tokens can fill the state's memory. Only one is parsed at a time.
+    let mut json = Vec::with_capacity(bytes);
+    json.extend_from_slice(br#"{"tokens":["#);
+    for (index, token) in documents.into_iter().filter_map(parse_document).enumerate() {
+        if index > 0 {
+            json.push(b',');
+        }
+        serde_json::to_writer(&mut json, &token).map_err(|_| Problem::unexpected())?;
+        tokio::task::coop::consume_budget().await;
+    }
+    json.extend_from_slice(b"]}");
+    Ok(Reply::from_json(json.into()).with_permit(permit))
 }
 
 pub(super) fn parse_document((id, document): (String, Bytes)) -> Option<Token> {

@@ -11,7 +11,8 @@ use trellis_queue::managed::DocumentKind;
 
 use super::render;
 use crate::{
-    context::Context,
+    budget::Permit,
+    context::{Context, Reply},
     local::{LocalQueues, StateView},
     routing::fan_out::GROUP_TIMEOUT,
 };
@@ -21,15 +22,12 @@ const LIMIT_MAX: u32 = 100;
 pub(crate) async fn list(
     cx: &Context<'_>,
     request: Request<routes::ListSchedules>,
-) -> Result<Schedules, Problem> {
+) -> Result<Reply<Schedules>, Problem> {
     let Request { query, .. } = request;
     let limit = check_range("limit", query.limit.unwrap_or(LIMIT_MAX), 1..=LIMIT_MAX)? as usize;
-    let local_page = list_local(cx.local, query, limit);
-    let (local_page, (other_pages, silent_groups)) = tokio::join!(
-        local_page,
-        cx.query_other_groups::<Schedules>(GROUP_TIMEOUT)
-    );
-    let mut all = local_page?;
+    // The other groups come first. Two groups that held their permits would wait for each other.
+    let (other_pages, silent_groups) = cx.query_other_groups::<Schedules>(GROUP_TIMEOUT).await;
+    let (mut all, permit) = list_local(cx.local, query, limit).await?;
     for other in other_pages {
         all.schedules.extend(other.schedules);
         all.schedules.sort_by(|a, b| a.name.cmp(&b.name));
@@ -39,14 +37,14 @@ pub(crate) async fn list(
         all.next = last.filter(|_| more);
     }
     all.silent_groups = silent_groups;
-    Ok(all)
+    Ok(Reply::from(all).with_permit(permit))
 }
 
 async fn list_local(
     local: &LocalQueues,
     query: ScheduleQuery,
     limit: usize,
-) -> Result<Schedules, Problem> {
+) -> Result<(Schedules, Permit), Problem> {
     let now = local.push()?.unix_time();
     let found = local.read_page(move |replica| {
         let all = replica.machine.documents(DocumentKind::Schedule);
@@ -62,6 +60,10 @@ async fn list_local(
             .collect::<Vec<_>>()
     });
     let found = found.await?;
+    let bytes: usize = found.iter().map(|(_, value)| value.len()).sum();
+    let permit = local
+        .reserve_list_memory("the list of schedules", bytes)
+        .await?;
     let more = found.len() > limit;
     let mut schedules = Vec::new();
     for (name, value) in found.iter().take(limit) {
@@ -74,11 +76,12 @@ async fn list_local(
     let last = found
         .get(limit.saturating_sub(1))
         .map(|(name, _)| name.clone());
-    Ok(Schedules {
+    let page = Schedules {
         schedules,
         next: last.filter(|_| more),
         silent_groups: Vec::new(),
-    })
+    };
+    Ok((page, permit))
 }
 
 pub(crate) async fn show(

@@ -1,10 +1,15 @@
-//! The error for a request that another shard has no memory for.
+//! The memory budgets of requests and responses.
 
-use serde_json::json;
-use trellis_api::{Code, Operation as _, routes::SendMessages};
+use futures::FutureExt as _;
+use serde_json::{Value, json};
+use trellis_api::{Code, Operation as _, RawRequest, routes::SendMessages};
 use trellis_node::MemoryProbe;
+use trellis_service::Caller;
 
-use crate::fixture::{Group, body};
+use crate::{
+    fixture::{Group, body},
+    json::call,
+};
 
 struct NoMemory;
 
@@ -15,6 +20,36 @@ impl MemoryProbe for NoMemory {
 
     fn spare_bytes(&self) -> usize {
         0
+    }
+}
+
+#[test]
+fn a_large_list_counts_against_the_response_budget_until_it_is_sent() {
+    let group = Group::start();
+    group.create_queue("q");
+    assert_eq!(
+        call(&group, "GET tokens", &Value::Null),
+        json!({"tokens": []})
+    );
+    let rights: Vec<_> = (0..100).map(|n| format!("read:{n:0200}")).collect();
+    let token = json!({"name": "large", "rights": rights});
+    let schedule = json!({"cron": "@yearly", "queue": "q", "body": "x".repeat(36_000)});
+    for n in 0..10 {
+        call(&group, "POST tokens", &token);
+        call(&group, &format!("PUT schedules/s{n}"), &schedule);
+    }
+    for list in ["tokens", "schedules"] {
+        let owner = format!("the list of {list}");
+        let is_share_free = || {
+            let whole_share = group.service.local().reserve_memory(&owner, usize::MAX);
+            group.run(async { whole_share.now_or_never().is_some() })
+        };
+        let response = group.call_raw(&Caller::node(), &RawRequest::get(format!("/v1/{list}")));
+        let listed: Value = serde_json::from_slice(response.body()).expect("JSON");
+        assert_eq!(listed[list].as_array().map(Vec::len), Some(10), "{list}");
+        assert!(!is_share_free(), "{list}");
+        drop(response);
+        assert!(is_share_free(), "{list}");
     }
 }
 
