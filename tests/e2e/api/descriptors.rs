@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use serde_json::json;
+use serde_json::{Value, json};
 use trellis_testkit::{
     admin::http_request,
     process::{Nodes, trellis_binary},
@@ -120,8 +120,13 @@ fn a_silent_webhook_receiver_leaves_descriptors_for_storage_and_clients() {
     let receiver = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/", receiver.local_addr().expect("an address"));
     let messages = vec![json!({ "body": "x" }); 100];
-    let consumer = json!({ "kind": "url", "url": url, "concurrency": 100 });
-    call("PUT", "", r#"{"processing_timeout_s": 600}"#);
+    let consumer = json!({ "kind": "url", "url": url, "concurrency": 100, "outage_grace_s": 0 });
+    // A single counted failure would drop a message.
+    call(
+        "PUT",
+        "",
+        r#"{"processing_timeout_s": 600, "max_retries": 0}"#,
+    );
     call(
         "POST",
         "/messages",
@@ -130,8 +135,9 @@ fn a_silent_webhook_receiver_leaves_descriptors_for_storage_and_clients() {
     call("PUT", "/consumer", &consumer.to_string());
     wait_until("a refused webhook", || {
         let queue = call("GET", "", "");
-        queue
-            .contains("too few file descriptors")
+        let counts: Value = serde_json::from_str(&queue).expect("JSON");
+        let is_postponed = counts["delayed"].as_u64().expect("a count") > 0;
+        (is_postponed && queue.contains("too few file descriptors"))
             .then_some(())
             .ok_or(queue)
     });

@@ -17,6 +17,7 @@ use super::{
     breaker::FailureKind,
     config::WebhookConfig,
     connections::Connections,
+    descriptors::DescriptorShortage,
     headers::{QUEUE_ATTEMPT, WEBHOOK_ID},
     redact,
     secret::sign,
@@ -87,7 +88,8 @@ pub(crate) enum DeliveryOutcome {
     },
     /// The receiver responded with 410 Gone.
     Gone,
-    /// Nothing was sent, because the URL policy forbids the destination or the request is invalid.
+    /// Nothing was sent, because the URL policy forbids the destination, the request is invalid,
+    /// or the node has too few file descriptors.
     Refused(String),
 }
 
@@ -278,8 +280,8 @@ fn parse_date(text: &str) -> Option<u64> {
 fn classify_error(error: &reqwest::Error) -> DeliveryOutcome {
     let mut cause: Option<&(dyn Error + 'static)> = Some(error);
     while let Some(error) = cause {
-        if let Some(refused) = error.downcast_ref::<UrlPolicyError>() {
-            return DeliveryOutcome::Refused(refused.to_string());
+        if error.is::<UrlPolicyError>() || error.is::<DescriptorShortage>() {
+            return DeliveryOutcome::Refused(error.to_string());
         }
         cause = error.source();
     }

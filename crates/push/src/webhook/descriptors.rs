@@ -16,7 +16,10 @@ use tower::{BoxError, Layer, Service};
 /// so that a slow receiver cannot lock out all clients.
 const RESERVED_MAX: u64 = 256;
 
-const SHORTAGE: &str = "too few file descriptors are left: raise the node's limit (ulimit -n)";
+/// Neither the message nor its receiver causes this error, so it must not use up a retry.
+#[derive(Debug, thiserror::Error)]
+#[error("too few file descriptors are left: raise the node's limit (ulimit -n)")]
+pub(super) struct DescriptorShortage;
 
 /// The kernel assigns the lowest free number, so all descriptors below a new one are open.
 fn has_spare_descriptor() -> bool {
@@ -69,7 +72,7 @@ fn limit_attempt<T: 'static>(
         if has_spare_descriptor() {
             attempt.as_mut().poll(cx)
         } else {
-            Poll::Ready(Err(BoxError::from(SHORTAGE)))
+            Poll::Ready(Err(BoxError::from(DescriptorShortage)))
         }
     }))
 }

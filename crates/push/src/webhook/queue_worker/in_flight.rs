@@ -256,7 +256,13 @@ impl QueueWorker {
                 }
             }
             DeliveryOutcome::Refused(reason) => {
-                tracing::warn!(%queue, why = reason, "webhook not sent");
+                // While descriptors are short, successes on open connections keep closing the
+                // breaker, so it does not limit these lines.
+                let mut logged_at = self.refusal_logged_at.lock();
+                if logged_at.is_none_or(|at| at.elapsed() >= Duration::from_secs(1)) {
+                    *logged_at = Some(Instant::now());
+                    tracing::warn!(%queue, why = reason, "webhook not sent");
+                }
                 self.open_breaker(reason)
             }
             DeliveryOutcome::Gone => {

@@ -61,6 +61,7 @@ pub(crate) struct QueueWorker {
     identity: Arc<WorkerInfo>,
     /// The latest error since the last success.
     pub(crate) last_error: Mutex<Option<String>>,
+    refusal_logged_at: Mutex<Option<Instant>>,
     /// The queue's count of finished messages at the latest failure.
     pub(crate) done_at_failure: Mutex<u64>,
     throttle: Mutex<Throttle>,
@@ -118,6 +119,7 @@ impl QueueWorker {
             breaker: Mutex::default(),
             endpoint,
             last_error: Mutex::default(),
+            refusal_logged_at: Mutex::default(),
             done_at_failure: Mutex::default(),
             throttle: Mutex::default(),
             finished: Notify::new(),
