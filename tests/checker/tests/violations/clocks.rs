@@ -203,8 +203,31 @@ fn a_step_is_excused_only_seconds_before_a_crash() {
 }
 
 #[test]
-fn an_unready_node_excuses_early_timers_only_together_with_a_step() {
-    assert_advances(0, 6, |it| it.run(MOST, 3).step(ONE, 5).restart(1));
+fn a_step_that_is_undone_before_the_start_excuses_nothing() {
+    let stepped = |it: History| it.crash().skip(1).step(ALL, 5);
+    assert_advances(1, 1, |it| stepped(it).step(ALL, -5).start());
+    assert_advances(1, 3, |it| stepped(it).step(ALL, -3).start());
+    assert_advances(0, 6, |it| {
+        let started = stepped(it).on_all_nodes(NodeEvent::Started);
+        started.step(ALL, -5).run(ALL, 5)
+    });
+}
+
+#[test]
+fn an_unready_node_confirms_a_step_only_if_it_may_measure_too_much() {
+    let step_one = |it: History| it.set_timers().run(MOST, 3).step(ONE, 5).restart(1);
+    assert_advances(0, 1, step_one);
+    assert_advances(0, 6, |it| step_one(it.run(MOST, 3).suspend(9)));
+    assert_advances(0, 1, |it| step_one(it.suspend(9).run(ALL, 10)));
+    assert_advances(0, 6, |it| {
+        step_one(
+            it.crash()
+                .skip(90)
+                .on_all_nodes(NodeEvent::Started)
+                .run(MOST, 3),
+        )
+    });
+    assert_advances(0, 3, |it| step_one(it.step(&["n3"], 2)));
     assert_advances(0, 1, |it| it.run(MOST, 3).restart(1));
 }
 

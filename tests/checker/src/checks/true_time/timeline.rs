@@ -17,6 +17,9 @@ use crate::{
 /// A node that has run for this long after a step must have stored it in its clock checkpoint.
 const CHECKPOINT_DELAY: Nanos = 1_500 * MILLI;
 
+/// A node may still report that it is ready this long after its last contact with a leader.
+const READINESS_DELAY: Nanos = 5 * SECOND;
+
 /// Calendar time must follow a step within this time.
 const CALENDAR_DELAY: Nanos = 3 * SECOND;
 
@@ -44,6 +47,8 @@ struct Member {
     ready: Vec<Range<Nanos>>,
     /// The times in which its process ran and had been ready before, and so knew cluster time.
     running: Vec<Range<Nanos>>,
+    /// The times in which it had no process.
+    down: Vec<Range<Nanos>>,
 }
 
 impl Member {
@@ -56,18 +61,38 @@ impl Member {
     }
 
     /// Returns the sizes of the steps that its checkpoint may lack at the end of `outage`.
-    fn missed_steps(&self, outage: &Range<Nanos>) -> impl Iterator<Item = i64> {
+    fn missed_steps(&self, outage: &Range<Nanos>) -> Vec<i64> {
         let spans = self.running.iter().filter(|span| span.start < outage.start);
         let stored_until = spans
             .map(|span| span.start..span.end.min(outage.end).saturating_sub(CHECKPOINT_DELAY))
             .rfind(|span| !span.is_empty())
             .map_or(0, |span| span.end);
-        let missed = stored_until..outage.end;
-        let steps = self
-            .steps
-            .iter()
-            .filter(move |(time, _)| missed.contains(time));
-        steps.map(|(_, ms)| *ms)
+        self.steps_in(stored_until..outage.end)
+    }
+
+    /// Returns the sizes of its steps in `period`. The steps between a kill and the next start
+    /// count as one, because the node sees only their sum.
+    fn steps_in(&self, period: Range<Nanos>) -> Vec<i64> {
+        let mut steps = self.steps.clone();
+        steps.retain(|(time, _)| period.contains(time));
+        let groups = steps.chunk_by(|(first, _), (second, _)| {
+            self.down
+                .iter()
+                .any(|span| span.contains(first) && span.contains(second))
+        });
+        groups
+            .map(|group| group.iter().map(|(_, ms)| ms).sum::<i64>())
+            .collect()
+    }
+
+    /// Returns the latest time before `time` up to which it must have followed cluster time.
+    fn in_contact_until(&self, time: Nanos) -> Nanos {
+        let spans = self.ready.iter().map(|span| span.start..span.end.min(time));
+        spans
+            .filter(|span| span.start + CHECKPOINT_DELAY <= span.end)
+            .map(|span| span.end.saturating_sub(READINESS_DELAY))
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns how far its clock was ahead, if the others must have known that from `from` to `to`.
@@ -126,8 +151,10 @@ impl<'a> Timeline<'a> {
                 _ => {}
             }
         }
-        let outages = timeline.follow_processes(run).into_iter();
-        timeline.outages = outages.map(|time| timeline.classify(time)).collect();
+        for time in timeline.follow_processes(run) {
+            let outage = timeline.classify(time);
+            timeline.outages.push(outage);
+        }
         Some(timeline)
     }
 
@@ -173,6 +200,7 @@ impl<'a> Timeline<'a> {
                     }
                 }
             }
+            track(&mut member.down, down.contains(node), time);
             track(&mut self.downtimes, down.len() == self.members.len(), time);
             track(&mut outages, recovering.len() >= self.majority(), time);
         }
@@ -187,13 +215,20 @@ impl<'a> Timeline<'a> {
         let mut errors = Vec::new();
         for member in self.members.values() {
             let was_ready = member.was_ready_for(CHECKPOINT_DELAY, time.start);
-            is_clean &= was_ready && member.missed_steps(&time).all(|ms| ms >= 0);
-            let forward_ms: i64 = member.missed_steps(&time).filter(|ms| *ms > 0).sum();
-            let step = forward_ms.unsigned_abs() * MILLI;
+            let missed_steps = member.missed_steps(&time);
+            is_clean &= was_ready && missed_steps.iter().all(|ms| *ms >= 0);
+            let step = forward_sum(&missed_steps);
             largest_step = step.max(largest_step);
-            // A node that was out of contact may not know that cluster time stood still. It then
-            // measures too much, and cannot outvote the step of another node.
-            errors.push(if was_ready { step } else { Nanos::MAX });
+            let contact = member.in_contact_until(time.start);
+            errors.push(if was_ready {
+                step
+            } else if self.may_have_stood_still(contact, time.start) {
+                // A node that was out of contact may not know that cluster time stood still. It
+                // then measures too much, and cannot outvote the step of another node.
+                Nanos::MAX
+            } else {
+                forward_sum(&member.steps_in(contact..time.end))
+            });
         }
         errors.sort_unstable();
         let agreed = errors[errors.len() - self.majority()];
@@ -202,6 +237,12 @@ impl<'a> Timeline<'a> {
             excused_step: agreed.min(largest_step).min(self.downtime_limit()),
             is_clean,
         }
+    }
+
+    /// Whether a suspension or an outage may have stopped cluster time between `from` and `to`.
+    fn may_have_stood_still(&self, from: Nanos, to: Nanos) -> bool {
+        let overlaps = |span: &Range<Nanos>| span.start < to && from < span.end;
+        self.suspensions.iter().any(overlaps) || self.outages_in(from, to).next().is_some()
     }
 
     fn majority(&self) -> usize {
@@ -284,6 +325,11 @@ impl<'a> Timeline<'a> {
         let mut equal_errors = errors.chunk_by(i64::eq);
         Some(equal_errors.find(|equal| equal.len() >= self.majority())?[0])
     }
+}
+
+fn forward_sum(steps_ms: &[i64]) -> Nanos {
+    let forward_ms: i64 = steps_ms.iter().filter(|ms| **ms > 0).sum();
+    forward_ms.unsigned_abs() * MILLI
 }
 
 /// Extends the last span to `time`, or begins a new one after a gap.
