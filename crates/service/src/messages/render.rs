@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use trellis_api::{
-    Problem,
+    Code, Problem,
     fields::{LeaseId, message_id},
     messages::{Died, Encoding, Holder, Message},
     search::Filter,
@@ -113,7 +113,12 @@ pub(crate) fn lease_id(view: &MessageView) -> LeaseId {
 
 /// Returns a body, reading it from disk if necessary.
 pub async fn read_body(body: PinnedBody) -> Result<Bytes, Problem> {
-    load_body(body).await.map_err(|_| Problem::unexpected())
+    load_body(body).await.map_err(|error| {
+        Problem::new(
+            Code::InternalError,
+            format!("cannot read the message's body: {error}"),
+        )
+    })
 }
 
 /// As [`read_body`], but returns the body and its trailer (the SQS metadata) separately.
